@@ -1,6 +1,6 @@
-//! Clusters that share the machine: as many tests run at once as it has processors, and what they wait for may take tens of
-//! seconds. Those that expect something sooner, or that need all of the machine, are binaries of their own, which run one after
-//! the other.
+//! Tests against real `borough` processes. They are one binary, so they link once and run in parallel.
+//!
+//! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
 
 mod auth;
 mod bounded_disk;
@@ -8,8 +8,13 @@ mod chaos;
 mod cli;
 mod client;
 mod defects;
+mod elastic;
+mod growth;
 mod moves;
+mod node_kills;
+mod preload;
 mod readiness;
 mod real_input;
 mod replicas;
 mod rest_contract;
+mod unavailable;
