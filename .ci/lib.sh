@@ -1,0 +1,81 @@
+# shellcheck shell=bash
+# Functions shared by the scripts in this folder. They expect the repository root as the working directory.
+
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+
+# Settings that make a build from scratch cheaper. `run` and `full` must agree on them to share one build.
+use_ci_build_settings() {
+  export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+}
+
+# need COMMAND:PACKAGE...: installs the Debian package of each command that is missing.
+need() {
+  local tool missing=()
+  for tool; do
+    command -v "${tool%%:*}" >/dev/null || missing+=("${tool##*:}")
+  done
+  if [ ${#missing[@]} -eq 0 ]; then return; fi
+  if [ "$EUID" -ne 0 ] || ! command -v apt-get >/dev/null; then
+    echo "install these packages first: ${missing[*]}" >&2
+    return 1
+  fi
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
+}
+
+# jemalloc and ring are C, and libFuzzer is C++.
+need_build_tools() {
+  need cc:gcc c++:g++ make:make curl:curl git:git
+}
+
+# readme_command MARKER: prints the first cargo command after `<!-- MARKER -->` in the README.
+readme_command() {
+  awk -v marker="<!-- $1 -->" '
+    index($0, marker) { marked = 1 }
+    marked && /^(\$ )?cargo / { sub(/^\$ /, ""); sub(/ +#.*/, ""); print; found = 1; exit }
+    END { if (!found) { print "README.md has no cargo command after " marker > "/dev/stderr"; exit 1 } }
+  ' README.md
+}
+
+# run_tests [ARG...]: runs the README's test command with extra arguments.
+run_tests() {
+  local line words
+  line=$(readme_command test-command)
+  read -ra words <<<"$line"
+  echo "\$ $line $*"
+  "${words[@]}" "$@"
+}
+
+# `cargo test` skips the fault injection library, so the first test to need it would compile it while others run.
+build_tests() {
+  run_tests --no-run
+  cargo build --locked -p jepsen-preload
+}
+
+step_times=()
+
+# step NAME COMMAND...: runs the command and records its time. After a failure, prints the times and exits.
+step() {
+  local name=$1 start=$SECONDS status
+  printf '\n== %s\n' "$name"
+  # `if` or `||` would turn off `set -e` inside the command.
+  set +e
+  (set -e; "${@:2}")
+  status=$?
+  set -e
+  if [ "$status" -ne 0 ]; then name+=" (FAILED)"; fi
+  step_times+=("$(format_time $((SECONDS - start)))  $name")
+  if [ "$status" -ne 0 ]; then
+    print_times
+    exit "$status"
+  fi
+}
+
+format_time() {
+  printf '%3d:%02d' $(($1 / 60)) $(($1 % 60))
+}
+
+print_times() {
+  printf '\n== times (min:s)\n'
+  printf '%s\n' "${step_times[@]}" "$(format_time "$SECONDS")  total"
+}
