@@ -38,13 +38,14 @@ pub fn path() -> anyhow::Result<&'static Path> {
 }
 
 fn find() -> anyhow::Result<PathBuf> {
-    let path = made(
-        BINARY,
-        "borough",
-        &["-p", "borough", "--bin", "borough", "--all-features"],
-        BINARY_PARTS,
-        BINARY_MARKS,
-    )?;
+    // `cargo test --workspace` enables more features in dependencies than `cargo build` does. Asking for the same
+    // ones reuses its build; the test `binary` is the smallest target that needs `borough`.
+    let command: &[&str] = if cfg!(debug_assertions) {
+        &["test", "--workspace", "--all-features", "--no-run", "--test", "binary"]
+    } else {
+        &["build", "-p", "borough", "--bin", "borough", "--all-features"]
+    };
+    let path = made(BINARY, "borough", command, BINARY_PARTS, BINARY_MARKS)?;
     ensure_runs(&path).map(|()| path)
 }
 
@@ -53,7 +54,7 @@ fn find() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// As [`path`].
 pub fn preload() -> anyhow::Result<PathBuf> {
-    made(PRELOAD, "libjepsen_preload.so", &["-p", "jepsen-preload"], PRELOAD_PARTS, &[])
+    made(PRELOAD, "libjepsen_preload.so", &["build", "-p", "jepsen-preload"], PRELOAD_PARTS, &[])
 }
 
 /// The file that `variable` names; empty is none.
@@ -85,12 +86,12 @@ pub fn are_equal(one: &Path, other: &Path) -> anyhow::Result<bool> {
     Ok(length(one)?.len() == length(other)?.len() && read(one)? == read(other)?)
 }
 
-/// The file `name` that `variable` names or that cargo makes of `what`, whose sources are in `parts` of the workspace, and which
-/// has `marks` in it.
+/// The file that `variable` names, or else `name` in the target directory. Runs the cargo `command` when that file
+/// is older than the sources in `parts` or lacks one of `marks`.
 fn made(
     variable: &str,
     name: &str,
-    what: &[&str],
+    command: &[&str],
     parts: &[&str],
     marks: &[&str],
 ) -> anyhow::Result<PathBuf> {
@@ -106,16 +107,14 @@ fn made(
     }
     let binary = profile_dir.join(name);
     if !up_to_date(&binary, parts) || !has(&binary, marks)? {
-        build(profile_dir, what)?;
+        build(profile_dir, command)?;
     }
     ensure!(binary.is_file(), "{} is missing even after a build", binary.display());
     ensure!(has(&binary, marks)?, "{} lacks features even after a build", binary.display());
     Ok(binary)
 }
 
-/// Whether no source in `parts` of the workspace is newer. `cargo test --workspace` builds the binary itself, with the features
-/// of all tests: cargo would build half of it again to answer this question. (It leaves no list of sources beside it, as
-/// `cargo build` does.)
+/// Whether no source file in `parts` of the workspace is newer than `binary`.
 fn up_to_date(binary: &Path, parts: &[&str]) -> bool {
     let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
     let Some(built) = modified(binary) else { return false };
@@ -141,21 +140,27 @@ fn has(file: &Path, marks: &[&str]) -> anyhow::Result<bool> {
     Ok(marks.iter().all(|mark| bytes.windows(mark.len()).any(|part| part == mark.as_bytes())))
 }
 
-fn build(profile_dir: &Path, what: &[&str]) -> anyhow::Result<()> {
+fn build(profile_dir: &Path, command: &[&str]) -> anyhow::Result<()> {
     let target_dir = profile_dir.parent().context("target directory")?;
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
         Some(name) => name,
     };
-    let status = Command::new(env!("CARGO"))
-        .arg("build")
-        .args(what)
+    let mut cargo = Command::new(env!("CARGO"));
+    // Cargo set these for this process. Build scripts that watch them, such as ring's, would run again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    let status = cargo
+        .args(command)
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
         .current_dir(WORKSPACE)
         .status()
-        .context("run cargo build")?;
-    ensure!(status.success(), "cargo build {}: {status}", what.join(" "));
+        .context("run cargo")?;
+    ensure!(status.success(), "cargo {}: {status}", command.join(" "));
     Ok(())
 }
 
