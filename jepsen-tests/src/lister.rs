@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -16,6 +17,8 @@ const BATCH: usize = 100;
 /// Batches under way at once.
 const CONCURRENT: usize = 8;
 const PAGE: usize = 1000;
+/// Without a pause before each page, listing takes a whole core from the clusters under test.
+const PAGE_PAUSE: Duration = Duration::from_millis(40);
 
 fn id(number: usize) -> String {
     format!("doc-{number:07}")
@@ -144,6 +147,7 @@ async fn pass(http: &Http, collection: &str, count: usize) -> anyhow::Result<()>
     let mut seen = HashSet::with_capacity(count);
     let mut token = String::new();
     loop {
+        tokio::time::sleep(PAGE_PAUSE).await;
         let path = format!("/v1/{collection}?pageSize={PAGE}&pageToken={token}");
         let page = http.get(&path).expect(200).await?.json()?;
         for item in page.get("items").and_then(Value::as_array).context("items")? {

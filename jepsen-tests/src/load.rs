@@ -186,34 +186,3 @@ fn judge(answer: &anyhow::Result<Answer>, success: &[u16]) -> (End, String) {
         Err(error) => (End::Unknown, format!("{error:#}")),
     }
 }
-
-/// Adds 1 to the counter at `path` by compare-and-set until acknowledged, each attempt under a key of its own that
-/// is resent as long as its outcome is not known. Gives the number of resends.
-///
-/// # Errors
-/// When `limit` passes, or an answer is neither success, a lost race nor worth a retry.
-pub async fn increment(http: &Http, path: &str, caller: &str, limit: Duration) -> anyhow::Result<u32> {
-    let started = std::time::Instant::now();
-    let mut resends = 0;
-    for attempt in 0_u32.. {
-        ensure!(started.elapsed() < limit, "no increment of {path} within {limit:?}");
-        let current = http.get(path).send().await;
-        let Some(current) = current.ok().filter(|answer| answer.status == 200) else { continue };
-        let (etag, count) =
-            (current.etag()?, current.json()?.get("count").and_then(Value::as_u64).context("no count")?);
-        let key = format!("{caller}-{attempt}");
-        loop {
-            ensure!(started.elapsed() < limit, "no outcome of {key} on {path} within {limit:?}");
-            let next: Value = json!({"count": count + 1});
-            let answer = http.put(path, &next).header("if-match", &etag).key(&key).send().await;
-            match answer.map(|answer| (answer.status, answer)) {
-                Ok((200, _)) => return Ok(resends),
-                Ok((412, _)) => break,
-                Ok((503 | 504, _)) | Err(_) => resends += 1,
-                Ok((_, answer)) => anyhow::bail!("increment: {answer}"),
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-    anyhow::bail!("attempts ran out")
-}

@@ -1,6 +1,6 @@
 //! The loops against a router that is only a handler.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use axum::Router;
 use axum::extract::{Path, Request as Incoming};
@@ -67,11 +67,14 @@ async fn preload_writes_each_document_once_and_the_closed_loop_counts_what_it_se
 #[tokio::test]
 async fn the_open_loop_sends_what_is_due_and_charges_a_stall_to_all_that_waited() {
     let mut tasks = JoinSet::new();
-    let stall_end = Instant::now() + Duration::from_millis(600);
-    // Until then nothing is answered, afterwards everything at once.
-    let url = serve(&mut tasks, move |_, _| async move {
-        tokio::time::sleep_until(stall_end).await;
-        StatusCode::OK
+    let first_request = Arc::new(OnceLock::new());
+    // The stall starts with the first request, however long the setup takes.
+    let url = serve(&mut tasks, move |_, _| {
+        let stall_end = *first_request.get_or_init(Instant::now) + Duration::from_millis(600);
+        async move {
+            tokio::time::sleep_until(stall_end).await;
+            StatusCode::OK
+        }
     })
     .await;
     let options = Options { rate: Some(500.0), seconds: 1.0, warm_up: 0.0, ..short() };

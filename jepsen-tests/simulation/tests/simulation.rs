@@ -38,23 +38,6 @@ fn schedules_keep_every_promise() {
     assert!(sum("calls_ok") > 5000 && sum("faults") > 200, "{outcomes:#?}");
 }
 
-/// What a seed leads to changes with every change of what is simulated, and most lies end a node before anybody misses a write.
-/// So seeds are tried until one shows it, as about one of sixteen does.
-#[test]
-fn disks_that_acknowledge_before_they_have_written_are_found_out() {
-    let mut told = Vec::new();
-    for first in (28..156).step_by(8) {
-        let outcomes = run(&format!("{first}..{}", first + 7), &["--lying-disks"]);
-        let violations = outcomes.values().flat_map(|outcome| outcome["violations"].as_array().unwrap());
-        told.extend(violations.map(|violation| violation.as_str().unwrap().to_owned()));
-        // Not only logs that cannot be: also acknowledged writes that are gone.
-        if told.iter().any(|told| told.starts_with("lost")) {
-            return;
-        }
-    }
-    panic!("no acknowledged write was missed: {told:#?}");
-}
-
 #[test]
 fn a_schedule_that_cannot_be_run_is_no_violation_and_no_success() {
     // Its process ends at the first byte that it writes to a file.
@@ -65,4 +48,26 @@ fn a_schedule_that_cannot_be_run_is_no_violation_and_no_success() {
     let outcome: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(outcome["seed"], 7);
     assert!(outcome["error"].as_str().unwrap().contains("signal"), "{outcome}");
+}
+
+mod long {
+    use super::run;
+
+    /// What a seed leads to changes with every change of what is simulated, and most lies end a node before anybody misses a write.
+    /// So seeds are tried until one shows it, as about one of sixteen does.
+    #[test]
+    #[ignore = "run by .ci/full: up to 128 schedules"]
+    fn disks_that_acknowledge_before_they_have_written_are_found_out() {
+        let mut told = Vec::new();
+        for first in (28..156).step_by(8) {
+            let outcomes = run(&format!("{first}..{}", first + 7), &["--lying-disks"]);
+            let violations = outcomes.values().flat_map(|outcome| outcome["violations"].as_array().unwrap());
+            told.extend(violations.map(|violation| violation.as_str().unwrap().to_owned()));
+            // Not only logs that cannot be: also acknowledged writes that are gone.
+            if told.iter().any(|told| told.starts_with("lost")) {
+                return;
+            }
+        }
+        panic!("no acknowledged write was missed: {told:#?}");
+    }
 }

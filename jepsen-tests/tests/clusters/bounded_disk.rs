@@ -16,6 +16,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
+use crate::size;
+
 const MIB: u64 = 1 << 20;
 const SEGMENT_BYTES: u64 = MIB;
 const PURGE_AFTER_BYTES: u64 = 256 << 10;
@@ -50,7 +52,8 @@ const ENGINES: [Engine; 2] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bounded_disk() -> anyhow::Result<()> {
     let mut cases = Cases::new();
-    for engine in &ENGINES {
+    // Exceeding fjall's journal bound takes 270 MiB of writes, which would stall the tests beside this one.
+    for engine in ENGINES.iter().filter(|engine| size::full() || engine.name != "fjall") {
         cases
             .run(&format!("{}: overwrites do not grow the disk's use", engine.name), overwrite(engine))
             .await;

@@ -9,7 +9,12 @@ use jepsen_tests::runner::{Engine, Plan, Verdict, run};
 use jepsen_tests::workload::{Through, Workload};
 use tempfile::TempDir;
 
-const LENGTH: Duration = Duration::from_secs(15);
+use crate::size;
+
+/// Eight seconds hold at least one whole fault of each nemesis.
+fn length() -> Duration {
+    Duration::from_secs(size::pick(8, 15))
+}
 
 async fn passes(workload: Workload, nemeses: &[Nemesis], seed: u64) -> anyhow::Result<()> {
     passes_with(None, Through::Rest, workload, nemeses, seed).await.map(drop)
@@ -38,7 +43,7 @@ async fn passes_with(
         artefacts: Some(root),
         engine,
         through,
-        ..Plan::new(workload, nemeses.to_vec(), LENGTH, seed)
+        ..Plan::new(workload, nemeses.to_vec(), length(), seed)
     };
     let report = Box::pin(run(&plan)).await;
     println!("{report}");

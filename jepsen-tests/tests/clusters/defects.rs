@@ -49,60 +49,73 @@ async fn found_in(plan: Plan, defect: &str, told: &[&str]) -> anyhow::Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_that_were_answered_too_early_are_lost_with_the_power() -> anyhow::Result<()> {
+async fn detects_acknowledgements_before_fsync() -> anyhow::Result<()> {
     found("answer-before-sync", Workload::Set, &[Nemesis::PowerLossAll], LOST).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_whose_names_were_not_synced_are_lost_with_the_power() -> anyhow::Result<()> {
-    found("skip-directory-sync", Workload::Set, &[Nemesis::PowerLossAll], LOST).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_asks_nobody_reads_what_is_old() -> anyhow::Result<()> {
-    // Few keys, so that those who read through the router that is cut off with the leader find the ones that it leads.
-    let length = Duration::from_secs(15);
-    let plan =
-        Plan { shards: 6, ..Plan::new(Workload::Register, vec![Nemesis::PartitionMajority], length, 0) };
-    found_in(plan, "read-without-quorum", &["linearizable: INVALID"]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_are_applied_twice_are_seen() -> anyhow::Result<()> {
-    found("apply-twice", Workload::Register, &[Nemesis::None], &["INVALID"]).await?;
-    // What is added is there before anybody has added it.
-    found("apply-twice", Workload::Set, &[Nemesis::None], &["there before"]).await?;
-    found("apply-twice", Workload::Scan, &[Nemesis::None], &["there before"]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_that_is_not_told_answers_what_is_old() -> anyhow::Result<()> {
+async fn detects_a_stale_cache() -> anyhow::Result<()> {
     found("stale-cache", Workload::Register, &[Nemesis::None], &["INVALID"]).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_a_moved_shard_has_forgotten_are_answered_anew() -> anyhow::Result<()> {
-    // Of few shards, so that each writes more than the log that it keeps, and newcomers are sent a snapshot.
-    let plan = Plan { shards: 2, ..Plan::new(Workload::Idempotent, vec![Nemesis::Membership], LENGTH, 0) };
-    found_in(plan, "forget-requests", &["INVALID"]).await
-}
+mod long {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_that_are_forgotten_go_back() -> anyhow::Result<()> {
-    found("forget-session", Workload::Session, &[Nemesis::LinkDelay], &["session: INVALID"]).await
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_missing_directory_fsync() -> anyhow::Result<()> {
+        found("skip-directory-sync", Workload::Set, &[Nemesis::PowerLossAll], LOST).await
+    }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bounds_that_are_forgotten_are_exceeded() -> anyhow::Result<()> {
-    found("forget-staleness", Workload::Stale, &[Nemesis::PartitionMajority], &["stale: INVALID"]).await
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_reads_without_a_quorum() -> anyhow::Result<()> {
+        // Few keys, so that those who read through the router that is cut off with the leader find the ones that it leads.
+        let length = Duration::from_secs(15);
+        let plan =
+            Plan { shards: 6, ..Plan::new(Workload::Register, vec![Nemesis::PartitionMajority], length, 0) };
+        found_in(plan, "read-without-quorum", &["linearizable: INVALID"]).await
+    }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_answers_by_an_old_map_is_seen() -> anyhow::Result<()> {
-    found("ignore-epoch", Workload::Set, &[Nemesis::Membership], &["answer at an older epoch"]).await
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_entries_applied_twice() -> anyhow::Result<()> {
+        found("apply-twice", Workload::Register, &[Nemesis::None], &["INVALID"]).await?;
+        // What is added is there before anybody has added it.
+        found("apply-twice", Workload::Set, &[Nemesis::None], &["there before"]).await?;
+        found("apply-twice", Workload::Scan, &[Nemesis::None], &["there before"]).await
+    }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_goes_back_to_an_old_map_is_seen() -> anyhow::Result<()> {
-    found("older-maps", Workload::Set, &[Nemesis::Membership], &["epoch went back"]).await
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_idempotency_keys_lost_in_a_move() -> anyhow::Result<()> {
+        // Of few shards, so that each writes more than the log that it keeps, and newcomers are sent a snapshot.
+        let plan =
+            Plan { shards: 2, ..Plan::new(Workload::Idempotent, vec![Nemesis::Membership], LENGTH, 0) };
+        found_in(plan, "forget-requests", &["INVALID"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_ignored_session_tokens() -> anyhow::Result<()> {
+        found("forget-session", Workload::Session, &[Nemesis::LinkDelay], &["session: INVALID"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_ignored_staleness_bounds() -> anyhow::Result<()> {
+        found("forget-staleness", Workload::Stale, &[Nemesis::PartitionMajority], &["stale: INVALID"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_ignored_epochs() -> anyhow::Result<()> {
+        found("ignore-epoch", Workload::Set, &[Nemesis::Membership], &["answer at an older epoch"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_return_to_an_older_map() -> anyhow::Result<()> {
+        found("older-maps", Workload::Set, &[Nemesis::Membership], &["epoch went back"]).await
+    }
 }

@@ -18,10 +18,10 @@ use jepsen_tests::process::run;
 use jepsen_tests::wait::until;
 use serde_json::json;
 
+use crate::size;
+
 mod rolling;
 
-/// Documents that are listed and checked; `JEPSEN_DOCUMENTS` gives another number.
-const DOCUMENTS: usize = 200_000;
 const COLLECTION: &str = "elastic";
 const SHARDS: u32 = 16;
 /// For a phase to come to rest, on a machine that does much else.
@@ -29,9 +29,11 @@ const REST_LIMIT: Duration = Duration::from_secs(300);
 const STEP_LIMIT: Duration = Duration::from_secs(120);
 /// How long the load runs for a figure.
 const SAMPLE: Duration = Duration::from_secs(5);
-/// A lone page of a listing and a few calls of each kind are under way beside the writers: a fraction of what the
-/// machine can do, so that what is measured is waiting, not saturation.
-const SHAPE: Shape = Shape { writers_per_shard: 1, readers_per_shard: 1, pace: Duration::from_millis(20) };
+
+/// A fraction of the machine's capacity, so that latencies show waiting and not saturation.
+fn shape() -> Shape {
+    Shape { writers_per_shard: 1, readers_per_shard: 1, pace: Duration::from_millis(size::pick(80, 20)) }
+}
 
 fn env() -> Vec<(String, String)> {
     [
@@ -43,10 +45,11 @@ fn env() -> Vec<(String, String)> {
     .to_vec()
 }
 
+/// How many documents are listed and checked. `JEPSEN_DOCUMENTS` overrides it.
 fn documents() -> anyhow::Result<usize> {
     match std::env::var("JEPSEN_DOCUMENTS") {
         Ok(text) => text.parse().context("JEPSEN_DOCUMENTS"),
-        Err(_) => Ok(DOCUMENTS),
+        Err(_) => Ok(size::pick(4_000, 200_000)),
     }
 }
 
@@ -67,17 +70,24 @@ async fn elastic() -> anyhow::Result<()> {
             there_and_back(&mut cluster, count),
         )
         .await;
-    cases.run("a cancelled rebalance leaves no stray replica", cancelled(&mut cluster, count)).await;
-    cases
-        .run("a rebalance goes on when the meta leader is killed", meta_leader_killed(&mut cluster, count))
-        .await;
-    for victim in [Victim::Source, Victim::Target, Victim::MetaLeader] {
-        let name = format!("a drain ends although the {victim:?} of a move is killed");
-        cases.run(&name, killed_in_a_move(&mut cluster, victim, count)).await;
+    // These cases must catch a move while it copies, which takes large shards. `moves` covers the same
+    // faults with crash points.
+    if size::full() {
+        cases.run("a cancelled rebalance leaves no stray replica", cancelled(&mut cluster, count)).await;
+        cases
+            .run(
+                "a rebalance goes on when the meta leader is killed",
+                meta_leader_killed(&mut cluster, count),
+            )
+            .await;
+        for victim in [Victim::Source, Victim::Target, Victim::MetaLeader] {
+            let name = format!("a drain ends although the {victim:?} of a move is killed");
+            cases.run(&name, killed_in_a_move(&mut cluster, victim, count)).await;
+        }
+    } else {
+        cases.run("a fourth node takes its share", fourth_node(&mut cluster)).await;
     }
-    cases
-        .run("a dead node is replaced, and an empty one takes its place", dead_node(&mut cluster, count))
-        .await;
+    cases.run("a dead node is replaced and can rejoin", dead_node(&mut cluster, count)).await;
     cases.run("all nodes and routers are restarted one by one", rolling::restart(&mut cluster, count)).await;
     if cases.failed() {
         println!("{}", cluster.logs(40));
@@ -150,13 +160,16 @@ impl Busy {
         let http = cluster.http();
         let keys = cluster.ids_by_shard(name, 2).await?;
         let busy =
-            Self { load: Load::start(&http, keys, SHAPE), lister: Lister::start(&http, COLLECTION, count) };
+            Self { load: Load::start(&http, keys, shape()), lister: Lister::start(&http, COLLECTION, count) };
         busy.load.progress(20, STEP_LIMIT).await?;
         Ok(busy)
     }
 
-    /// Runs for a while and tells the p99.
+    /// In the full run, measures and prints the p99.
     async fn sample(&self, what: &str) -> anyhow::Result<()> {
+        if !size::full() {
+            return Ok(());
+        }
         let begin = self.load.history.now();
         until(STEP_LIMIT, "a sample", || async {
             ensure!(self.load.history.now() >= begin + SAMPLE, "not yet");
@@ -219,13 +232,16 @@ async fn there_and_back(cluster: &mut Cluster, count: usize) -> anyhow::Result<(
     busy.tell("while growing", begin);
     busy.check()?;
     busy.sample("with six").await?;
-    let half = until(STEP_LIMIT, "the space to come back", || async {
-        let bytes = engine_bytes(&first)?;
-        ensure!(bytes * 4 < full * 3, "{bytes} of {full} bytes are still taken");
-        Ok(bytes)
-    })
-    .await?;
-    println!("        node 1's engine: {full} bytes before, {half} after");
+    // With few documents, an engine's size is mostly fixed overhead.
+    if size::full() {
+        let half = until(STEP_LIMIT, "the space to come back", || async {
+            let bytes = engine_bytes(&first)?;
+            ensure!(bytes * 4 < full * 3, "{bytes} of {full} bytes are still taken");
+            Ok(bytes)
+        })
+        .await?;
+        println!("        node 1's engine: {full} bytes before, {half} after");
+    }
     let answer = http.post("/admin/v1/rebalances?validateOnly=true", &json!({})).expect(200).await?;
     let plan: RebalancePlan = serde_json::from_slice(&answer.body)?;
     ensure!(plan.moves.is_empty() && plan.transfers == 0, "a plan at rest: {plan:?}");
@@ -239,14 +255,16 @@ async fn there_and_back(cluster: &mut Cluster, count: usize) -> anyhow::Result<(
         let status = cluster.status().await?;
         let node = status.nodes.iter().find(|node| node.id == id).context("the node")?;
         check_eq!((node.state.as_str(), node.replicas, node.leaders), ("draining", 0, 0));
-        // Nodes that start together are given their ids in any order.
-        let drained = cluster.node_mut(id)?.data_dir.clone();
-        until(STEP_LIMIT, "the drained node's space", || async {
-            let bytes = engine_bytes(&drained)?;
-            ensure!(bytes < full / 20, "{bytes} of {full} bytes are still taken");
-            Ok(())
-        })
-        .await?;
+        if size::full() {
+            // Nodes that start together are given their ids in any order.
+            let drained = cluster.node_mut(id)?.data_dir.clone();
+            until(STEP_LIMIT, "the drained node's space", || async {
+                let bytes = engine_bytes(&drained)?;
+                ensure!(bytes < full / 20, "{bytes} of {full} bytes are still taken");
+                Ok(())
+            })
+            .await?;
+        }
         let answer = http.post(&format!("/admin/v1/nodes/{id}:remove"), &json!({})).expect(204).await?;
         ensure!(answer.body.is_empty(), "{answer}");
         // It has nothing left to do.
@@ -267,6 +285,11 @@ async fn there_and_back(cluster: &mut Cluster, count: usize) -> anyhow::Result<(
     println!("        {} looks at the status", looker.stop().await?);
     busy.sample("after").await?;
     busy.stop(cluster, count).await
+}
+
+async fn fourth_node(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.add_node().await?;
+    cluster.wait_placed(&cluster.members(STEP_LIMIT).await?, REST_LIMIT).await.map(drop)
 }
 
 /// Waits until the newest operation of that kind copies something.
@@ -399,11 +422,13 @@ async fn dead_node(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> {
     cluster.wait_even(&left, REST_LIMIT).await?;
     println!("        whole again {:.1?} after a node died", clock.elapsed());
     busy.check()?;
-    let clock = Instant::now();
-    cluster.add_node().await?;
-    let now = cluster.members(STEP_LIMIT).await?;
-    cluster.wait_even(&now, REST_LIMIT).await?;
-    println!("        an empty node took its place in {:.1?}", clock.elapsed());
+    if size::full() {
+        let clock = Instant::now();
+        cluster.add_node().await?;
+        let now = cluster.members(STEP_LIMIT).await?;
+        cluster.wait_even(&now, REST_LIMIT).await?;
+        println!("        an empty node took its place in {:.1?}", clock.elapsed());
+    }
     // The dead one comes back, has nothing any more, and knows it.
     cluster.node_mut(dead)?.launch().await?;
     let all = cluster.members(STEP_LIMIT).await?;

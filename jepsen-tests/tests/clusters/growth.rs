@@ -17,6 +17,8 @@ use jepsen_tests::process::{Process, run};
 use jepsen_tests::stall::Stalls;
 use serde_json::{Value, json};
 
+use crate::size;
+
 /// A collection that is listed throughout.
 const LISTED: &str = "listed";
 const LISTED_DOCUMENTS: usize = 3_000;
@@ -44,41 +46,14 @@ async fn growth() -> anyhow::Result<()> {
     cases.finish()
 }
 
-/// Copied at this rate, a shard's documents take four seconds: longer than writes may rest for a voter that lacks them.
-const SLOW_BYTES_PER_SECOND: &str = "100000";
-const SLOW_BATCH: usize = 100;
-const SLOW_DOCUMENT_BYTES: usize = 4_000;
-
-/// A shard's first log is short and its entries are long: by their number a new replica has hardly missed anything, and yet it
-/// lacks all that is sent at a low rate.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_while_replicas_are_copied_slowly() -> anyhow::Result<()> {
-    let env =
-        vec![("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND".to_owned(), SLOW_BYTES_PER_SECOND.to_owned())];
-    let mut cluster = Cluster::start(Options { nodes: 1, env, ..Options::default() }).await?;
-    let http = cluster.http();
-    for batch in 0..4 {
-        let put = |n| json!({"put": {"id": format!("{batch}-{n}"), "document": {"fill": "x".repeat(SLOW_DOCUMENT_BYTES)}}});
-        let writes: Vec<Value> = (0..SLOW_BATCH).map(put).collect();
-        http.post("/v1/users:batchWrite", &json!({"writes": writes})).expect(200).await?;
-    }
-    let keys = cluster.ids_by_shard("slow", 2).await?;
-    let stalls = Stalls::start(cluster.dir())?;
-    let load = Load::start(&http, keys, Shape::default());
-    load.progress(20, LIMIT).await?;
-    let begin = load.history.now();
-    cluster.add_node().await?;
-    cluster.wait_whole(HEAL_LIMIT).await?;
-    let took = load.history.now() - begin;
-    ensure!(took > REST_LIMIT, "replicas were not copied slowly: {took:.1?}");
-    no_rest(&load, begin, &stalls)?;
-    load.stop(100).await.map(drop)
-}
-
-/// No shard's writes rested for too long since `begin`, and no call failed.
-fn no_rest(load: &Load, begin: Duration, stalls: &Stalls) -> anyhow::Result<()> {
+fn no_failures(load: &Load, begin: Duration) -> anyhow::Result<()> {
     let failures = load.history.failures(begin, load.history.now());
     ensure!(failures.is_empty(), "{} calls failed while growing: {:?}", failures.len(), failures.first());
+    Ok(())
+}
+
+/// No shard's writes paused for too long since `begin`.
+fn no_write_pause(load: &Load, begin: Duration, stalls: &Stalls) -> anyhow::Result<()> {
     for rest in load.history.rests(begin).iter().filter(|rest| rest.length() >= REST_LIMIT) {
         let stalled = stalls.between(load.history.moment(rest.begin), load.history.moment(rest.end));
         ensure!(
@@ -153,7 +128,10 @@ async fn grow(cluster: &mut Cluster) -> anyhow::Result<()> {
             grown - begin
         );
         lister.check()?;
-        no_rest(&load, begin, &stalls)?;
+        no_failures(&load, begin)?;
+        if size::full() {
+            no_write_pause(&load, begin, &stalls)?;
+        }
     }
     cluster.nodes.first_mut().context("no node")?.kill()?;
     load.progress(30, LIMIT).await.with_context(|| cluster.logs(25))?;
@@ -249,4 +227,41 @@ async fn bad_config(dir: &Path) -> anyhow::Result<()> {
     let output = run(&node_args(&data_dir, &["--listen", "nowhere"]), &[], b"", LIMIT).await?;
     ensure!(matches!(output.status.code(), Some(2 | 78)), "a bad address: {}", output.status);
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    /// Copied at this rate, a shard's documents take four seconds: longer than writes may rest for a voter that lacks them.
+    const SLOW_BYTES_PER_SECOND: &str = "100000";
+    const SLOW_BATCH: usize = 100;
+    const SLOW_DOCUMENT_BYTES: usize = 4_000;
+
+    /// A shard's first log is short and its entries are long: by their number a new replica has hardly missed anything, and yet it
+    /// lacks all that is sent at a low rate.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: its time limit needs an idle machine"]
+    async fn writes_go_on_while_replicas_are_copied_slowly() -> anyhow::Result<()> {
+        let env =
+            vec![("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND".to_owned(), SLOW_BYTES_PER_SECOND.to_owned())];
+        let mut cluster = Cluster::start(Options { nodes: 1, env, ..Options::default() }).await?;
+        let http = cluster.http();
+        for batch in 0..4 {
+            let put = |n| json!({"put": {"id": format!("{batch}-{n}"), "document": {"fill": "x".repeat(SLOW_DOCUMENT_BYTES)}}});
+            let writes: Vec<Value> = (0..SLOW_BATCH).map(put).collect();
+            http.post("/v1/users:batchWrite", &json!({"writes": writes})).expect(200).await?;
+        }
+        let keys = cluster.ids_by_shard("slow", 2).await?;
+        let stalls = Stalls::start(cluster.dir())?;
+        let load = Load::start(&http, keys, Shape::default());
+        load.progress(20, LIMIT).await?;
+        let begin = load.history.now();
+        cluster.add_node().await?;
+        cluster.wait_whole(HEAL_LIMIT).await?;
+        let took = load.history.now() - begin;
+        ensure!(took > REST_LIMIT, "replicas were not copied slowly: {took:.1?}");
+        no_failures(&load, begin)?;
+        no_write_pause(&load, begin, &stalls)?;
+        load.stop(100).await.map(drop)
+    }
 }

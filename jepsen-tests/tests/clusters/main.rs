@@ -17,4 +17,5 @@ mod readiness;
 mod real_input;
 mod replicas;
 mod rest_contract;
+mod size;
 mod unavailable;

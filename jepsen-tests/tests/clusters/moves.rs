@@ -19,6 +19,8 @@ use jepsen_tests::looker::{Looker, Truth};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
+use crate::size;
+
 mod settings;
 
 const COLLECTION: &str = "moved";
@@ -68,6 +70,23 @@ const STEPS: [(Who, &str); 15] = [
     (Who::Source, "replica-given-up"),
 ];
 
+/// One crash for each role.
+const SHORT_STEPS: [(Who, &str); 4] = [
+    (Who::MetaLeader, "members-changed"),
+    (Who::ShardLeader, "joint-applied"),
+    (Who::Target, "snapshot-staged"),
+    (Who::Source, "replica-given-up"),
+];
+
+/// The crash points of a cancelled move.
+const UNDO_STEPS: [(Who, &str); 5] = [
+    (Who::MetaLeader, "members-changed"),
+    (Who::MetaLeader, "change-recorded"),
+    (Who::ShardLeader, "members-applied"),
+    (Who::Source, "members-applied"),
+    (Who::Target, "replica-given-up"),
+];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_survive_the_death_of_anybody_at_any_step() -> anyhow::Result<()> {
     let env = ENV.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
@@ -76,23 +95,17 @@ async fn moves_survive_the_death_of_anybody_at_any_step() -> anyhow::Result<()> 
     fill(&cluster.http(), COLLECTION, DOCUMENTS).await?;
     let mut cases = Cases::new();
     // After a failure what comes next would only fail for the same reason, each case after its whole limit.
-    for (who, step) in STEPS {
+    for &(who, step) in size::pick(&SHORT_STEPS[..], &STEPS) {
         if cases.failed() {
             break;
         }
         let name = format!("a drain ends although the {who:?} dies at {step:?}");
         cases.run(&name, dies_in_a_drain(&mut cluster, who, step)).await;
     }
-    if !cases.failed() {
+    if size::full() && !cases.failed() {
         cases.run("a drain goes elsewhere when its target stays away", target_stays_away(&mut cluster)).await;
     }
-    for (who, step) in [
-        (Who::MetaLeader, "members-changed"),
-        (Who::MetaLeader, "change-recorded"),
-        (Who::ShardLeader, "members-applied"),
-        (Who::Source, "members-applied"),
-        (Who::Target, "replica-given-up"),
-    ] {
+    for &(who, step) in size::pick(&UNDO_STEPS[..1], &UNDO_STEPS) {
         if cases.failed() {
             break;
         }
@@ -209,7 +222,7 @@ impl Busy {
     }
 
     async fn stop(self, cluster: &Cluster) -> anyhow::Result<()> {
-        self.load.progress(2, STEP_LIMIT).await?;
+        self.load.progress(4, STEP_LIMIT).await?;
         let failures = self.load.history.failures(Duration::ZERO, self.load.history.now());
         ensure!(failures.is_empty(), "{} calls failed: {:?}", failures.len(), failures.first());
         self.lister.check()?;

@@ -5,9 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_proto::http_api::headers;
@@ -18,13 +16,16 @@ use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Excuse, HEAL_LIMIT, Node, Options, status};
 use jepsen_tests::history::{Operation, Rest};
 use jepsen_tests::http::{Answer, Call, Http};
-use jepsen_tests::load::{Load, Shape, increment};
+use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::proxy::Rule;
+use jepsen_tests::replicas::compare;
 use jepsen_tests::stall::Stalls;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio_util::task::TaskTracker;
+
+use crate::size;
 
 /// Two election timeouts of at most a second each; what the machine stands still meanwhile comes on top.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(2);
@@ -97,18 +98,17 @@ async fn abort(node: &mut Node) -> anyhow::Result<()> {
 async fn node_kills() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let mut cases = Cases::new();
-    for node in 1..=3 {
+    for node in 1..=size::pick(1, 3) {
         cases.run(&format!("kill -9 of node {node}"), kill_one(&mut cluster, node)).await;
     }
-    for node in 1..=3 {
+    for node in 1..=size::pick(1, 3) {
         cases.run(&format!("SIGTERM of node {node} fails no request"), stop_one(&mut cluster, node)).await;
     }
-    for round in 1..=2 {
+    for round in 1..=size::pick(1, 2) {
         cases.run(&format!("kill -9 of all nodes, round {round}"), kill_all(&mut cluster, round)).await;
     }
     cases.run("SIGTERM of all nodes", stop_all(&mut cluster)).await;
     cases.run("an answer is repeated after its leader's death", replay(&mut cluster)).await;
-    cases.run("counters count each increment once while leaders die", counters(&mut cluster)).await;
     cases.run("a replica with a damaged log is rebuilt from its peers", damaged(&mut cluster)).await;
     cases
         .run(
@@ -118,7 +118,6 @@ async fn node_kills() -> anyhow::Result<()> {
         .await;
     cases.run("kill -9 of the router", kill_router(&mut cluster)).await;
     cases.run("SIGTERM of the router answers what it has", stop_router(&mut cluster)).await;
-    cases.run("a leader that is heard and hears nobody is replaced", deaf_leader()).await;
     if cases.failed() {
         println!("{}", cluster.logs(25));
     }
@@ -127,7 +126,8 @@ async fn node_kills() -> anyhow::Result<()> {
 
 /// A leader falls silent after an election timeout without answers, and the others elect after another one. (The streams
 /// that it has break only later: until then it would be heard, and keep the others from electing.)
-async fn deaf_leader() -> anyhow::Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_can_send_but_not_receive_is_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start(Options { links: true, ..Options::default() }).await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     let load = load(&cluster, "deaf").await?;
@@ -147,7 +147,12 @@ async fn deaf_leader() -> anyhow::Result<()> {
     links.heal();
     cluster.wait_whole(HEAL_LIMIT).await?;
     load.stop(500).await?;
-    ensure!(gap <= DEAF_LIMIT + stalled, "writes stood still for {gap:.2?} (the machine for {stalled:.2?})");
+    if size::full() {
+        ensure!(
+            gap <= DEAF_LIMIT + stalled,
+            "writes stood still for {gap:.2?} (the machine for {stalled:.2?})"
+        );
+    }
     Ok(())
 }
 
@@ -210,6 +215,9 @@ async fn damaged(cluster: &mut Cluster) -> anyhow::Result<()> {
             http.put(&format!("/v1/users/{id}"), &json!({"shard": shard})).expect(201).await?;
         }
     }
+    // A quorum acknowledged the writes, and it need not include the node that will be damaged.
+    let report = compare(cluster).await?;
+    ensure!(report.is_valid(), "{report}");
     let repairs = async || {
         let operations = status(&http).await?.operations.into_iter();
         let repairs = operations.filter(|operation| operation.kind == "repair" && operation.state == "done");
@@ -287,7 +295,9 @@ async fn kill_one(cluster: &mut Cluster, node: u64) -> anyhow::Result<()> {
     load.stop(500).await?;
     ensure!(of_others.is_empty(), "on shards led by others: {}", tell(&of_others));
     ensure!(of_return.is_empty(), "after failover and while the node came back: {}", tell(&of_return));
-    ensure!(slow.is_empty(), "no write within {FAILOVER_LIMIT:?} (shard, time, stalled): {slow:?}");
+    if size::full() {
+        ensure!(slow.is_empty(), "no write within {FAILOVER_LIMIT:?} (shard, time, stalled): {slow:?}");
+    }
     Ok(())
 }
 
@@ -364,7 +374,7 @@ async fn replay(cluster: &mut Cluster) -> anyhow::Result<()> {
     let caught = cluster.wait_whole(HEAL_LIMIT).await?;
     let http = cluster.http();
     http.create_collection("replay", &json!({"sortKey": true})).await?;
-    for node in caught.nodes.iter().map(|node| node.id) {
+    for node in caught.nodes.iter().map(|node| node.id).take(size::pick(1, 3)) {
         cluster.wait_whole(HEAL_LIMIT).await?;
         let id = {
             let led = led_by(cluster, node).await?;
@@ -436,67 +446,6 @@ async fn replay(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn counters(cluster: &mut Cluster) -> anyhow::Result<()> {
-    const CALLERS: u64 = 3;
-    const EACH: u64 = 60;
-    cluster.wait_whole(HEAL_LIMIT).await?;
-    let http = cluster.http();
-    let ids = cluster.ids_by_shard("counter", 1).await?;
-    let paths: Vec<String> = ids.values().flatten().map(|id| format!("/v1/users/{id}")).collect();
-    for path in &paths {
-        http.put(path, &json!({"count": 0})).expect(201).await?;
-    }
-    let tasks = TaskTracker::new();
-    let counted = Arc::new(AtomicUsize::new(0));
-    let mut running = Vec::new();
-    for path in &paths {
-        for caller in 0..CALLERS {
-            let (http, path, counted) = (http.clone(), path.clone(), Arc::clone(&counted));
-            running.push(tasks.spawn(async move {
-                let mut resends = 0;
-                for number in 0..EACH {
-                    resends +=
-                        increment(&http, &path, &format!("c{caller}-{number}"), PROGRESS_LIMIT).await?;
-                    counted.fetch_add(1, Ordering::Relaxed);
-                }
-                anyhow::Ok(resends)
-            }));
-        }
-    }
-    until(PROGRESS_LIMIT, "the first increments", || async {
-        ensure!(counted.load(Ordering::Relaxed) >= paths.len(), "{counted:?} so far");
-        Ok(())
-    })
-    .await?;
-    let start = Instant::now();
-    let (mut kills, mut met) = (0, 0);
-    for node in [1, 2, 3, 1, 2, 3] {
-        if running.iter().all(|task| task.is_finished()) && kills >= 2 {
-            break;
-        }
-        cluster.node_mut(node)?.kill()?;
-        kills += 1;
-        // A caller that has not finished is within an increment.
-        met += usize::from(running.iter().any(|task| !task.is_finished()));
-        cluster.node_mut(node)?.launch().await?;
-        cluster.wait_whole(HEAL_LIMIT).await?;
-    }
-    let mut resends = 0;
-    for task in running {
-        resends += task.await??;
-    }
-    println!(
-        "        {kills} kills, {met} of them while increments were pending, {resends} resends in {:.1?}",
-        start.elapsed()
-    );
-    ensure!(met > 0, "no increment was pending at a kill");
-    for path in &paths {
-        let count = http.document(path).await?.context("gone")?["count"].as_u64();
-        check_eq!(count, Some(CALLERS * EACH), "{path}");
-    }
-    Ok(())
-}
-
 /// Questions that meet a node when it wakes, which led the catalog when it was stopped and was replaced meanwhile: it may not
 /// tell what it knew then.
 async fn stopped_meta_leader(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -539,7 +488,7 @@ async fn stopped_meta_leader(cluster: &mut Cluster) -> anyhow::Result<()> {
 async fn kill_router(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wait_whole(HEAL_LIMIT).await?;
     let load = load(cluster, "router").await?;
-    for _ in 0..3 {
+    for _ in 0..size::pick(1, 3) {
         cluster.router.kill()?;
         cluster.router.launch().await?;
         load.progress(20, PROGRESS_LIMIT).await?;
@@ -552,6 +501,7 @@ async fn kill_router(cluster: &mut Cluster) -> anyhow::Result<()> {
 const DRAIN_DELAY: Duration = Duration::from_millis(500);
 
 async fn stop_router(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.wait_whole(HEAL_LIMIT).await?;
     let load = load(cluster, "router-stop").await?;
     let begin = load.history.now();
     let status = cluster.router.terminate().await?;

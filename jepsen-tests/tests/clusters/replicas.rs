@@ -7,7 +7,7 @@ use borough_proto::replicas::Role;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::process::run_plain;
-use jepsen_tests::replicas::{compare, lists};
+use jepsen_tests::replicas::{compare, held, lists};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
@@ -58,6 +58,9 @@ async fn check(cluster: &Cluster) -> anyhow::Result<Option<String>> {
 }
 
 async fn same(cluster: &Cluster) -> anyhow::Result<()> {
+    // Healthy shards do not imply that the catalog has all its voters yet.
+    until(HEAL_LIMIT, "three voters in every group", || async { held(&lists(cluster, false).await?, 4, 3) })
+        .await?;
     let report = compare(cluster).await?;
     ensure!(report.is_valid(), "{report}");
     check_eq!(report.counts.ok, 15, "four shards and the catalog on three nodes: {report}");
@@ -82,9 +85,14 @@ async fn pages(cluster: &Cluster) -> anyhow::Result<()> {
             );
         }
     }
-    let leaders = lists(cluster, false).await?;
-    let leading = leaders.iter().flat_map(|(_, list)| &list.replicas).filter(|replica| replica.leader);
-    check_eq!(leading.count(), 5);
+    // A leadership transfer may be in progress.
+    until(LIMIT, "one leader in every group", || async {
+        let leaders = lists(cluster, false).await?;
+        let leading = leaders.iter().flat_map(|(_, list)| &list.replicas).filter(|replica| replica.leader);
+        check_eq!(leading.count(), 5);
+        Ok(())
+    })
+    .await?;
     let admin = cluster.nodes.first().context("no node")?.admin.clone();
     for (query, status) in [("replica=999999", 404), ("nosuch=1", 400), ("hash=perhaps", 400)] {
         let answer = reqwest::get(format!("http://{admin}/debug/replicas?{query}")).await?;

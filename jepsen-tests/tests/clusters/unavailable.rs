@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use borough_proto::error::{Outcome, ProblemType as P};
+use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
@@ -54,29 +55,6 @@ async fn limited(cluster: &Cluster) -> anyhow::Result<()> {
 async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     let http = cluster.http();
     let ids = cluster.ids_by_shard("quorum", 2).await?;
-    // Every node leads something.
-    let status = until(HEAL_LIMIT, "the leaders to be spread", || async {
-        let status = cluster.status().await?;
-        for node in &status.nodes {
-            ensure!(
-                status.shards.iter().any(|shard| shard.leader == Some(node.id)),
-                "{} leads nothing",
-                node.id
-            );
-        }
-        Ok(status)
-    })
-    .await?;
-    // Who leads the catalog is who can tell how the others are.
-    let survivor = until(HEAL_LIMIT, "a leader of the catalog", || cluster.meta_leader()).await?;
-    let led = |own: bool| {
-        let shards = status.shards.iter().filter(move |shard| (shard.leader == Some(survivor)) == own);
-        shards
-            .filter_map(|shard| ids.get(&shard.id))
-            .map(|of_shard| of_shard.first().cloned())
-            .collect::<Option<Vec<_>>>()
-    };
-    let (proposed, refused) = (led(true).context("ids")?, led(false).context("ids")?);
     let path = |id: &String| format!("/v1/users/{id}");
     // Something to read, and the time that every replica needs to prove that it has it.
     let standing = cluster.ids_by_shard("standing", 1).await?.into_values().flatten().collect::<Vec<_>>();
@@ -89,6 +67,18 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
+    // Leaders move until they are even, so look them up only then, just before the kill.
+    let status = cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+    // Who leads the catalog is who can tell how the others are.
+    let survivor = until(HEAL_LIMIT, "a leader of the catalog", || cluster.meta_leader()).await?;
+    let led = |own: bool| {
+        let shards = status.shards.iter().filter(move |shard| (shard.leader == Some(survivor)) == own);
+        shards
+            .filter_map(|shard| ids.get(&shard.id))
+            .map(|of_shard| of_shard.first().cloned())
+            .collect::<Option<Vec<_>>>()
+    };
+    let (proposed, refused) = (led(true).context("ids")?, led(false).context("ids")?);
     let killed = Instant::now();
     for node in status.nodes.iter().filter(|node| node.id != survivor) {
         cluster.node_mut(node.id)?.kill()?;
@@ -114,17 +104,18 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     ensure!(unknown > 0, "no write was proposed and left unanswered");
 
     // Nobody leads the shards of the dead.
-    for id in &refused {
+    try_join_all(refused.iter().map(async |id| {
         until(HEAL_LIMIT, "the loss to be noticed", || async {
             http.get(&path(id)).headers(&[TIMEOUT]).expect(503).await
         })
         .await?;
         let call = http.put(&path(id), &json!({"n": 1})).headers(&[TIMEOUT]);
-        call.refused(P::Unavailable).await.with_context(|| id.clone())?;
-    }
+        call.refused(P::Unavailable).await.with_context(|| id.clone())
+    }))
+    .await?;
 
     // Whoever is left still reads, as stale as it is and no staler than allowed.
-    for id in &standing {
+    try_join_all(standing.iter().map(async |id| {
         let reading = http.get(&path(id)).headers(&[TIMEOUT, ("cache-control", "max-stale=3600")]);
         let found = reading.expect(200).await.with_context(|| id.clone())?;
         check_eq!(found.json()?.get("n"), Some(&json!(0)));
@@ -132,8 +123,9 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
             let reading = http.get(&path(id)).headers(&[TIMEOUT, ("cache-control", "max-stale=1")]);
             reading.refused(P::Unavailable).await.map(|_| ())
         })
-        .await?;
-    }
+        .await
+    }))
+    .await?;
     ensure!(killed.elapsed() > Duration::from_secs(1), "refused although it cannot have been that stale");
     // Long after it has found out that no quorum answers.
     until(HEAL_LIMIT, "the status to tell who is silent", || async {

@@ -109,6 +109,7 @@ async fn list(client: Client, count: usize, stop: CancellationToken) -> anyhow::
         }
         ensure!(seen.len() == count, "{} of {count} documents", seen.len());
         passes += 1;
+        tokio::time::sleep(PACE * 10).await;
     }
     Ok(passes)
 }

@@ -25,6 +25,7 @@ async fn a_rebalance_that_is_switched_off_waits_to_be_asked_and_keeps_zones_apar
         cluster.add_node().await?;
     }
     let members = cluster.members(STEP_LIMIT).await?;
+    cluster.wait_whole(STEP_LIMIT).await?;
     let begun = Instant::now();
     while begun.elapsed() < WATCHED {
         let status = cluster.status().await?;
