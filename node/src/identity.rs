@@ -156,7 +156,8 @@ impl DataDir {
         write().map_err(|error| self.error(format!("write {name}: {error}")))
     }
 
-    fn error(&self, detail: String) -> DataDirError {
+    /// An error that names this directory.
+    pub fn error(&self, detail: String) -> DataDirError {
         DataDirError { path: self.path.clone(), detail }
     }
 }

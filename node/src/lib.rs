@@ -1,12 +1,14 @@
 //! The storage-and-cache node of Borough.
 //!
-//! Dependencies point one way: `rpc → raft → {wal, state → store}`, `placement → raft`; the `cache`
-//! is read by `shard` and written by apply. Only `raft` names openraft and only `store/sled.rs` names sled.
+//! Dependencies point one way: `lifecycle → {rpc, background} → control → node → {placement, shard} → raft →
+//! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft and only `store/sled.rs` names sled.
 
+pub mod background;
 pub mod blocking;
 pub mod cache;
 pub mod clock;
 pub mod config;
+pub mod control;
 mod crash;
 mod defect;
 pub mod environment;
@@ -14,8 +16,7 @@ pub mod environment;
 pub mod fuzzing;
 pub mod identity;
 pub mod lifecycle;
-pub mod loops;
-pub mod meta_leader;
+pub mod map;
 pub mod node;
 pub mod placement;
 pub mod raft;

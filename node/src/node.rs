@@ -15,11 +15,11 @@ use tokio_util::task::TaskTracker;
 use crate::cache::Cache;
 use crate::config::Config;
 use crate::crash;
-use crate::defect::{self, Defect};
 use crate::identity::{DataDir, Identity};
+use crate::map::MapCell;
 use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
-use crate::raft::{AddressBook, Group, Groups, OpenError, Peers};
+use crate::raft::{Group, Groups, OpenError, Peers};
 use crate::registry::{Registry, Standing};
 use crate::shard::{Shard, ShardMachine};
 
@@ -74,47 +74,6 @@ pub struct Node {
 pub struct Advertised {
     pub addr: String,
     pub admin: String,
-}
-
-/// The newest cluster map that this node has seen (I6: epochs only grow).
-#[derive(Clone)]
-pub struct MapCell {
-    sender: Arc<watch::Sender<Arc<ClusterMap>>>,
-}
-
-impl Default for MapCell {
-    fn default() -> Self {
-        Self { sender: Arc::new(watch::Sender::new(Arc::default())) }
-    }
-}
-
-impl MapCell {
-    pub fn get(&self) -> Arc<ClusterMap> {
-        Arc::clone(&self.sender.borrow())
-    }
-
-    pub fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
-        self.sender.subscribe()
-    }
-
-    /// Takes `map` when it is newer than what is held.
-    pub fn offer(&self, map: Arc<ClusterMap>) -> bool {
-        self.sender.send_if_modified(|held| {
-            let other = defect::has(Defect::OlderMaps) && map.epoch() != held.epoch();
-            let newer = (other || map.epoch() > held.epoch())
-                && (held.cluster_id().is_empty() || held.cluster_id() == map.cluster_id());
-            if newer {
-                *held = map;
-            }
-            newer
-        })
-    }
-}
-
-impl AddressBook for MapCell {
-    fn address(&self, node: NodeId) -> Option<String> {
-        self.sender.borrow().node(node).map(|info| info.addr.clone())
-    }
 }
 
 impl Node {
@@ -176,7 +135,7 @@ impl Node {
                 Standing::New | Standing::Removed => true,
             };
             if !wanted.contains_key(&running.replica) && newer {
-                tracing::info!(group = %running.group, replica = %running.replica, "replica is no longer ours");
+                tracing::info!(group = %running.group, replica = %running.replica, "removing a replica that is no longer assigned to this node");
                 self.forget_shard(running.group);
                 if let Err(error) = self.remove(running.replica).await {
                     failures.push(error);

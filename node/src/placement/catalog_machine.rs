@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::catalog;
-use crate::node::MapCell;
+use crate::map::MapCell;
 use crate::raft::{Machine, Reply};
 use crate::store::snapshot::VersionedSpace;
 use crate::store::{Batch, Space, StoreError};

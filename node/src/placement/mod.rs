@@ -1,10 +1,9 @@
-//! The meta group: the catalog, what it decides, and the loop that carries it out.
+//! The catalog and the decisions about where replicas and leaders belong. No network: `control` acts on them.
 
 pub mod balance;
 pub mod catalog;
 pub mod catalog_machine;
-pub mod drive;
 pub mod observe;
-pub mod operate;
 pub mod plan;
+pub mod progress;
 pub mod status;

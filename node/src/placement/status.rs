@@ -7,7 +7,7 @@ use borough_proto::{NodeId, ShardId, wire};
 
 use super::catalog::operations::is_open;
 use super::observe::{Health, Observed};
-use super::operate;
+use super::progress;
 
 /// Ended operations in the status document.
 const ENDED_SHOWN: usize = 10;
@@ -53,7 +53,7 @@ fn operations(catalog: &wire::Catalog, observed: &Observed) -> Vec<OperationStat
         ended += usize::from(!is_open(operation));
         is_open(operation) || ended <= ENDED_SHOWN
     });
-    shown.map(|operation| operate::status(catalog, operation, observed, false)).collect()
+    shown.map(|operation| progress::status(catalog, operation, observed, false)).collect()
 }
 
 /// The node that leads the shard or did a moment ago, if it still is to have a replica.

@@ -103,7 +103,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::node::MapCell;
+    use crate::map::MapCell;
 
     fn word(commit: u64) -> wire::RaftFrame {
         let commit = Some(wire::LogId { term: 1, index: commit });

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::node::MapCell;
+use crate::map::MapCell;
 use crate::raft::commits::Commits;
 use crate::raft::confirm::Confirmer;
 use crate::raft::groups::REST;

@@ -8,7 +8,7 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 use crate::config::Config;
-use crate::node::MapCell;
+use crate::map::MapCell;
 use crate::raft::{Groups, Peers};
 use crate::state::tests::{command, put, unit};
 use crate::store::SpaceId;

@@ -7,11 +7,12 @@ use tokio_util::task::TaskTracker;
 
 use super::growth::{boxed, config, until};
 use super::*;
+use crate::background::map_sync;
 use crate::environment::Environment;
 use crate::identity::{DataDir, Identity};
+use crate::lifecycle;
 use crate::node::Node;
 use crate::rpc::cluster::ClusterService;
-use crate::{lifecycle, loops};
 
 /// Tells the others its map, as every node does.
 struct Told {
@@ -69,7 +70,7 @@ fn a_node_that_follows_one_which_hears_nothing_new_asks_others() {
             assert!(told.node.map.offer(map(1, addresses)));
         }
         assert!(current.node.map.offer(map(2, addresses)));
-        tasks.spawn(loops::watch_map(Arc::clone(&node.node)));
+        tasks.spawn(map_sync::watch(Arc::clone(&node.node)));
         until("the newer map comes", async || node.node.map.get().epoch() == 2).await;
 
         // Who is known to have a newer one is asked at once, wherever the map says the group is.

@@ -4,7 +4,7 @@ use std::iter::repeat;
 
 use super::repairs::{held, replacing};
 use super::*;
-use crate::placement::operate;
+use crate::placement::progress;
 
 const FREE_MIN: u64 = 1000;
 const PLENTY: u64 = 1 << 40;
@@ -84,7 +84,7 @@ fn what_only_a_full_node_could_take_waits_and_says_so() {
     let mut observed = seen_full(&catalog, &up, &[4]);
     let outlook = next(&catalog, &observed, ALL).1.unwrap();
     observed.expects(outlook);
-    let told = operate::status(&catalog, repair, &observed, true);
+    let told = progress::status(&catalog, repair, &observed, true);
     let told = (told.kind.as_str(), told.state.as_str(), told.waits.as_deref());
     assert_eq!(told, ("repair", "running", Some("node 4 has no room on its disk for more")));
     let why = cannot_drain(&catalog, &observed, NodeId(1)).unwrap();

@@ -1,207 +1,19 @@
-//! What people ask of placement: plans, operations, drains; answered by the meta leader.
+//! Describes operations and rebalance plans for the admin API.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use borough_proto::http_api::{
-    MoveStatus, OperationList, OperationStatus, PlannedNode, PlannedShare, RebalancePlan,
-};
+use borough_proto::http_api::{MoveStatus, OperationStatus, PlannedNode, PlannedShare, RebalancePlan};
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId};
-use serde::Serialize;
-use wire::catalog_command::Change;
 use wire::operate_reply::Result as Kind;
-use wire::operate_request::Call;
 
-use super::catalog;
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::observe::Observed;
 use super::plan;
-use crate::clock::now_ms;
-use crate::crash;
-use crate::meta_leader::{self, propose_local};
-use crate::node::Node;
 use crate::raft::CATCHING_UP;
 
 /// What an operation waits for that has yet to say how it goes on.
 const PLANNED: &str = "its moves are being planned";
-/// Between two looks at who has reported.
-const HEAR_EVERY: Duration = Duration::from_millis(20);
-/// Who is up has reported to a new leader by then: two reports' time.
-pub const REPORTS_DUE: Duration = Duration::from_secs(1);
-
-fn refused(result: Kind, why: impl Into<String>) -> wire::OperateReply {
-    wire::OperateReply { result: result.into(), refused: why.into(), ..Default::default() }
-}
-
-fn answer(body: &impl Serialize) -> wire::OperateReply {
-    match serde_json::to_string(body) {
-        Ok(json) => wire::OperateReply { result: Kind::Ok.into(), json, ..Default::default() },
-        Err(error) => refused(Kind::Refused, error.to_string()),
-    }
-}
-
-/// Answers a call if this node leads the meta group.
-pub async fn operate(node: &Arc<Node>, call: Call) -> wire::OperateReply {
-    let Some(meta) = meta_leader::leading(node).await else {
-        let leader = node.meta().and_then(|meta| meta.leader_node());
-        return wire::OperateReply {
-            not_leader: true,
-            leader_node: leader.map_or(0, NodeId::get),
-            ..Default::default()
-        };
-    };
-    let term = meta.view().term;
-    match call {
-        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) => hear_all(node, term, Duration::MAX).await,
-        Call::Get(_) | Call::Undrain(_) | Call::Control(_) => hear_all(node, term, REPORTS_DUE).await,
-    }
-    let _one_at_a_time = match &call {
-        Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }) => None,
-        _ => Some(node.operating.lock().await),
-    };
-    let catalog = node.catalog.catalog();
-    let Some(map) = &catalog.map else {
-        return refused(Kind::Refused, "the cluster is not initialised");
-    };
-    let known = |id: u64| map.nodes.iter().any(|info| info.id == id);
-    let change = match call {
-        Call::Get(0) => {
-            let observed = node.observed.lock();
-            let items =
-                catalog.operations.iter().rev().map(|operation| status(&catalog, operation, &observed, true));
-            return answer(&OperationList { items: items.collect() });
-        }
-        Call::Get(id) => return show(node, &catalog, id),
-        Call::Rebalance(wire::Rebalance { validate_only: true }) => {
-            return answer(&rebalance_plan(&catalog, map, &node.observed.lock()));
-        }
-        Call::Rebalance(wire::Rebalance { validate_only: false }) => {
-            let moves = {
-                let observed = node.observed.lock();
-                // While it is not known who stays, it waits.
-                let known = plan::silent_members(map, &observed).is_empty();
-                if known { plan::missing_moves(&catalog, &observed) } else { Vec::new() }
-            };
-            // Repairs go on by themselves, and drains are asked for.
-            Change::StartOperation(wire::StartOperation {
-                kind: OperationKind::Rebalance.into(),
-                moves: moves.into_iter().filter(|step| step.from != 0 && step.to != 0).collect(),
-                stamp_ms: now_ms(),
-                asked: true,
-                ..Default::default()
-            })
-        }
-        Call::Drain(id) | Call::Remove(id) | Call::Undrain(id) if !known(id) => {
-            return refused(Kind::NotFound, format!("there is no node {id}"));
-        }
-        Call::Remove(id) if !holds_replicas(map, id) => Change::RemoveNode(wire::RemoveNode { node: id }),
-        Call::Drain(id) => match drain(&catalog, map, &node.observed.lock(), id, false) {
-            Ok(start) => start,
-            Err(why) => return refused(Kind::Refused, why),
-        },
-        Call::Remove(id) => match drain(&catalog, map, &node.observed.lock(), id, true) {
-            Ok(start) => start,
-            Err(why) => return refused(Kind::Refused, why),
-        },
-        Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
-        Call::Control(control) => {
-            if !catalog.operations.iter().any(|operation| operation.id == control.operation) {
-                return refused(Kind::NotFound, format!("there is no operation {}", control.operation));
-            }
-            Change::ControlOperation(control)
-        }
-    };
-    let proposed = propose_local(node, &wire::CatalogCommand { change: Some(change) }).await;
-    let Some(reply) = proposed.reply else {
-        return wire::OperateReply {
-            not_leader: true,
-            leader_node: proposed.leader_node,
-            ..Default::default()
-        };
-    };
-    if !reply.refused.is_empty() {
-        return refused(Kind::Refused, reply.refused);
-    }
-    crash::reached("call-recorded");
-    {
-        let mut observed = node.observed.lock();
-        // Why its moves waited may no longer be so.
-        observed.forget_waits(reply.operation);
-        let outlook = plan::outlook(&node.catalog.catalog(), &observed);
-        observed.expects(outlook);
-    }
-    let shown = match reply.operation {
-        0 => wire::OperateReply { result: Kind::Ok.into(), ..Default::default() },
-        operation => show(node, &node.catalog.catalog(), operation),
-    };
-    wire::OperateReply { epoch: reply.epoch, ..shown }
-}
-
-/// Waits until it is known how each node stands, at the beginning of a `term` that this node leads: at most until a node
-/// that has not reported would be silent, and no longer than `patience` from that beginning.
-pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
-    let catalog = node.catalog.catalog();
-    let Some(map) = &catalog.map else { return };
-    loop {
-        {
-            let mut observed = node.observed.lock();
-            observed.lead(term).tick(map);
-            if observed.knows_all(map) || observed.listens_for() >= patience {
-                if observed.outlook().is_none() {
-                    let outlook = plan::outlook(&catalog, &observed);
-                    observed.expects(outlook);
-                }
-                return;
-            }
-        }
-        tokio::time::sleep(HEAR_EVERY).await;
-    }
-}
-
-fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
-    match catalog.operations.iter().find(|operation| operation.id == id) {
-        Some(operation) => {
-            let shown = answer(&status(catalog, operation, &node.observed.lock(), true));
-            wire::OperateReply { operation: id, ..shown }
-        }
-        None => refused(Kind::NotFound, format!("there is no operation {id}")),
-    }
-}
-
-fn drain(
-    catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
-    observed: &Observed,
-    id: u64,
-    remove: bool,
-) -> Result<Change, String> {
-    let info = map.nodes.iter().find(|info| info.id == id);
-    if info.is_some_and(|info| info.state() == wire::NodeState::Removed) {
-        return Err(format!("node {id} was removed from the cluster"));
-    }
-    if info.is_some_and(|info| info.state() != wire::NodeState::Draining)
-        && let Some(why) = plan::cannot_drain(catalog, observed, NodeId(id))
-    {
-        return Err(why);
-    }
-    let start = wire::StartOperation {
-        kind: OperationKind::Drain.into(),
-        node: id,
-        remove,
-        stamp_ms: now_ms(),
-        ..Default::default()
-    };
-    // Its moves are those that are missing once the node counts as leaving.
-    let mut leaving = catalog.clone();
-    catalog::apply(
-        &mut leaving,
-        wire::CatalogCommand { change: Some(Change::StartOperation(start.clone())) },
-    );
-    let moves = plan::missing_moves(&leaving, observed).into_iter().filter(|step| step.from == id);
-    Ok(Change::StartOperation(wire::StartOperation { moves: moves.collect(), ..start }))
-}
 
 fn some(node: u64) -> Option<u64> {
     (node != 0).then_some(node)
@@ -300,9 +112,9 @@ fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: 
             let repairs = operation.kind() == OperationKind::Rebalance
                 && observed.outlook().is_some_and(plan::Outlook::repairs);
             return Some(match silent.first() {
-                _ if repairs => "missing replicas are made anew first".to_owned(),
+                _ if repairs => "missing replicas are being rebuilt first".to_owned(),
                 _ if !plan::moving_groups(catalog).is_empty() => {
-                    "other operations are moving the shards that it has left".to_owned()
+                    "other operations are moving its remaining shards".to_owned()
                 }
                 Some(node) => format!("node {} is silent", node.get()),
                 None => match plan::full_members(map, observed).first() {
@@ -354,7 +166,7 @@ fn waiting(
 }
 
 /// What a rebalance would do now.
-fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> RebalancePlan {
+pub fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> RebalancePlan {
     let mut cluster = plan::cluster(catalog, map, observed);
     let (plan, _) = plan::within_room(&mut cluster, observed);
     let mut nodes: BTreeMap<NodeId, PlannedNode> = cluster
@@ -417,6 +229,8 @@ fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Ob
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -36,7 +36,7 @@ pub enum Asked<T> {
 pub enum MetaError {
     #[error("the cluster is not initialised: run `borough cluster init`")]
     NoCluster,
-    #[error("the meta group has no leader that could be reached in time")]
+    #[error("timed out waiting for the meta leader")]
     NoLeader,
 }
 
@@ -120,8 +120,8 @@ pub async fn leading(node: &Node) -> Option<Arc<Group>> {
     let meta = node.meta().filter(|meta| meta.is_leader())?;
     match tokio::time::timeout(CONFIRM_MAX, meta.read_index()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "no quorum says that this node leads the catalog's group"),
-        Err(_) => tracing::debug!("no quorum says in time that this node leads the catalog's group"),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to confirm meta leadership"),
+        Err(_) => tracing::debug!("timed out confirming meta leadership"),
     }
     // One that hears nobody still counts as leading; who was told of another leader does not.
     Some(meta).filter(|meta| meta.is_leader())

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::catalog_command::Change;
 
-use super::observe::{Observed, Standing};
-use super::plan::{self, Act, Allowed, Step};
+use super::meta_leader::propose_local;
+use super::reconfigure::reconfigure;
 use crate::clock::now_ms;
 use crate::crash;
-use crate::meta_leader::propose_local;
 use crate::node::Node;
-use crate::rpc::cluster::reconfigure;
+use crate::placement::observe::{Observed, Standing};
+use crate::placement::plan::{self, Act, Allowed, Step};
 
 const TICK: Duration = Duration::from_millis(200);
 /// One step's time with the group's leader; it is asked again at the next tick.

@@ -1,0 +1,140 @@
+//! Periodic maintenance: expiry, log compaction, disk space, storage checks and gauges.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::join::taken_over;
+use super::ticker;
+use crate::node::Node;
+use crate::shard::sweep::sweep;
+use crate::state::SweepLimits;
+
+const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
+const COMPACT_EVERY: Duration = Duration::from_millis(100);
+
+/// Expires documents in the shards this node leads, checks the disk and the Raft groups, and updates gauges.
+///
+/// # Errors
+/// Why the node must end: a group that stopped by itself cannot be trusted to go on.
+pub async fn run(node: Arc<Node>) -> Result<(), String> {
+    let mut ticks = ticker(HOUSEKEEPING_EVERY);
+    let mut registered = false;
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = node.stop.cancelled() => return Ok(()),
+        }
+        check_disk(&node);
+        taken_over(&node, &mut registered)?;
+        if let Some((group, failure)) = node.groups.failure() {
+            if node.stop.is_cancelled() {
+                return Ok(());
+            }
+            return Err(format!("{group} stopped: {failure}"));
+        }
+        if !node.disk_full.load(Ordering::Relaxed) {
+            let led = node.shards.load_full();
+            let led = led.values().filter(|shard| shard.group.is_leader()).cloned().collect();
+            sweep(led, &node.map.get(), SweepLimits::new(node.config.limits.idempotency_bytes_max)).await;
+        }
+        node.groups.learn_latency();
+        gauges(&node);
+    }
+}
+
+/// Asks the engine whether it still works, also where nobody writes.
+///
+/// # Errors
+/// Why the node must end: its engine does not.
+pub async fn watch_engine(node: Arc<Node>) -> Result<(), String> {
+    let mut ticks = ticker(HOUSEKEEPING_EVERY);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = node.stop.cancelled() => return Ok(()),
+        }
+        // What can be read is served on a full disk, whatever else has failed there.
+        if node.disk_full.load(Ordering::Relaxed) {
+            continue;
+        }
+        let groups = Arc::clone(&node.groups);
+        if let Ok(Err(error)) = crate::blocking::spawn(move || groups.check_engine()).await {
+            return Err(format!("the storage engine has failed: {error}"));
+        }
+    }
+}
+
+/// Reclaims the disk space of removed replicas.
+pub async fn reclaim(node: Arc<Node>) {
+    let mut ticks = ticker(HOUSEKEEPING_EVERY);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = node.stop.cancelled() => return,
+        }
+        let groups = Arc::clone(&node.groups);
+        let reclaiming = crate::blocking::spawn(move || groups.reclaim());
+        tokio::select! {
+            done = reclaiming => if let Ok(Err(error)) = done {
+                tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
+            },
+            // It may take minutes, and leaves whole what it was doing.
+            () = node.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Purges logs as they grow and discards abandoned snapshot transfers.
+pub async fn compact(node: Arc<Node>) {
+    let mut ticks = ticker(COMPACT_EVERY);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = node.stop.cancelled() => return,
+        }
+        tokio::select! {
+            () = async {
+                let has_room = || {
+                    check_disk(&node);
+                    !node.disk_full.load(Ordering::Relaxed)
+                };
+                node.groups.compact_where_due(has_room).await;
+                node.groups.discard_useless_snapshots().await;
+            } => {}
+            () = node.stop.cancelled() => return,
+        }
+    }
+}
+
+pub(super) fn check_disk(node: &Node) {
+    let Ok(stat) = nix::sys::statvfs::statvfs(node.dir.path()) else { return };
+    let free = stat.blocks_available().saturating_mul(stat.fragment_size());
+    node.disk_free_bytes.store(free, Ordering::Relaxed);
+    let full = free < node.config.limits.disk_free_bytes_min;
+    if node.disk_full.swap(full, Ordering::Relaxed) != full {
+        if full {
+            tracing::error!(free, "disk is full: writes are refused, reads are served");
+        } else {
+            tracing::info!(free, "disk has free space again: accepting writes");
+        }
+    }
+}
+
+fn gauges(node: &Node) {
+    metrics::gauge!("borough_cache_bytes").set(node.cache.bytes() as f64);
+    metrics::gauge!("borough_cache_entries").set(node.cache.entries() as f64);
+    metrics::counter!("borough_cache_hits_total").absolute(node.cache.hits());
+    metrics::counter!("borough_cache_misses_total").absolute(node.cache.misses());
+    metrics::gauge!("borough_log_disk_bytes").set(node.wal.disk_bytes() as f64);
+    metrics::gauge!("borough_disk_free_bytes").set(node.disk_free_bytes.load(Ordering::Relaxed) as f64);
+    let disk_full = node.disk_full.load(Ordering::Relaxed);
+    metrics::gauge!("borough_disk_full").set(f64::from(u8::from(disk_full)));
+    metrics::gauge!("borough_proposed_bytes").set(node.proposed_bytes.load(Ordering::Relaxed) as f64);
+    let groups = node.groups.all();
+    metrics::gauge!("borough_replicas").set(groups.len() as f64);
+    metrics::gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());
+    let leads_meta = node.meta().is_some_and(|meta| meta.is_leader());
+    metrics::gauge!("borough_meta_leader").set(f64::from(u8::from(leads_meta)));
+    metrics::gauge!("borough_leaders").set(groups.iter().filter(|group| group.is_leader()).count() as f64);
+}

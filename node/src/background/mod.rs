@@ -1,0 +1,18 @@
+//! The node's background tasks, one file for each job.
+
+pub mod housekeeping;
+pub mod join;
+pub mod map_sync;
+pub mod raft_timers;
+pub mod report;
+
+use std::time::Duration;
+
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// An interval that does not fire in a burst after the process was paused.
+fn ticker(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

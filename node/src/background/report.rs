@@ -1,0 +1,168 @@
+//! Reports load, disk space and replica state to the meta leader.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use borough_proto::{NodeId, ReplicaId, wire};
+use tokio::time::Instant;
+
+use super::housekeeping::check_disk;
+use super::ticker;
+use crate::control::reports::take_report;
+use crate::node::Node;
+use crate::registry::Standing;
+use crate::shard::ShardMachine;
+
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+
+/// What was counted at the last report, for rates.
+#[derive(Default)]
+struct Counted {
+    at: Option<Instant>,
+    shards: HashMap<ReplicaId, (u64, u64)>,
+}
+
+/// Reports to the meta leader.
+pub async fn run(node: Arc<Node>) {
+    // Before it is looked at, nothing seems free.
+    check_disk(&node);
+    let mut counted = Counted::default();
+    let mut heard = Heard::default();
+    let mut ticks = ticker(REPORT_EVERY);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = node.stop.cancelled() => return,
+        }
+        if node.identity.get().is_none() {
+            continue;
+        }
+        let report = make_report(&node, &mut counted);
+        send_report(&node, report, &mut heard).await;
+    }
+}
+
+/// Says at once that this node is going down.
+pub async fn report_leaving(node: &Arc<Node>) {
+    let report = make_report(node, &mut Counted::default());
+    send_report(node, report, &mut Heard::default()).await;
+}
+
+/// What the meta leader said last.
+#[derive(Default)]
+struct Heard {
+    leader: Option<NodeId>,
+    /// The epoch of its map.
+    map_epoch: u64,
+}
+
+async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Heard) {
+    let map = node.map.get();
+    let members = map
+        .meta()
+        .iter()
+        .flat_map(|meta| &meta.replicas)
+        .map(|replica| NodeId(replica.node))
+        .collect::<Vec<_>>();
+    let local = node.meta().and_then(|meta| meta.leader_node());
+    let mut hint = local.or(heard.leader.take());
+    // The hint, where it points to, and then each member once.
+    let mut left = members.clone();
+    for _ in 0..members.len() + 2 {
+        let Some(target) = hint.take().or_else(|| left.pop()) else { return };
+        let reply = if target == node.node_id() {
+            take_report(node, report.clone())
+        } else {
+            let client = node.peers.address(target).and_then(|addr| node.peers.cluster_client(&addr));
+            let Ok(mut client) = client else { continue };
+            match tokio::time::timeout(REPORT_EVERY * 2, client.report(report.clone())).await {
+                Ok(Ok(reply)) => reply.into_inner(),
+                Ok(Err(_)) | Err(_) => continue,
+            }
+        };
+        if reply.accepted {
+            node.meta_term.fetch_max(reply.term, Ordering::SeqCst);
+            if target != node.node_id() {
+                node.observed.lock().hear_of(reply.term, target, &reply.silences);
+            }
+            // What it had at the last report should have come by now.
+            if node.map.get().epoch() < heard.map_epoch {
+                node.newer_map.send_replace(Some(target));
+            }
+            *heard = Heard { leader: Some(target), map_epoch: reply.map_epoch };
+            return;
+        }
+        hint = (reply.leader_node != 0 && reply.leader_node != target.get())
+            .then_some(NodeId(reply.leader_node));
+    }
+}
+
+fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
+    let now = Instant::now();
+    let seconds = counted.at.map(|at| now.duration_since(at).as_secs_f64());
+    counted.at = Some(now);
+    let shards = node.shards.load();
+    let replicas = node.groups.all().into_iter().map(|group| {
+        let view = group.view();
+        let machine = group.group.shard().and_then(|shard| shards.get(&shard)).map(|shard| &shard.machine);
+        let (reads_per_second, writes_per_second) =
+            machine.map_or((0.0, 0.0), |machine| rates(counted, group.replica, machine, seconds));
+        let header = machine.map(|machine| machine.header()).unwrap_or_default();
+        wire::ReplicaReport {
+            shard: group.group.shard().map_or(0, |shard| shard.get()),
+            replica: group.replica.get(),
+            leader: view.is_leader,
+            term: view.term,
+            applied_index: *group.state.applied_index().borrow(),
+            keys: header.documents,
+            // Nothing is in a new replica before its snapshot is whole.
+            bytes: match header.document_bytes {
+                0 => group.state.staged_bytes.load(Ordering::Relaxed),
+                bytes => bytes,
+            },
+            reads_per_second,
+            writes_per_second,
+            voters: view.voters.iter().map(|replica| replica.get()).collect(),
+            learners: view.learners.iter().map(|replica| replica.get()).collect(),
+            meta: group.group.shard().is_none(),
+        }
+    });
+    let map = node.map.get();
+    let own = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
+    let lost = own
+        .filter(|replica| replica.node == node.node_id().get())
+        .filter(|replica| node.registry.standing(ReplicaId(replica.id)) == Standing::Removed)
+        .map(|replica| replica.id);
+    wire::NodeReport {
+        lost: lost.collect(),
+        node: node.node_id().get(),
+        map_epoch: node.map.get().epoch(),
+        disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
+        disk_full: node.disk_full.load(Ordering::Relaxed),
+        disk_used_bytes: node.wal.disk_bytes(),
+        cache_bytes: node.cache.bytes(),
+        cache_hit_ratio: node.cache.hit_ratio(),
+        replicas: replicas.collect(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        leaving: node.leaving.load(Ordering::Relaxed),
+        silences: node.observed.lock().told(),
+    }
+}
+
+fn rates(
+    counted: &mut Counted,
+    replica: ReplicaId,
+    machine: &ShardMachine,
+    seconds: Option<f64>,
+) -> (f64, f64) {
+    let now = (machine.reads.load(Ordering::Relaxed), machine.writes.load(Ordering::Relaxed));
+    let before = counted.shards.insert(replica, now).unwrap_or(now);
+    match seconds {
+        Some(seconds) if seconds > 0.0 => {
+            ((now.0 - before.0) as f64 / seconds, (now.1 - before.1) as f64 / seconds)
+        }
+        Some(_) | None => (0.0, 0.0),
+    }
+}

@@ -1,0 +1,8 @@
+//! The control plane: creates the cluster, finds the meta leader, and carries out what `placement` decides.
+
+pub mod bootstrap;
+pub mod drive;
+pub mod meta_leader;
+pub mod operate;
+pub mod reconfigure;
+pub mod reports;

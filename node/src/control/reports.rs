@@ -1,0 +1,43 @@
+//! Receives the nodes' reports on the meta leader and serves the cluster status from them.
+
+use borough_proto::{NodeId, http_api, wire};
+use tonic::Status;
+
+use super::meta_leader;
+use super::operate::{REPORTS_DUE, hear_all};
+use crate::node::Node;
+use crate::placement::status;
+
+/// Takes a node's report if this node leads the meta group.
+pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
+    let map_epoch = node.map.get().epoch();
+    let meta = node.meta();
+    if let Some(view) = meta.as_ref().map(|meta| meta.view()).filter(|view| view.is_leader) {
+        let mut observed = node.observed.lock();
+        observed.lead(view.term).report(report);
+        let silences = observed.silences().to_vec();
+        let leader_node = node.node_id().get();
+        return wire::ReportReply { map_epoch, leader_node, accepted: true, term: view.term, silences };
+    }
+    let leader = meta.and_then(|meta| meta.leader_node());
+    wire::ReportReply { map_epoch, leader_node: leader.map_or(0, NodeId::get), ..Default::default() }
+}
+
+/// The status document, if this node leads the meta group.
+///
+/// # Errors
+/// When the document cannot be serialised.
+pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
+    let Some(meta) = meta_leader::leading(node).await else {
+        let leader = node.meta().and_then(|meta| meta.leader_node());
+        return Ok(wire::StatusReply {
+            not_leader: true,
+            leader_node: leader.map_or(0, NodeId::get),
+            ..Default::default()
+        });
+    };
+    hear_all(node, meta.view().term, REPORTS_DUE).await;
+    let document: http_api::ClusterStatus = status::document(&node.catalog.catalog(), &node.observed.lock());
+    let json = serde_json::to_string(&document).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(wire::StatusReply { json, ..Default::default() })
+}

@@ -1,0 +1,97 @@
+//! Binds the gRPC and admin ports and serves them.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::limits::MESSAGE_BYTES_MAX;
+use borough_proto::wire::cluster_server::ClusterServer;
+use borough_proto::wire::data_server::DataServer;
+use borough_proto::wire::raft_server::RaftServer;
+use futures::Stream;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tonic::transport::server::Connected;
+
+use super::RunError;
+use super::open::open_stored;
+use crate::identity::Runtime;
+use crate::node::{Advertised, Node};
+use crate::rpc::admin;
+use crate::rpc::cluster::ClusterService;
+use crate::rpc::data::DataService;
+use crate::rpc::raft::RaftService;
+
+pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
+
+/// The recorder of the process; a second node in it shares the first one's.
+fn metrics() -> PrometheusHandle {
+    let metrics = PrometheusBuilder::new().build_recorder();
+    let handle = metrics.handle();
+    let _ = ::metrics::set_global_recorder(metrics);
+    handle
+}
+
+/// Binds the addresses, opens the stored replicas, and serves.
+pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
+    let bind = |addr: std::net::SocketAddr| async move {
+        TcpListener::bind(addr).await.map_err(|source| RunError::Listen { addr: addr.to_string(), source })
+    };
+    // Bound before the groups open, so that peers find a port; served only after, so that nobody is told
+    // that a replica is not here while it is being opened.
+    let listener = bind(node.config.listen).await?;
+    let admin_listener = bind(node.config.admin_listen).await?;
+    let local =
+        |listener: &TcpListener| listener.local_addr().map_err(|error| RunError::Failed(error.to_string()));
+    let (addr, admin_addr) = (local(&listener)?, local(&admin_listener)?);
+    let advertise = &node.config.advertise;
+    let advertised = Advertised {
+        addr: if advertise.is_empty() { addr.to_string() } else { advertise.clone() },
+        admin: admin_addr.to_string(),
+    };
+    let _ = node.advertised.set(advertised.clone());
+    open_stored(node).await?;
+    let runtime =
+        Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
+    node.dir.keep_runtime(&runtime)?;
+    tracing::info!(%addr, admin = %admin_addr, "listening");
+    let admin = axum::serve(admin_listener, admin::routes(Arc::clone(node), metrics()))
+        .with_graceful_shutdown(node.stop.clone().cancelled_owned());
+    node.tasks.spawn(async move {
+        if let Err(error) = admin.await {
+            tracing::error!(%error, "the admin server failed");
+        }
+    });
+    let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
+    Ok(Box::pin(grpc(node, incoming)))
+}
+
+pub(super) fn grpc<I, S>(
+    node: &Arc<Node>,
+    incoming: I,
+) -> impl Future<Output = Result<(), RunError>> + Send + use<I, S>
+where
+    I: Stream<Item = std::io::Result<S>> + Send + 'static,
+    S: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let data = DataServer::new(DataService(Arc::clone(node)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let raft = RaftServer::new(RaftService(Arc::clone(node)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let cluster = ClusterServer::new(ClusterService(Arc::clone(node)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let served = tonic::transport::Server::builder()
+        .initial_stream_window_size(8 << 20)
+        .initial_connection_window_size(16 << 20)
+        .http2_keepalive_interval(Some(Duration::from_secs(5)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .add_service(data)
+        .add_service(raft)
+        .add_service(cluster)
+        .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());
+    async { served.await.map_err(|error| RunError::Failed(format!("serve: {error}"))) }
+}
