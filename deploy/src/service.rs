@@ -18,7 +18,8 @@ use crate::shutdown;
 pub fn node_config(args: &NodeArgs) -> Result<borough_node::Config, Failure> {
     follow(args.common.die_with_parent)?;
     let others = vec![settings::defaults::<borough_router::Config>()];
-    load(args.common.config.clone(), args.flags(), others)
+    let config = load(args.common.config.clone(), args.flags(), others)?;
+    Ok(borough_node::Config { take_identity: args.take_identity, ..config })
 }
 
 /// Runs a node until it is told to end.
@@ -27,6 +28,7 @@ pub fn node_config(args: &NodeArgs) -> Result<borough_node::Config, Failure> {
 /// A data directory that cannot be used, or whatever ended the node.
 pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
+    borough_node::exit_on_panic();
     borough_node::run(config, shutdown).await.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
         RunError::Config(_) | RunError::Listen { .. } | RunError::Failed(_) => Failure::Failed(error.into()),

@@ -69,6 +69,10 @@ pub struct Config {
     pub placement: PlacementConfig,
     #[garde(dive)]
     pub limits: LimitsConfig,
+    /// Accept an outdated data directory. A flag only, so that it cannot be left behind in a file.
+    #[serde(skip)]
+    #[garde(skip)]
+    pub take_identity: bool,
 }
 
 /// Where replicas go. The settings of the node that leads the meta group count, so give all nodes the same.
@@ -177,6 +181,7 @@ impl Default for Config {
             raft: RaftConfig::default(),
             placement: PlacementConfig::default(),
             limits: LimitsConfig::default(),
+            take_identity: false,
         }
     }
 }
@@ -225,6 +230,11 @@ impl Default for LimitsConfig {
 }
 
 impl Config {
+    /// The `join` addresses without `own`: all nodes usually get the same list.
+    pub fn seeds_besides(&self, own: &str) -> Vec<String> {
+        self.join.iter().filter(|&seed| seed != own).cloned().collect()
+    }
+
     /// How connections to other nodes are made.
     pub fn channel(&self) -> ChannelSettings {
         let local_address = outbound_address(&self.outbound_address).unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! Only with the feature `crash-points`, which no build has that is not told so; else a place is nothing. A test arms a
 //! place by a file of its name in `crash-points` in the node's data directory, while the node runs. It is used up before
-//! the process ends, so that the next start goes past it.
+//! the process ends, so that the next start goes past it. A file named `PLACE.panic` makes the task panic instead.
 
 #[cfg(feature = "crash-points")]
 mod armed {
@@ -24,6 +24,7 @@ mod armed {
             tracing::error!(place, "crash point");
             let _ = raise(Signal::SIGKILL);
         }
+        assert!(std::fs::remove_file(dir.join(format!("{place}.panic"))).is_err(), "crash point {place}");
     }
 }
 

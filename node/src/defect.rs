@@ -26,6 +26,8 @@ pub enum Defect {
     IgnoreEpoch,
     /// Any other map replaces the one that the node has, also an older one (I6).
     OlderMaps,
+    /// A process started from a copied data directory replaces the live node (I11).
+    CopyWins,
 }
 
 #[cfg(feature = "defects")]
@@ -34,7 +36,7 @@ mod chosen {
 
     use super::Defect;
 
-    const ALL: [(&str, Defect); 10] = [
+    const ALL: [(&str, Defect); 11] = [
         ("answer-before-sync", Defect::AnswerBeforeSync),
         ("skip-directory-sync", Defect::SkipDirectorySync),
         ("read-without-quorum", Defect::ReadWithoutQuorum),
@@ -45,6 +47,7 @@ mod chosen {
         ("forget-staleness", Defect::ForgetStaleness),
         ("ignore-epoch", Defect::IgnoreEpoch),
         ("older-maps", Defect::OlderMaps),
+        ("copy-wins", Defect::CopyWins),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {

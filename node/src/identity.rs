@@ -7,7 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use borough_proto::NodeId;
+use borough_proto::{NodeId, wire};
 use serde::{Deserialize, Serialize};
 
 const LOCK: &str = "LOCK";
@@ -21,6 +21,13 @@ const RUNTIME: &str = "runtime.json";
 pub struct Identity {
     pub cluster_id: String,
     pub node: NodeId,
+}
+
+impl Identity {
+    /// A probe that names this node as the one that asks.
+    pub fn probe(&self) -> wire::Probe {
+        wire::Probe { cluster_id: self.cluster_id.clone(), node: self.node.get(), addr: String::new() }
+    }
 }
 
 /// Where the running node listens, for tools on the same machine.
@@ -97,7 +104,7 @@ impl DataDir {
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             self.error(format!(
-                "{IDENTITY} is damaged ({error}); restore it from the status document, or empty the directory to join anew"
+                "{IDENTITY} is damaged ({error}); restore it from the status document, or empty the directory to join as a new node"
             ))
         })
     }

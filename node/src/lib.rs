@@ -12,8 +12,10 @@ pub mod control;
 mod crash;
 mod defect;
 pub mod environment;
+pub mod fencing;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod health;
 pub mod identity;
 pub mod lifecycle;
 pub mod map;
@@ -31,4 +33,4 @@ pub mod wal;
 
 pub use config::Config;
 pub use environment::Environment;
-pub use lifecycle::{RunError, run, run_in};
+pub use lifecycle::{RunError, exit_on_panic, run, run_in};

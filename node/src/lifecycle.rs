@@ -1,4 +1,4 @@
-//! Start and stop: lock → identity → recover the log → open the engine → open the groups → bind → join → ready;
+//! Start and stop: lock → check the identity with the cluster → recover the log → open the engine → open the groups → bind → join → ready;
 //! and back: hand leaderships over → answer what is in flight → flush → exit.
 
 use std::sync::Arc;
@@ -8,23 +8,25 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::background::{housekeeping, join, map_sync, raft_timers, report};
+use crate::background::map_sync;
 use crate::config::Config;
-use crate::control::drive;
 use crate::crash;
 use crate::environment::{Environment, Incoming};
+use crate::fencing::Refusal;
 use crate::identity::{DataDir, DataDirError};
 use crate::node::{Advertised, Node};
-use crate::readiness;
 use crate::reorder;
 
 mod open;
+mod preflight;
 mod server;
 mod shutdown;
+mod supervise;
 
 pub(crate) use open::{build, open_stored};
 use server::{Serving, grpc, listen};
 use shutdown::{DRAIN_MAX, hand_over, stop};
+pub use supervise::exit_on_panic;
 
 /// Time limit for the shutdown after a failure.
 const STOP_AFTER_FAILURE_MAX: Duration = Duration::from_secs(20);
@@ -82,8 +84,11 @@ async fn serve(
     shutdown: &CancellationToken,
     incoming: Option<Incoming>,
 ) -> Result<(), RunError> {
+    if node.lost_writes.is_cancelled() {
+        return Err(node.dir.error(Refusal::LostWrites.to_string()).into());
+    }
     let opening = Instant::now();
-    let server: Serving = match incoming {
+    let mut server: Serving = match incoming {
         Some(incoming) => {
             let addr = node.config.advertise.clone();
             let _ = node.advertised.set(Advertised { addr, admin: String::new() });
@@ -93,40 +98,15 @@ async fn serve(
         None => listen(node).await?,
     };
     tracing::info!(ms = opening.elapsed().as_millis(), "opened");
-    node.tasks.spawn(map_sync::apply(Arc::clone(node)));
-    node.tasks.spawn(readiness::catch_up(Arc::clone(node)));
-    node.tasks.spawn(map_sync::watch(Arc::clone(node)));
-    node.tasks.spawn(report::run(Arc::clone(node)));
-    node.tasks.spawn(housekeeping::compact(Arc::clone(node)));
-    node.tasks.spawn(housekeeping::reclaim(Arc::clone(node)));
-    node.tasks.spawn(raft_timers::heartbeat_and_elect(Arc::clone(node)));
-    node.tasks.spawn(raft_timers::refresh_freshness(Arc::clone(node)));
-    node.tasks.spawn(drive::run(Arc::clone(node)));
-    let mut house = std::pin::pin!(housekeeping::run(Arc::clone(node)));
-    let mut engine = std::pin::pin!(housekeeping::watch_engine(Arc::clone(node)));
-    let mut joining = std::pin::pin!(join::join(Arc::clone(node)));
-    let mut server = server;
-    let mut join_pending = true;
-    loop {
-        tokio::select! {
-            result = &mut server => return result,
-            result = &mut house => return result.map_err(RunError::Failed),
-            result = &mut engine => return result.map_err(RunError::Failed),
-            result = &mut joining, if join_pending => {
-                join_pending = false;
-                result.map_err(RunError::Refused)?;
-            }
-            () = shutdown.cancelled(), if !node.leaving.load(Ordering::Relaxed) => {
-                node.leaving.store(true, Ordering::Relaxed);
-                break;
-            }
-            () = map_sync::removed(node) => {
-                tracing::info!("this node was removed from the cluster: stopping; its data directory can be deleted");
-                node.leaving.store(true, Ordering::Relaxed);
-                break;
-            }
+    tokio::select! {
+        result = &mut server => return result,
+        error = Box::pin(supervise::run(node)) => return Err(error),
+        () = shutdown.cancelled() => {}
+        () = map_sync::removed(node) => {
+            tracing::info!("this node was removed from the cluster: stopping; its data directory can be deleted");
         }
     }
+    node.leaving.store(true, Ordering::Relaxed);
     // The server goes on while leaderships are handed over.
     tokio::select! {
         () = hand_over(node) => {}

@@ -1,11 +1,12 @@
 //! The running node: what its services and loops share.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
+use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -15,6 +16,8 @@ use tokio_util::task::TaskTracker;
 use crate::cache::Cache;
 use crate::config::Config;
 use crate::crash;
+use crate::fencing::addresses::Addresses;
+use crate::fencing::{self, probe, runs};
 use crate::identity::{DataDir, Identity};
 use crate::map::MapCell;
 use crate::placement::catalog_machine::CatalogMachine;
@@ -29,7 +32,14 @@ pub struct Node {
     pub dir: DataDir,
     /// Replicas that the directory has held.
     pub registry: Registry,
-    pub identity: OnceLock<Identity>,
+    pub identity: Arc<OnceLock<Identity>>,
+    /// The runs of the data directory, ending with this one.
+    pub lineage: Lineage,
+    /// Cancelled when a leader proves that the directory lacks acknowledged writes. The node then exits.
+    pub lost_writes: CancellationToken,
+    pub addresses: Arc<Addresses>,
+    /// Peers that do not answer probes, with the address that was tried.
+    pub unreachable: Mutex<BTreeMap<NodeId, String>>,
     /// The address that others are told, once bound.
     pub advertised: OnceLock<Advertised>,
     pub map: MapCell,
@@ -65,6 +75,8 @@ pub struct Node {
     /// Held from the check of a call that changes operations until it is recorded, so that no two are checked against the
     /// same catalog.
     pub operating: tokio::sync::Mutex<()>,
+    /// Held by the meta leader from the last check of a registration until it is applied.
+    pub admitting: Arc<tokio::sync::Mutex<()>>,
     /// Held while replicas are opened and removed.
     pub reconciling: tokio::sync::Mutex<()>,
 }
@@ -81,6 +93,50 @@ impl Node {
         self.identity.get().map_or(NodeId(0), |identity| identity.node)
     }
 
+    /// `VERSION+RUN`, as the catalog records it.
+    pub fn version(&self) -> String {
+        format!("{}+{}", env!("CARGO_PKG_VERSION"), self.lineage.current())
+    }
+
+    /// Whether the map records this process as the holder of its identity.
+    pub fn is_admitted(&self) -> bool {
+        Run::recorded(&self.map.get(), self.node_id()) == Some(self.lineage.current())
+    }
+
+    /// Whether the map has this node at another address, where the original of a copy may still run.
+    pub fn has_moved(&self) -> bool {
+        let map = self.map.get();
+        map.node(self.node_id())
+            .zip(self.advertised.get())
+            .is_some_and(|(record, own)| record.addr != own.addr)
+    }
+
+    /// The addresses of the meta group and of the other replicas of this node's shards.
+    pub fn peer_addresses(&self) -> BTreeSet<String> {
+        let map = self.map.get();
+        probe::peers_of(&map, self.node_id())
+            .filter_map(|info| self.peers.address(NodeId(info.id)).ok())
+            .collect()
+    }
+
+    /// Compares the log with what a leader says it acknowledged, and raises [`Self::lost_writes`] if it has less.
+    pub fn check_acknowledged(&self, acknowledged: &wire::Acknowledged) {
+        if !fencing::is_enabled()
+            || self.lost_writes.is_cancelled()
+            || !fencing::lacks(&self.wal, &self.registry, acknowledged)
+        {
+            return;
+        }
+        let wire::Acknowledged { replica, term, index } = *acknowledged;
+        tracing::error!(replica, term, index, "the log lacks entries that this node acknowledged");
+        if !self.config.take_identity {
+            if let Err(error) = runs::mark_outdated(&self.dir, &self.lineage) {
+                tracing::error!(%error, "failed to mark the data directory as outdated");
+            }
+            self.lost_writes.cancel();
+        }
+    }
+
     /// What this node says of itself when it joins.
     pub fn join_request(&self, advertised: &Advertised) -> wire::JoinRequest {
         let identity = self.identity.get();
@@ -90,7 +146,8 @@ impl Node {
             addr: advertised.addr.clone(),
             admin_addr: advertised.admin.clone(),
             zone: self.config.zone.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: self.version(),
+            runs: self.lineage.to_string(),
             incarnation: self.dir.incarnation.clone(),
         }
     }

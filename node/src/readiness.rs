@@ -53,7 +53,7 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
             in_vain + asked.elapsed().min(LAG_MAX + RETRY)
         };
     }
-    tracing::warn!(%replica, "has no leader, or no vote: the node is ready without it");
+    tracing::warn!(%replica, "replica did not catch up in time (no leader, or still a learner); the node is ready without it");
 }
 
 /// Whether the replica is still moving in, as far as the map knows.

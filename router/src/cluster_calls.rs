@@ -7,10 +7,10 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::wire::{self, cluster_client::ClusterClient};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use wire::operate_reply::Result as OperateResult;
 use wire::operate_request::Call;
@@ -40,8 +40,9 @@ impl ClusterCalls {
     /// # Errors
     /// 503 when no node answers.
     pub async fn status(&self, deadline: Instant) -> Result<wire::StatusReply, Refusal> {
-        let call =
-            async |mut client: ClusterClient<Channel>| client.status(wire::StatusRequest::default()).await;
+        let call = async |mut client: ClusterClient<FencedChannel>| {
+            client.status(wire::StatusRequest::default()).await
+        };
         self.call(false, deadline, call).await
     }
 
@@ -55,7 +56,8 @@ impl ClusterCalls {
         deadline: Instant,
     ) -> Result<wire::PutCollectionReply, Refusal> {
         let request = wire::PutCollectionRequest { collection: Some(info) };
-        let call = async |mut client: ClusterClient<Channel>| client.put_collection(request.clone()).await;
+        let call =
+            async |mut client: ClusterClient<FencedChannel>| client.put_collection(request.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -69,7 +71,8 @@ impl ClusterCalls {
         deadline: Instant,
     ) -> Result<wire::DeleteCollectionReply, Refusal> {
         let request = wire::DeleteCollectionRequest { name: name.to_owned() };
-        let call = async |mut client: ClusterClient<Channel>| client.delete_collection(request.clone()).await;
+        let call =
+            async |mut client: ClusterClient<FencedChannel>| client.delete_collection(request.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -81,7 +84,7 @@ impl ClusterCalls {
         let changes =
             !matches!(call, Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }));
         let request = wire::OperateRequest { forwarded: false, call: Some(call) };
-        let ask = async |mut client: ClusterClient<Channel>| client.operate(request).await;
+        let ask = async |mut client: ClusterClient<FencedChannel>| client.operate(request).await;
         let reply = self.call(changes, deadline, ask).await?;
         let kind = match reply.result() {
             OperateResult::NotFound => ProblemType::NotFound,
@@ -96,7 +99,7 @@ impl ClusterCalls {
         &self,
         changes: bool,
         deadline: Instant,
-        call: impl Fn(ClusterClient<Channel>) -> F,
+        call: impl Fn(ClusterClient<FencedChannel>) -> F,
     ) -> Result<T, Refusal>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -114,6 +117,7 @@ impl ClusterCalls {
                 match self.channel.lazy(addr) {
                     Err(error) => last = error.to_string(),
                     Ok(channel) => {
+                        let channel = Headers::to_address(&self.forwarder.watch().map(), addr).on(channel);
                         let until = deadline.min(Instant::now() + ATTEMPT);
                         match tokio::time::timeout_at(until, call(cluster_client(channel))).await {
                             Ok(Ok(reply)) => {

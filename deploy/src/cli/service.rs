@@ -58,6 +58,9 @@ pub struct NodeArgs {
     /// Storage engine, `sled` or `fjall`
     #[arg(long)]
     pub engine: Option<String>,
+    /// Accept an outdated data directory, for one start. Only for restoring a whole cluster from disk snapshots: later writes may be lost
+    #[arg(long)]
+    pub take_identity: bool,
     #[command(flatten)]
     pub common: ServiceArgs,
 }

@@ -10,6 +10,7 @@ mod client;
 mod defects;
 mod elastic;
 mod growth;
+mod identity;
 mod moves;
 mod node_kills;
 mod preload;

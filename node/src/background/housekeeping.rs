@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::join::taken_over;
 use super::ticker;
 use crate::node::Node;
 use crate::shard::sweep::sweep;
@@ -19,14 +18,12 @@ const COMPACT_EVERY: Duration = Duration::from_millis(100);
 /// Why the node must end: a group that stopped by itself cannot be trusted to go on.
 pub async fn run(node: Arc<Node>) -> Result<(), String> {
     let mut ticks = ticker(HOUSEKEEPING_EVERY);
-    let mut registered = false;
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             () = node.stop.cancelled() => return Ok(()),
         }
         check_disk(&node);
-        taken_over(&node, &mut registered)?;
         if let Some((group, failure)) = node.groups.failure() {
             if node.stop.is_cancelled() {
                 return Ok(());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::exchange::fence::{Headers, check_sender};
 use borough_proto::{ClusterMap, NodeId, wire};
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -109,9 +110,15 @@ pub async fn watch(node: Arc<Node>) {
 
 async fn follow(node: &Arc<Node>, address: &str) {
     let Ok(mut client) = node.peers.cluster_client(address) else { return };
+    let Some(identity) = node.identity.get() else { return };
     let held = node.map.get();
-    let request = wire::WatchRequest { epoch: held.epoch(), cluster_id: held.cluster_id().to_owned() };
+    let request = wire::WatchRequest { epoch: held.epoch(), cluster_id: identity.cluster_id.clone() };
+    let request = node.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
     let Ok(Ok(updates)) = tokio::time::timeout(CALL_MAX, client.watch(request)).await else { return };
+    if let Err(status) = check_sender(updates.metadata(), &held) {
+        tracing::debug!(%address, reason = status.message(), "ignoring the cluster map of this address");
+        return;
+    }
     let mut updates = updates.into_inner();
     // What the sender of this stream holds; the node's own map may be newer from elsewhere.
     let mut theirs = ClusterMap::default();

@@ -3,6 +3,7 @@
 pub mod housekeeping;
 pub mod join;
 pub mod map_sync;
+pub mod peer_watch;
 pub mod raft_timers;
 pub mod report;
 

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 use super::ticker;
 use crate::node::Node;
 
+/// After this long without a meta leader, shards of a node at its recorded address elect without admission.
+const ADMISSION_WAIT: Duration = Duration::from_secs(5);
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Between candidates of one group, so that the first has won before the second asks.
 const ELECTION_RANK_PAUSE: Duration = Duration::from_millis(120);
@@ -18,6 +20,7 @@ const PROOF_EVERY: Duration = Duration::from_secs(1);
 /// Raft's clock, one for all groups: heartbeats of those led here, elections where a leader has fallen silent.
 pub async fn heartbeat_and_elect(node: Arc<Node>) {
     let raft = &node.config.raft;
+    let (started, mut admitted) = (Instant::now(), false);
     // As many as there are in an election timeout, and one for the answer.
     let answers_due = raft.election_timeout_max.div_duration_f64(raft.heartbeat).ceil() as u32 + 1;
     let mut heartbeats = tokio::time::interval(raft.heartbeat);
@@ -37,7 +40,12 @@ pub async fn heartbeat_and_elect(node: Arc<Node>) {
             _ = checks.tick() => {
                 if !node.leaving.load(Ordering::Relaxed) {
                     let disk_full = node.disk_full.load(Ordering::Relaxed);
-                    for group in node.groups.all() {
+                    admitted = admitted
+                        || node.is_admitted()
+                        || (started.elapsed() >= ADMISSION_WAIT && !node.has_moved());
+                    // A copy must not elect itself (I11). The meta group is exempt: admission needs its leader.
+                    let groups = node.groups.all().into_iter();
+                    for group in groups.filter(|group| admitted || group.group.shard().is_none()) {
                         group.elect_if_silent(raft.election_timeout_max, ELECTION_RANK_PAUSE, disk_full).await;
                     }
                 }

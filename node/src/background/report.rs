@@ -36,6 +36,10 @@ pub async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
             () = node.stop.cancelled() => return,
         }
+        if !node.ready.load(Ordering::Relaxed) {
+            // Placement waits for a node's first report, so that one should not be a full period late.
+            ticks.reset_after(REPORT_EVERY / 5);
+        }
         if node.identity.get().is_none() {
             continue;
         }
@@ -59,6 +63,10 @@ struct Heard {
 }
 
 async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Heard) {
+    // Until it is admitted at its new address, this process may be a copy and must not speak for the node.
+    if node.has_moved() {
+        return;
+    }
     let map = node.map.get();
     let members = map
         .meta()
@@ -75,7 +83,7 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
         let reply = if target == node.node_id() {
             take_report(node, report.clone())
         } else {
-            let client = node.peers.address(target).and_then(|addr| node.peers.cluster_client(&addr));
+            let client = node.peers.client(target);
             let Ok(mut client) = client else { continue };
             match tokio::time::timeout(REPORT_EVERY * 2, client.report(report.clone())).await {
                 Ok(Ok(reply)) => reply.into_inner(),
@@ -145,7 +153,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         cache_bytes: node.cache.bytes(),
         cache_hit_ratio: node.cache.hit_ratio(),
         replicas: replicas.collect(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: node.version(),
         leaving: node.leaving.load(Ordering::Relaxed),
         silences: node.observed.lock().told(),
     }

@@ -46,7 +46,7 @@ async fn check_seeds(node: &Node, sure: bool) -> Result<(), Status> {
     let deadline = Instant::now() + PATIENCE;
     for seed in node.config.join.iter().filter(|&seed| *seed != own) {
         loop {
-            let Some(wire::InitReply { cluster_id, creating }) = ask_seed(node, seed, &own).await else {
+            let Some(wire::InitReply { cluster_id, creating, .. }) = ask_seed(node, seed, &own).await else {
                 if !sure {
                     break;
                 }
@@ -130,7 +130,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
             cluster_id: cluster_id.clone(),
             shards: request.shards,
             replicas: request.replicas,
-            node: Some(node.join_request(advertised)),
+            node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),
             meta_replica: FIRST_META_REPLICA.get(),
         })),
     };

@@ -313,7 +313,7 @@ async fn ask_leader(
         let reply = if candidate == node.node_id() {
             reconfigure(node, request.clone()).await
         } else {
-            let client = node.peers.address(candidate).and_then(|addr| node.peers.cluster_client(&addr));
+            let client = node.peers.client(candidate);
             let mut client = client.map_err(|error| error.to_string())?;
             match client.reconfigure(request.clone()).await {
                 Ok(reply) => reply.into_inner(),

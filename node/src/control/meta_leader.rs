@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
+use super::admission;
 use crate::node::Node;
 use crate::raft::{Group, ProposeError, Reply, proposal};
 
@@ -21,7 +22,7 @@ const CONFIRM_MAX: Duration = Duration::from_millis(500);
 /// Who is asked.
 pub enum Target {
     Local,
-    Remote(ClusterClient<Channel>),
+    Remote(Box<ClusterClient<FencedChannel>>),
 }
 
 /// What a member of the meta group answered.
@@ -63,9 +64,9 @@ where
             let target = if candidate == node.node_id() {
                 Target::Local
             } else {
-                let client = node.peers.address(candidate).and_then(|addr| node.peers.cluster_client(&addr));
+                let client = node.peers.client(candidate);
                 match client {
-                    Ok(client) => Target::Remote(client),
+                    Ok(client) => Target::Remote(Box::new(client)),
                     Err(_) => continue,
                 }
             };
@@ -135,6 +136,12 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
         leader_node: leader.map_or(0, NodeId::get),
     };
     let Some(meta) = node.meta() else { return elsewhere(None) };
+    if let Some(wire::catalog_command::Change::Join(join)) = &command.change {
+        return match admission::register(node, Arc::clone(&meta), join.clone()).await {
+            Some(reply) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
+            None => elsewhere(meta.leader_node()),
+        };
+    }
     match meta.propose(proposal(command)).await {
         Ok((_, Reply::Catalog(reply))) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
         Ok((_, Reply::None | Reply::Shard(_) | Reply::Undecodable)) | Err(ProposeError::Unknown(_)) => {

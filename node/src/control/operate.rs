@@ -11,6 +11,7 @@ use wire::catalog_command::Change;
 use wire::operate_reply::Result as Kind;
 use wire::operate_request::Call;
 
+use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
 use crate::clock::now_ms;
 use crate::crash;
@@ -23,8 +24,6 @@ use crate::placement::progress::{rebalance_plan, status};
 
 /// Between two looks at who has reported.
 const HEAR_EVERY: Duration = Duration::from_millis(20);
-/// Who is up has reported to a new leader by then: two reports' time.
-pub const REPORTS_DUE: Duration = Duration::from_secs(1);
 
 fn refused(result: Kind, why: impl Into<String>) -> wire::OperateReply {
     wire::OperateReply { result: result.into(), refused: why.into(), ..Default::default() }

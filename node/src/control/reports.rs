@@ -3,8 +3,9 @@
 use borough_proto::{NodeId, http_api, wire};
 use tonic::Status;
 
+use super::admission::REPORTS_DUE;
 use super::meta_leader;
-use super::operate::{REPORTS_DUE, hear_all};
+use super::operate::hear_all;
 use crate::node::Node;
 use crate::placement::status;
 

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::RunError;
+use super::{RunError, preflight};
 use crate::cache::Cache;
 use crate::config::Config;
 use crate::environment::Environment;
-use crate::identity::DataDir;
+use crate::fencing::addresses::Addresses;
+use crate::fencing::runs;
+use crate::identity::{DataDir, Identity};
 use crate::map::{self, MapCell};
 use crate::node::Node;
 use crate::placement::catalog_machine::CatalogMachine;
@@ -48,6 +51,12 @@ pub(crate) async fn build(
             format!("node {} was removed from the cluster; start it with an empty directory", record.id);
         return Err(dir.error(detail).into());
     }
+    let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
+    let lineage = runs::next(&dir, admitted, config.take_identity)?;
+    let channel = ChannelSettings { connector: environment.connector, ..config.channel() };
+    let survey = preflight::check(&config, channel, identity.as_ref(), &lineage, &stored).await;
+    let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
+    runs::store(&dir, &lineage)?;
     let registry = Registry::open(&dir)?;
     let mut options = Options::from(&config.log);
     options.driver = environment.log;
@@ -62,11 +71,30 @@ pub(crate) async fn build(
     if let Some(opened) = environment.on_engine {
         opened(Arc::clone(&engine));
     }
+    let node = assemble(config, channel, Opened { dir, identity, lineage, registry, wal, engine })?;
+    node.map.offer(Arc::clone(&stored));
+    survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&stored, peer, addr));
+    survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
+    Ok(node)
+}
+
+/// The contents of a data directory.
+struct Opened {
+    dir: DataDir,
+    identity: Option<Identity>,
+    lineage: Lineage,
+    registry: Registry,
+    wal: Wal,
+    engine: Arc<dyn Engine>,
+}
+
+fn assemble(config: Config, channel: ChannelSettings, opened: Opened) -> Result<Arc<Node>, RunError> {
+    let Opened { dir, identity, lineage, registry, wal, engine } = opened;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let map = MapCell::default();
-    map.offer(stored);
-    let channel = ChannelSettings { connector: environment.connector, ..config.channel() };
-    let peers = Peers::new(Arc::new(map.clone()), channel, tasks.clone(), stop.clone());
+    let identity = Arc::new(identity.map_or_else(OnceLock::new, OnceLock::from));
+    let addresses = Arc::new(Addresses::new(map.clone(), Arc::clone(&identity), lineage.clone()));
+    let peers = Peers::new(Arc::clone(&addresses) as _, channel, tasks.clone(), stop.clone());
     let groups = Groups::new(&config, wal.clone(), engine, Arc::clone(&peers)).map_err(RunError::Config)?;
     Ok(Arc::new(Node {
         cache: Arc::new(Cache::new(config.cache_bytes)),
@@ -79,7 +107,11 @@ pub(crate) async fn build(
         config,
         dir,
         registry,
-        identity: identity.map_or_else(OnceLock::new, OnceLock::from),
+        identity,
+        lineage,
+        lost_writes: CancellationToken::new(),
+        addresses,
+        unreachable: Mutex::default(),
         advertised: OnceLock::new(),
         map,
         groups,
@@ -99,6 +131,7 @@ pub(crate) async fn build(
         creating: AtomicBool::new(false),
         initialising: tokio::sync::Mutex::default(),
         operating: tokio::sync::Mutex::default(),
+        admitting: Arc::default(),
         reconciling: tokio::sync::Mutex::default(),
     }))
 }

@@ -21,6 +21,7 @@ use crate::node::{Advertised, Node};
 use crate::rpc::admin;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
+use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
 
 pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
@@ -89,6 +90,7 @@ where
         .initial_connection_window_size(16 << 20)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
         .add_service(data)
         .add_service(raft)
         .add_service(cluster)

@@ -3,19 +3,40 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::wire;
 use tokio::time::Instant;
 
 use crate::background::report;
+use crate::fencing::probe;
 use crate::node::Node;
 
 /// How long a leaving node waits for others to take over what it leads.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+const RETRY: Duration = Duration::from_millis(100);
 /// How long it then waits for requests in flight.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Gives every leadership to the follower that is furthest, so that nobody waits for an election.
 pub(super) async fn hand_over(node: &Arc<Node>) {
     tracing::info!("stopping: transferring leadership");
+    tokio::select! {
+        () = transfer_all(node) => {}
+        () = all_peers_leaving(node) => {}
+    }
+}
+
+/// Returns when no peer could take over, as when a whole cluster is stopped at once.
+async fn all_peers_leaving(node: &Node) {
+    loop {
+        tokio::time::sleep(RETRY).await;
+        let answers = probe::ask_all(&node.peers, node.peer_addresses(), &wire::Probe::default()).await;
+        if answers.values().all(|answer| answer.probe.as_ref().is_some_and(|peer| peer.leaving)) {
+            return;
+        }
+    }
+}
+
+async fn transfer_all(node: &Arc<Node>) {
     report::report_leaving(node).await;
     let deadline = Instant::now() + HAND_OVER_MAX;
     loop {
@@ -32,7 +53,7 @@ pub(super) async fn hand_over(node: &Arc<Node>) {
         if !waiting || Instant::now() >= deadline {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(RETRY).await;
     }
 }
 

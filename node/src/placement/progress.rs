@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use borough_proto::http_api::{MoveStatus, OperationStatus, PlannedNode, PlannedShare, RebalancePlan};
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId};
-use wire::operate_reply::Result as Kind;
 
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::observe::Observed;

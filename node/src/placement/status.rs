@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{CacheStatus, ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
 use borough_proto::{NodeId, ShardId, wire};
 
@@ -77,7 +78,7 @@ fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leader
         addr: info.addr.clone(),
         admin_addr: info.admin_addr.clone(),
         zone: info.zone.clone(),
-        version: info.version.clone(),
+        version: Run::split_version(&info.version).0.to_owned(),
         state: state.to_owned(),
         replicas,
         leaders,

@@ -49,6 +49,11 @@ impl Contact {
         times.heard > times.opened
     }
 
+    /// When a leader was last heard, or else when the replica was opened.
+    pub fn last_heard(&self) -> Instant {
+        self.0.lock().heard
+    }
+
     /// This replica leads.
     pub fn leads(&self, now: Instant) {
         let mut times = self.0.lock();

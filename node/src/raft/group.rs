@@ -20,6 +20,7 @@ use super::state_machine::{ReplicaState, SnapshotData, StateMachine};
 use super::types::{Member, Proposal, Reply, SnapshotMeta, TypeConfig, Vote, parts};
 use crate::defect::{self, Defect};
 
+mod health;
 mod members;
 mod messages;
 mod reads;

@@ -49,9 +49,9 @@ pub enum OpenError {
     Store { replica: ReplicaId, source: StoreError },
     #[error("raft of {replica}: {detail}")]
     Raft { replica: ReplicaId, detail: String },
-    #[error("the log's note of {replica} is not of this build")]
+    #[error("unsupported replica metadata version in the log ({replica})")]
     Note { replica: ReplicaId },
-    #[error("note that {replica} is here: {source}")]
+    #[error("register {replica} in the data directory: {source}")]
     Registry { replica: ReplicaId, source: DataDirError },
 }
 
@@ -130,6 +130,8 @@ impl Groups {
             // A leader that restarts must win an election before it leads again. Its engine is behind what it had
             // committed, its commit position was never fsynced, and nothing else would tell it so: it would serve stale reads.
             enable_leader_restore: Some(false),
+            // A follower that lost entries is told so first (see `network`). If it stays, it is sent them again.
+            allow_log_reversion: Some(true),
             // What is kept is decided in bytes: see `compact`.
             max_in_snapshot_log_to_keep: u64::MAX,
             // The transfer bounds itself; this is only the outer limit.
@@ -191,7 +193,7 @@ impl Groups {
             // A running replica looks after its own: what is not current may be a snapshot that is on its way in.
             let running = self.replica(space.replica).is_some();
             if !current && !running {
-                tracing::info!(%space, "removing a space that no replica uses");
+                tracing::info!(%space, "removing unused replica storage");
                 self.engine.drop_space(space).map_err(store)?;
             }
         }
@@ -247,6 +249,7 @@ impl Groups {
             state: Arc::clone(&state),
             snapshots: Arc::clone(&self.sender),
             commits: Arc::clone(&self.commits),
+            acknowledged: HashMap::new(),
         };
         let raft = Raft::new(
             replica.get(),
@@ -331,9 +334,9 @@ impl Groups {
                 tokio::time::timeout(FLUSH_MAX, group.compact(self.purge_after_bytes / keep_parts));
             match flushing.await {
                 Ok(Ok(())) => continue,
-                Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log was not compacted"),
+                Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log compaction failed"),
                 Err(_) => {
-                    tracing::warn!(group = %group.group, "flushing the engine takes long; the log is kept meanwhile")
+                    tracing::warn!(group = %group.group, "the engine flush is slow; postponing log compaction")
                 }
             }
             if keep_parts == KEEP_PARTS_RESTING

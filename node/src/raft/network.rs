@@ -5,6 +5,7 @@
 //!
 //! A new replica gets the log that there was when it came at the pace of snapshots: it is the same traffic on another way.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use openraft::raft::{
 };
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::raft_frame::Body;
 
@@ -35,12 +37,17 @@ use super::types::{
 /// Between two attempts to send a snapshot.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 
+/// The leader's term and the highest index that a follower has acknowledged in it.
+type HighWater = Arc<Mutex<Option<(u64, u64)>>>;
+
 /// Makes the connections of one replica.
 pub struct NetworkFactory {
     pub peers: Arc<Peers>,
     pub state: Arc<ReplicaState>,
     pub snapshots: Arc<SnapshotSender>,
     pub commits: Arc<Commits>,
+    /// By follower; shared by its replication and heartbeat connections.
+    pub acknowledged: HashMap<u64, HighWater>,
 }
 
 /// From one replica to one other of its group.
@@ -49,6 +56,7 @@ pub struct Network {
     state: Arc<ReplicaState>,
     snapshots: Arc<SnapshotSender>,
     commits: Arc<Commits>,
+    acknowledged: HighWater,
     group: GroupId,
     from: ReplicaId,
     to: ReplicaId,
@@ -74,7 +82,9 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Network {
+        self.acknowledged.retain(|&replica, mark| replica == target || Arc::strong_count(mark) > 1);
         Network {
+            acknowledged: Arc::clone(self.acknowledged.entry(target).or_default()),
             peers: Arc::clone(&self.peers),
             state: Arc::clone(&self.state),
             snapshots: Arc::clone(&self.snapshots),
@@ -96,7 +106,7 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> Unreachable<TypeCo
 fn unexpected(body: Option<&Body>) -> RPCError<TypeConfig> {
     let detail = match body {
         Some(Body::Refused(reason)) => format!("refused: {reason}"),
-        _ => "an answer of another kind".to_owned(),
+        _ => "unexpected reply type".to_owned(),
     };
     RPCError::Unreachable(Unreachable::new(&AnyError::error(detail)))
 }
@@ -121,6 +131,16 @@ impl Network {
             .await
             .map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         answer.body.ok_or_else(|| unexpected(None))
+    }
+
+    /// Tells the follower that it rejected a position it had acknowledged (I11). Raft sees the conflict only
+    /// afterwards: it would send the entries again and so remove the evidence.
+    async fn report_lost_entries(&self, term: u64, index: u64) -> Result<(), RPCError<TypeConfig>> {
+        tracing::warn!(group = %self.group, node = self.node.get(), index, "a follower lost log entries that it had acknowledged");
+        self.call(Body::Acknowledged(wire::Acknowledged { replica: self.to.get(), term, index }), STALL)
+            .await?;
+        *self.acknowledged.lock() = None;
+        Ok(())
     }
 
     /// What is committed is told when there is occasion; a leader that keeps silent tells nothing.
@@ -293,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if *self.state.deaf.borrow() {
-            let silent = AnyError::error("no quorum answers this leader, which keeps silent");
+            let silent = AnyError::error("the leader lost contact with its quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&silent)));
         }
         let word = (!rpc.entries.is_empty()).then(|| self.commits.overtaken(self.node, self.to));
@@ -314,6 +334,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // which keeps it busier still; one that is gone fails them all at once.
         let patience = if entries.is_empty() { option.soft_ttl() } else { STALL };
         let request = append_request(&rpc, entries);
+        let term = rpc.vote.leader_id.term;
+        // Read before sending: replies can overtake each other, so a later acknowledgement proves nothing.
+        let acknowledged = *self.acknowledged.lock();
         match self.call(Body::Append(request), patience).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
@@ -322,6 +345,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 }
                 if newcomer {
                     self.arrived(bytes, paced);
+                }
+                if reply.kind() == Kind::Success {
+                    let mut mark = self.acknowledged.lock();
+                    *mark = (*mark).max(sent.or(rpc.prev_log_id).map(|last| (term, last.index)));
+                } else if reply.kind() == Kind::Conflict
+                    && let Some((_, index)) = acknowledged.filter(|(of, _)| *of == term)
+                    && rpc.prev_log_id.is_some_and(|previous| previous.index <= index)
+                {
+                    Box::pin(self.report_lost_entries(term, index)).await?;
                 }
                 match reply.kind() {
                     // The rest is sent when it is asked for.
@@ -394,7 +426,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 Ok(vote) => return Ok(SnapshotResponse::new(vote)),
                 Err(error) => error,
             };
-            tracing::warn!(group = %self.group, to = %self.to, error = %error, "snapshot was not sent");
+            tracing::warn!(group = %self.group, to = %self.to, error = %error, "failed to send a snapshot");
             // Raft tries again for as long as the other one is away, or refuses.
             tokio::time::sleep(SNAPSHOT_PAUSE).await;
             Err(StreamingError::Unreachable(unreachable(&error)))

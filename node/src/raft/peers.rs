@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::mux::{CallError, Limits, Mux, Protocol, Requests};
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::cluster_client::ClusterClient;
@@ -67,6 +68,11 @@ impl Protocol for RaftProtocol {
 pub trait AddressBook: Send + Sync + 'static {
     /// The gRPC address of `node`, `host:port`.
     fn address(&self, node: NodeId) -> Option<String>;
+
+    /// The fencing headers for calls to `node`.
+    fn headers(&self, _node: NodeId) -> Headers {
+        Headers::default()
+    }
 }
 
 /// All peers of this node.
@@ -97,9 +103,9 @@ struct Retry {
 pub enum PeerError {
     #[error("{0} is not in the cluster map")]
     Unknown(NodeId),
-    #[error("{node} at {addr:?} is not an address")]
+    #[error("{node} has an invalid address: {addr:?}")]
     Address { node: NodeId, addr: String },
-    #[error("{0} is away; the next attempt waits")]
+    #[error("{0} is unreachable; waiting to reconnect")]
     Away(NodeId),
     #[error("call {node}: {source}")]
     Call { node: NodeId, source: CallError },
@@ -131,11 +137,24 @@ impl Peers {
         }))
     }
 
-    /// A channel to `addr` that all cluster calls share.
+    /// A client for `node`. Any other process at its address refuses the calls.
+    ///
+    /// # Errors
+    /// [`PeerError`] when the node has no usable address.
+    pub fn client(&self, node: NodeId) -> Result<ClusterClient<FencedChannel>, PeerError> {
+        let channel = self.shared_channel(&self.address(node)?)?;
+        Ok(cluster_client(self.book.headers(node).on(channel)))
+    }
+
+    /// A client for whichever process listens at `addr`.
     ///
     /// # Errors
     /// [`PeerError::Address`] for what is no `host:port`.
     pub fn cluster_client(&self, addr: &str) -> Result<ClusterClient<Channel>, PeerError> {
+        self.shared_channel(addr).map(cluster_client)
+    }
+
+    fn shared_channel(&self, addr: &str) -> Result<Channel, PeerError> {
         let mut channels = self.channels.lock();
         let channel = match channels.get(addr) {
             Some(channel) => channel.clone(),
@@ -146,7 +165,7 @@ impl Peers {
                 channel
             }
         };
-        Ok(cluster_client(channel))
+        Ok(channel)
     }
 
     /// The gRPC address of `node`.
@@ -161,9 +180,10 @@ impl Peers {
     ///
     /// # Errors
     /// [`PeerError`] when the node's address is not known.
-    pub fn channel(&self, node: NodeId) -> Result<Channel, PeerError> {
+    pub fn channel(&self, node: NodeId) -> Result<FencedChannel, PeerError> {
         let addr = self.address(node)?;
-        self.settings.lazy(&addr).map_err(|_| PeerError::Address { node, addr })
+        let channel = self.settings.lazy(&addr).map_err(|_| PeerError::Address { node, addr })?;
+        Ok(self.book.headers(node).on(channel))
     }
 
     /// Sends one frame and waits for its answer.

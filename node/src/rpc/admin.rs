@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
@@ -10,12 +11,18 @@ use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
 
 use super::replicas;
+use crate::health;
 use crate::node::Node;
+
+const READY: &str = "ready";
+/// Shards can serve while the meta group is down, so readiness waits only this long for registration.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 struct Admin {
     node: Arc<Node>,
     metrics: PrometheusHandle,
+    started: Instant,
 }
 
 /// `/livez` never depends on others; `/readyz` is true once the node can serve and has caught up.
@@ -24,7 +31,7 @@ pub fn routes(node: Arc<Node>, metrics: PrometheusHandle) -> Router {
         .route("/livez", get(|| async { "live\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(render))
-        .with_state(Admin { node: Arc::clone(&node), metrics })
+        .with_state(Admin { node: Arc::clone(&node), metrics, started: Instant::now() })
         .merge(replicas::routes(node))
 }
 
@@ -40,10 +47,16 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
         "the node is starting"
     } else if behind > 0 {
         &catching_up
+    } else if !node.is_admitted() && admin.started.elapsed() < REGISTRATION_WAIT {
+        "the node is registering with the cluster"
     } else {
-        return (StatusCode::OK, "ready\n".to_owned());
+        READY
     };
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+    // Warnings leave the status alone: when a quorum is lost, restarting the survivors would not help.
+    let status = if reason == READY { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let warnings: String =
+        health::warnings(node).iter().map(|warning| format!("warning: {warning}\n")).collect();
+    (status, format!("{reason}\n{warnings}"))
 }
 
 async fn render(State(admin): State<Admin>) -> String {

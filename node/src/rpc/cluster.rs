@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::exchange::fence::Headers;
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::Stream;
 use tokio::time::Instant;
@@ -54,10 +55,11 @@ impl wire::cluster_server::Cluster for ClusterService {
             return Ok(Response::new(wire::InitReply {
                 cluster_id: cluster_id.unwrap_or_default(),
                 creating: own.map(|own| own.addr.clone()).unwrap_or_default(),
+                probe: request.probe.map(|probe| super::fence::answer_probe(node, &probe)),
             }));
         }
         let cluster_id = init(node, &request).await?;
-        Ok(Response::new(wire::InitReply { cluster_id, creating: String::new() }))
+        Ok(Response::new(wire::InitReply { cluster_id, ..Default::default() }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -96,7 +98,10 @@ impl wire::cluster_server::Cluster for ClusterService {
             let update = watching.next().await?;
             Some((Ok(update), watching))
         });
-        Ok(Response::new(Box::pin(updates)))
+        let mut response = Response::<Self::WatchStream>::new(Box::pin(updates));
+        // The watcher checks this, so that it never adopts the map of a copied cluster.
+        self.0.addresses.signed(Headers::default()).write(response.metadata_mut());
+        Ok(response)
     }
 
     async fn put_collection(

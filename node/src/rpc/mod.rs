@@ -3,5 +3,6 @@
 pub mod admin;
 pub mod cluster;
 pub mod data;
+pub mod fence;
 pub mod raft;
 mod replicas;

@@ -37,7 +37,14 @@ impl wire::raft_server::Raft for RaftService {
         let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
         let node = Arc::clone(&self.0);
         let tasks = node.tasks.clone();
-        tasks.spawn(receive(node, request.into_inner(), sender));
+        let (metadata, _, frames) = request.into_parts();
+        tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = super::fence::sender_superseded(&node, &metadata) => {}
+                () = receive(Arc::clone(&node), frames, sender) => {}
+            }
+        });
         Ok(Response::new(Box::pin(packed(receiver))))
     }
 
@@ -133,6 +140,10 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     if let Some(Body::Confirm(request)) = &frame.body {
         let body = Some(Body::ConfirmReply(node.groups.confirm(request)));
         return wire::RaftFrame { call, body, ..Default::default() };
+    }
+    if let Some(Body::Acknowledged(acknowledged)) = &frame.body {
+        node.check_acknowledged(acknowledged);
+        return wire::RaftFrame { from: to, to: from, ..frame };
     }
     // Replica ids are never reused: a frame for another replica of the group is not ours to answer.
     let body = match node.groups.replica(ReplicaId(to)) {

@@ -37,6 +37,7 @@ pub use self::sled::SledEngine;
 pub use self::snapshot::{PointInTime, VersionedSpace};
 #[cfg(test)]
 pub(crate) use self::tests::StopOnDrop;
+pub(crate) use damage::is_panic_contained;
 
 /// One replica's data. A snapshot is installed into the next generation, which then replaces the
 /// current one at once, so a crash in between leaves one of them whole.

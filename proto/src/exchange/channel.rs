@@ -122,8 +122,14 @@ pub fn data_client(channel: Channel) -> crate::wire::data_client::DataClient<Cha
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Limits of a cluster client's messages.
-pub fn cluster_client(channel: Channel) -> crate::wire::cluster_client::ClusterClient<Channel> {
+/// A cluster client with Borough's message size limits, over a plain or a fenced channel.
+pub fn cluster_client<T>(channel: T) -> crate::wire::cluster_client::ClusterClient<T>
+where
+    T: tonic::client::GrpcService<tonic::body::Body>,
+    T::ResponseBody: tonic::codegen::Body<Data = bytes::Bytes, Error: Into<tonic::codegen::StdError> + Send>
+        + Send
+        + 'static,
+{
     crate::wire::cluster_client::ClusterClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)

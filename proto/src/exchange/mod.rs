@@ -7,6 +7,7 @@
 pub mod backoff;
 pub mod channel;
 mod data;
+pub mod fence;
 pub mod forward;
 pub mod mux;
 pub mod pool;

@@ -21,6 +21,7 @@ use tracing::{debug, info};
 use super::DataProtocol;
 use super::backoff::Backoff;
 use super::channel::{ChannelSettings, data_client};
+use super::fence::Headers;
 use super::mux::{Answers, CallError, Ended, Limits, Mux};
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
@@ -94,6 +95,8 @@ impl Calls {
 struct Peer {
     addr: String,
     settings: PoolSettings,
+    /// Names the node, so that another process at its address refuses the stream.
+    headers: ArcSwap<Headers>,
     /// Set while calls may use it.
     current: ArcSwapOption<Mux<DataProtocol>>,
     state: Mutex<PeerState>,
@@ -129,6 +132,7 @@ impl Pool {
             (id, kept.unwrap_or_else(|| self.peer(&node.addr)))
         });
         let peers: HashMap<NodeId, Arc<Peer>> = peers.collect();
+        peers.iter().for_each(|(&id, peer)| peer.headers.store(Arc::new(Headers::to_node(map, id))));
         let peers = Arc::new(peers);
         self.peers.store(Arc::clone(&peers));
         for (id, peer) in old.iter() {
@@ -142,6 +146,7 @@ impl Pool {
         Arc::new(Peer {
             addr: addr.to_owned(),
             settings: self.settings,
+            headers: ArcSwap::default(),
             current: ArcSwapOption::empty(),
             state: Mutex::default(),
             tracker: self.tracker.clone(),
@@ -235,6 +240,7 @@ impl Peer {
         let patience = self.settings.channel.connect_timeout;
         let peer = Arc::clone(self);
         let (mux, run) = Mux::new(self.settings.mux, async move |requests| {
+            let requests = peer.headers.load().request(requests);
             let opened = tokio::time::timeout(patience, data_client(channel).exchange(requests)).await;
             let replies =
                 opened.unwrap_or_else(|_| Err(Status::unavailable("no answer to the stream's opening")))?;

@@ -16,6 +16,7 @@ use tracing::{debug, info, warn};
 
 use super::backoff::Backoff;
 use super::channel::{BadAddr, ChannelSettings, cluster_client};
+use super::fence::check_sender;
 use super::pool::Pool;
 use super::topology::Topology;
 use crate::cluster_map::{ClusterMap, MapError};
@@ -44,6 +45,8 @@ enum WatchError {
     Addr(#[from] BadAddr),
     #[error("watch the cluster map: {0}")]
     Rpc(#[from] Status),
+    #[error("{}; restart this process if the cluster was restored", .0.message())]
+    Copy(Status),
     #[error("no map within {FIRST_ANSWER:?}")]
     Silent,
     #[error("use the cluster map: {0}")]
@@ -109,7 +112,7 @@ impl MapWatch {
             let pause = match &error {
                 WatchError::Refresh => REFRESH_EVERY.saturating_sub(started.elapsed()),
                 WatchError::Map(MapError::Gap { .. }) if heard => Duration::ZERO,
-                WatchError::Addr(_) | WatchError::Map(_) => {
+                WatchError::Addr(_) | WatchError::Copy(_) | WatchError::Map(_) => {
                     warn!(addr, %error, "cluster map cannot be used");
                     RECONNECTS.pause(failures)
                 }
@@ -161,7 +164,9 @@ impl MapWatch {
         let opening = tokio::time::timeout(FIRST_ANSWER, client.watch(request))
             .await
             .map_err(|_| WatchError::Silent)?;
-        let mut updates = opening?.into_inner();
+        let response = opening?;
+        check_sender(response.metadata(), &map).map_err(WatchError::Copy)?;
+        let mut updates = response.into_inner();
         let silence = tokio::time::sleep(FIRST_ANSWER);
         tokio::pin!(silence);
         loop {

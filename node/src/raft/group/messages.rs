@@ -96,6 +96,7 @@ impl Group {
             | Body::TransferReply(_)
             | Body::ReadIndexReply(_)
             | Body::ConfirmReply(_)
+            | Body::Acknowledged(_)
             | Body::Refused(_) => refused("an answer where a request was expected"),
         }
     }

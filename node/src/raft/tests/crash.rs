@@ -58,6 +58,7 @@ async fn start(
         state: Arc::clone(&state),
         snapshots: SnapshotSender::new(1 << 20, true),
         commits: Commits::new(Arc::clone(&peers), peers.tasks()),
+        acknowledged: Default::default(),
     };
     let log = LogStorage::new(Arc::clone(&state));
     let machine = StateMachine(Arc::clone(&state));

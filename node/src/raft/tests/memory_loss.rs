@@ -10,11 +10,10 @@ use wire::raft_frame::Body;
 use super::growth::{Running, boxed, config, generations, until};
 use super::*;
 use crate::Environment;
-use crate::background::join::taken_over;
 use crate::config::Config;
 use crate::identity::{DataDir, Identity};
 use crate::lifecycle;
-use crate::node::{Advertised, Node};
+use crate::node::Node;
 use crate::raft::types::encode_payload;
 use crate::registry::Standing;
 
@@ -225,30 +224,5 @@ fn of_two_that_create_a_cluster_at_once_one_does() {
         let [one, two] = nodes;
         two.stop().await;
         one.stop().await;
-    }));
-}
-
-#[test]
-fn a_node_whose_place_another_process_takes_does_not_go_on() {
-    runtime().block_on(boxed(async {
-        let dir = tempfile::tempdir().unwrap();
-        let node = node(dir.path()).await;
-        let own = Advertised { addr: "10.0.0.1:7070".to_owned(), admin: String::new() };
-        node.advertised.set(own).unwrap_or_else(|_| unreachable!());
-        let offer = |epoch, addr: &str| {
-            let info = wire::NodeInfo { id: 1, addr: addr.to_owned(), ..Default::default() };
-            let map = wire::ClusterMap { nodes: vec![info], ..map(epoch, None).wire().clone() };
-            assert!(node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
-        };
-        let mut registered = false;
-        // Where it was before it moved.
-        offer(1, "10.0.0.9:7070");
-        taken_over(&node, &mut registered).unwrap();
-        offer(2, "10.0.0.1:7070");
-        taken_over(&node, &mut registered).unwrap();
-        offer(3, "10.0.0.2:7070");
-        let error = taken_over(&node, &mut registered).unwrap_err();
-        assert!(error.contains("another process has joined at 10.0.0.2:7070 as node 1"), "{error}");
-        end(&node).await;
     }));
 }

@@ -101,8 +101,13 @@ fn entries_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
         let peers =
             Peers::new(Arc::new(At(address)), ChannelSettings::default(), tasks.clone(), stop.clone());
         let commits = Commits::new(Arc::clone(&peers), tasks);
-        let mut factory =
-            NetworkFactory { peers, state, snapshots: SnapshotSender::new(1 << 20, true), commits };
+        let mut factory = NetworkFactory {
+            peers,
+            state,
+            snapshots: SnapshotSender::new(1 << 20, true),
+            commits,
+            acknowledged: Default::default(),
+        };
         let mut network = factory.new_client(2, &Member { node: NodeId(2) }).await;
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),

@@ -1,0 +1,100 @@
+//! Probes the node's peers: finds those that moved, reports those that are unreachable, and notices when
+//! another process holds this node's identity (I11).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::exchange::fence::Run;
+use borough_proto::{ClusterMap, NodeId, wire};
+use tokio::time::Instant;
+
+use crate::fencing::survey::Survey;
+use crate::fencing::{self, Refusal, probe};
+use crate::node::Node;
+
+/// Between rounds until the node is admitted.
+const SEARCH_EVERY: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// Runs until this process has to give up its identity.
+pub async fn run(node: Arc<Node>) -> Refusal {
+    let mut admitted = false;
+    let mut hints = BTreeSet::new();
+    let mut silent_since = BTreeMap::new();
+    loop {
+        tokio::time::sleep(if admitted { CHECK_EVERY } else { SEARCH_EVERY }).await;
+        let (Some(identity), Some(own)) = (node.identity.get(), node.advertised.get()) else { continue };
+        admitted |= node.is_admitted();
+        let map = node.map.get();
+        if admitted && is_replaced(&node, &map, &own.addr) {
+            return Refusal::Superseded { node: identity.node.get() };
+        }
+        let seeds = node.config.seeds_besides(&own.addr);
+        let addresses = if admitted {
+            node.peer_addresses()
+        } else {
+            let known = probe::start_addresses(&map, identity.node, &seeds);
+            known.into_iter().chain(node.addresses.hints()).chain(hints).collect()
+        };
+        let probe = wire::Probe { addr: own.addr.clone(), ..identity.probe() };
+        let answers = probe::ask_all(&node.peers, addresses, &probe).await;
+        let survey = Survey::new(identity, &node.lineage, &map, &answers);
+        let refusal = if admitted || node.is_admitted() {
+            survey.refusal_once_admitted()
+        } else {
+            // An admitted node follows the map alone, so it never replicates to a copy that is not admitted.
+            survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&map, peer, addr));
+            survey.refusal_at_start(identity, &seeds)
+        };
+        if let Some(refusal) = refusal.filter(|_| fencing::is_enabled()) {
+            return refusal;
+        }
+        note_unreachable(&node, &map, &survey, &mut silent_since);
+        hints = survey.hints;
+    }
+}
+
+/// Whether `map` records another process as this node.
+fn is_replaced(node: &Node, map: &ClusterMap, addr: &str) -> bool {
+    match Run::recorded(map, node.node_id()) {
+        Some(run) => !node.lineage.descends_from(Some(run)),
+        None => map.node(node.node_id()).is_some_and(|record| record.addr != addr),
+    }
+}
+
+/// Publishes the peers that have not answered for `raft.suspect-after`, and logs each change.
+fn note_unreachable(
+    node: &Node,
+    map: &ClusterMap,
+    survey: &Survey,
+    silent_since: &mut BTreeMap<NodeId, Instant>,
+) {
+    let peers = probe::peers_of(map, node.node_id()).map(|info| NodeId(info.id));
+    let silent = peers.filter(|peer| !survey.found.contains_key(peer));
+    *silent_since =
+        silent.map(|peer| (peer, silent_since.get(&peer).copied().unwrap_or_else(Instant::now))).collect();
+    let overdue = silent_since.iter().filter(|(_, since)| since.elapsed() >= node.config.raft.suspect_after);
+    let now: BTreeMap<NodeId, String> =
+        overdue.filter_map(|(&peer, _)| Some((peer, node.peers.address(peer).ok()?))).collect();
+    let before = std::mem::replace(&mut *node.unreachable.lock(), now.clone());
+    for (peer, addr) in now.iter().filter(|(peer, _)| !before.contains_key(peer)) {
+        match survey.foreign.get(addr) {
+            Some(cluster) => tracing::warn!(
+                node = peer.get(),
+                addr,
+                cluster,
+                "node is unreachable: its address now belongs to another cluster"
+            ),
+            None if node.is_admitted() => tracing::warn!(node = peer.get(), addr, "node is unreachable"),
+            None => tracing::warn!(
+                node = peer.get(),
+                addr,
+                "node is unreachable; if it has moved, add its new address to --join"
+            ),
+        }
+    }
+    for peer in before.keys().filter(|peer| survey.found.contains_key(peer)) {
+        tracing::info!(node = peer.get(), "node is reachable again");
+    }
+}

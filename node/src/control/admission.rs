@@ -1,0 +1,106 @@
+//! The meta leader's decision whether a process may register as a node (I11).
+//!
+//! It is taken before the command enters the log, so that catalog replicas of all versions apply the same (I5).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::{NodeId, wire};
+
+use crate::fencing::{self, Refusal, probe};
+use crate::node::Node;
+use crate::raft::{Group, Reply, proposal};
+
+/// Every live node has reported to a new meta leader after this long.
+pub const REPORTS_DUE: Duration = Duration::from_secs(1);
+
+enum Decision {
+    Admit,
+    /// The recorded process may still be alive.
+    Retry,
+    Refuse(Refusal),
+}
+
+/// Registers the process or refuses it. `None` means that it should ask again.
+pub async fn register(
+    node: &Arc<Node>,
+    meta: Arc<Group>,
+    mut join: wire::JoinRequest,
+) -> Option<wire::CatalogReply> {
+    meta.read_index().await.ok()?;
+    let lineage = std::mem::take(&mut join.runs).parse::<Lineage>().ok();
+    let record = record_of(node, &join);
+    if let Some(record) = record.as_ref().filter(|_| fencing::is_enabled()) {
+        match decide(node, &meta, record, &join, lineage).await {
+            Decision::Admit => {}
+            Decision::Retry => return None,
+            Decision::Refuse(refusal) => {
+                tracing::warn!(
+                    node = record.id,
+                    addr = join.addr,
+                    "refused a process that runs from a copied data directory"
+                );
+                return Some(wire::CatalogReply { refused: refusal.to_string(), ..Default::default() });
+            }
+        }
+    }
+    let one_at_a_time = Arc::clone(&node.admitting).lock_owned().await;
+    if record_of(node, &join) != record {
+        return None;
+    }
+    // In a task of its own, so that the lock is held until the entry is applied even if the caller gives up.
+    let proposing = node.tasks.spawn(async move {
+        let command = wire::CatalogCommand { change: Some(wire::catalog_command::Change::Join(join)) };
+        let result = meta.propose(proposal(&command)).await;
+        drop(one_at_a_time);
+        result
+    });
+    match proposing.await.ok()?.ok()?.1 {
+        Reply::Catalog(reply) => Some(reply),
+        Reply::None | Reply::Shard(_) | Reply::Undecodable => None,
+    }
+}
+
+/// The catalog's record of the member that `join` would replace.
+fn record_of(node: &Node, join: &wire::JoinRequest) -> Option<wire::NodeInfo> {
+    let catalog = node.catalog.catalog();
+    let id = *catalog.incarnations.get(&join.incarnation)?;
+    catalog.map?.nodes.into_iter().find(|info| info.id == id && info.state() != wire::NodeState::Removed)
+}
+
+/// `lineage` is absent when the process, or a seed that forwarded its request, is a version without fencing.
+async fn decide(
+    node: &Node,
+    meta: &Group,
+    record: &wire::NodeInfo,
+    join: &wire::JoinRequest,
+    lineage: Option<Lineage>,
+) -> Decision {
+    let (_, recorded) = Run::split_version(&record.version);
+    let (_, joining) = Run::split_version(&join.version);
+    if joining == recorded {
+        return Decision::Admit;
+    }
+    if lineage.is_some_and(|lineage| !lineage.descends_from(recorded)) {
+        return Decision::Refuse(Refusal::Superseded { node: record.id });
+    }
+    let answer = probe::ask(&node.peers, &record.addr, &wire::Probe::default()).await;
+    if let Some(answer) = answer.filter(|answer| answer.cluster_id == node.map.get().cluster_id()) {
+        let answering = answer.probe.and_then(|reply| Some(reply.runs.parse::<Lineage>().ok()?.current()));
+        if answering == recorded {
+            return Decision::Refuse(Refusal::AlreadyRunning { node: record.id, addr: record.addr.clone() });
+        }
+    }
+    if join.addr == record.addr {
+        return Decision::Admit;
+    }
+    // The node has moved, or the recorded process is alive behind a broken link. Its reports tell which.
+    let id = NodeId(record.id);
+    let (term, map) = (meta.view().term, node.catalog.map());
+    let mut observed = node.observed.lock();
+    observed.lead(term).tick(&map);
+    let reporting = observed.is_up(id)
+        && observed.latest(id).is_some_and(|report| !report.leaving && report.version != join.version);
+    if reporting || observed.listens_for() < REPORTS_DUE { Decision::Retry } else { Decision::Admit }
+}

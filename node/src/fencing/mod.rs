@@ -1,0 +1,65 @@
+//! One identity, one process (I11): detects copied and outdated data directories, and finds nodes that moved.
+//!
+//! `runs` stores the directory's lineage, `probe` asks addresses who they are, `survey` draws conclusions from
+//! the answers, and `addresses` remembers where peers were found. The meta leader's part is `control::admission`.
+
+pub mod addresses;
+pub mod probe;
+pub mod runs;
+pub mod survey;
+
+use borough_proto::{ReplicaId, wire};
+
+use crate::defect::{self, Defect};
+use crate::registry::{Registry, Standing};
+use crate::wal::Wal;
+
+/// Why a process must not act as the node that its data directory names.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error(
+        "node {node} of this cluster is already running at {addr}, so this directory is a copy or a volume \
+         that is mounted twice. To add a node, start it with an empty directory. To move node {node}, stop \
+         it first. To copy data to a test cluster, use `borough export --all` and `borough import --all`"
+    )]
+    AlreadyRunning { node: u64, addr: String },
+    #[error(
+        "this directory is an outdated copy: node {node} has run from another one since it was made. {REPLACE}"
+    )]
+    Superseded { node: u64 },
+    #[error(
+        "this directory is an outdated copy: it lacks writes that this node acknowledged. It was restored \
+         from a snapshot, or the disk lost synced data. {REPLACE}"
+    )]
+    LostWrites,
+    #[error(
+        "the node belongs to cluster {own}, but the --join addresses belong to cluster {other}. Correct \
+         --join, or start with an empty directory to join that cluster"
+    )]
+    OtherCluster { own: String, other: String },
+}
+
+const REPLACE: &str = "Start the node from its current directory if that still exists, or else with an empty \
+                       one: the cluster then rebuilds its replicas. If you are restoring the whole cluster \
+                       from snapshots, start it once with --take-identity";
+
+/// False only under the planted defect that the chaos harness must catch.
+pub fn is_enabled() -> bool {
+    !defect::has(Defect::CopyWins)
+}
+
+/// Whether the log lacks an entry that it acknowledged to a leader. Acknowledged entries are synced (I1), and
+/// only a leader of a later term may truncate them.
+pub fn lacks(wal: &Wal, registry: &Registry, acknowledged: &wire::Acknowledged) -> bool {
+    let replica = ReplicaId(acknowledged.replica);
+    match registry.standing(replica) {
+        Standing::Removed => false,
+        Standing::New => true,
+        Standing::Held { .. } => wal.group(replica).is_ok_and(|log| {
+            // The vote is read last: it is saved before the truncation that it allows.
+            let (last, state) = (log.last(), log.state());
+            let last = last.into_iter().chain(state.purged).map(|(_, index)| index).max();
+            last < Some(acknowledged.index) && state.vote.is_none_or(|vote| vote.term <= acknowledged.term)
+        }),
+    }
+}

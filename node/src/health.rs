@@ -1,0 +1,65 @@
+//! Problems that do not stop a node but that an operator should see, in `/readyz` and in the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::{GroupId, ReplicaId, wire};
+
+use crate::node::Node;
+use crate::registry::Standing;
+
+const LOG_EVERY: Duration = Duration::from_secs(2);
+
+/// One phrase for each kind of problem; empty on a healthy node.
+pub fn warnings(node: &Node) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (what, count) in [("without a leader", leaderless(node).len()), ("being rebuilt", rebuilding(node))] {
+        if count > 0 {
+            warnings.push(format!("replicas {what}: {count}"));
+        }
+    }
+    let unreachable = node.unreachable.lock();
+    warnings.extend(
+        unreachable.iter().map(|(peer, addr)| format!("node {} is unreachable at {addr}", peer.get())),
+    );
+    warnings
+}
+
+/// Logs whenever the number of leaderless or rebuilding replicas changes.
+pub async fn log_changes(node: Arc<Node>) {
+    let mut logged = (0, 0);
+    while node.stop.run_until_cancelled(tokio::time::sleep(LOG_EVERY)).await.is_some() {
+        let (leaderless, rebuilding) = (leaderless(&node), rebuilding(&node));
+        if leaderless.len() != logged.0 {
+            match leaderless.first() {
+                Some(first) => {
+                    tracing::warn!(count = leaderless.len(), first = first.title(), "replicas have no leader")
+                }
+                None => tracing::info!("all replicas have a leader again"),
+            }
+        }
+        if rebuilding != logged.1 {
+            tracing::info!(remaining = rebuilding, "rebuilding replicas from their peers");
+        }
+        logged = (leaderless.len(), rebuilding);
+    }
+}
+
+/// Groups that have had no working leader for longer than an election takes.
+fn leaderless(node: &Node) -> Vec<GroupId> {
+    let limit = node.config.raft.election_timeout_max * 3;
+    node.groups.all().iter().filter(|group| group.is_leaderless(limit)).map(|group| group.group).collect()
+}
+
+/// Replicas of this node that were discarded as damaged or are still being copied to it.
+fn rebuilding(node: &Node) -> usize {
+    let map = node.map.get();
+    let replicas = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
+    replicas
+        .filter(|replica| replica.node == node.node_id().get())
+        .filter(|replica| {
+            replica.role() == wire::ReplicaRole::Learner
+                || node.registry.standing(ReplicaId(replica.id)) == Standing::Removed
+        })
+        .count()
+}

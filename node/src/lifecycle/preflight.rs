@@ -1,0 +1,47 @@
+//! Asks the cluster whether this directory may run, before anything in it is changed (I11).
+
+use std::sync::Arc;
+
+use borough_proto::ClusterMap;
+use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::exchange::fence::Lineage;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::config::Config;
+use crate::fencing::survey::Survey;
+use crate::fencing::{self, Refusal, probe};
+use crate::identity::Identity;
+use crate::map::MapCell;
+use crate::raft::Peers;
+
+/// Probes the recorded addresses and the seeds once. Silence is no objection: the others may start later.
+pub(super) async fn check(
+    config: &Config,
+    channel: ChannelSettings,
+    identity: Option<&Identity>,
+    lineage: &Lineage,
+    map: &ClusterMap,
+) -> Result<Survey, Refusal> {
+    let Some(identity) = identity.filter(|_| fencing::is_enabled()) else { return Ok(Survey::default()) };
+    let peers =
+        Peers::new(Arc::new(MapCell::default()), channel, TaskTracker::new(), CancellationToken::new());
+    let addresses = probe::start_addresses(map, identity.node, &config.join);
+    let answers = probe::ask_all(&peers, addresses, &identity.probe()).await;
+    let survey = Survey::new(identity, lineage, map, &answers);
+    let own = if config.advertise.is_empty() { config.listen.to_string() } else { config.advertise.clone() };
+    if let Some(refusal) = survey.refusal_at_start(identity, &config.seeds_besides(&own)) {
+        return Err(refusal);
+    }
+    for (addr, cluster) in &survey.foreign {
+        tracing::warn!(addr, cluster, "ignoring an address that belongs to another cluster");
+    }
+    if config.take_identity {
+        tracing::warn!(
+            node = identity.node.get(),
+            "--take-identity: accepting this directory even if it is outdated. Writes acknowledged after it \
+             was copied may be lost. Leave the flag out at the next start"
+        );
+    }
+    Ok(survey)
+}

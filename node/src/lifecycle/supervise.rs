@@ -1,0 +1,61 @@
+//! Starts the background tasks and stops the node when one dies, so that it never looks healthy without them.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+
+use super::RunError;
+use crate::background::{housekeeping, join, map_sync, peer_watch, raft_timers, report};
+use crate::control::drive;
+use crate::node::Node;
+use crate::{health, readiness};
+
+/// Makes a panic in any task, Raft's included, or in a thread of the log end the process with exit code 1.
+/// Panics that a storage engine raises on damaged files are excluded: those are caught and handled.
+pub fn exit_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        let in_log = std::thread::current().name().is_some_and(|name| name.starts_with("wal-"));
+        if (in_log || tokio::task::try_id().is_some()) && !crate::store::is_panic_contained() {
+            tracing::error!(%panic, "a task panicked; exiting so that other nodes take over");
+            std::process::exit(1);
+        }
+    }));
+}
+
+/// Starts the tasks and returns why the node cannot go on.
+pub(super) async fn run(node: &Arc<Node>) -> RunError {
+    let shared = || Arc::clone(node);
+    node.tasks.spawn(readiness::catch_up(shared()));
+    let loops: [(&str, BoxFuture<'static, Result<(), String>>); _] = [
+        ("map apply", map_sync::apply(shared()).map(Ok).boxed()),
+        ("map watch", map_sync::watch(shared()).map(Ok).boxed()),
+        ("report", report::run(shared()).map(Ok).boxed()),
+        ("election", raft_timers::heartbeat_and_elect(shared()).map(Ok).boxed()),
+        ("freshness", raft_timers::refresh_freshness(shared()).map(Ok).boxed()),
+        ("placement", drive::run(shared()).map(Ok).boxed()),
+        ("health", health::log_changes(shared()).map(Ok).boxed()),
+        ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
+        ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),
+        ("engine check", housekeeping::watch_engine(shared()).boxed()),
+        ("housekeeping", housekeeping::run(shared()).boxed()),
+    ];
+    let mut failures = FuturesUnordered::new();
+    for (name, task) in loops {
+        failures.push(node.tasks.spawn(task).map(move |ended| match ended {
+            Ok(Err(cause)) => cause,
+            Ok(Ok(())) => format!("the {name} task stopped unexpectedly"),
+            Err(error) => format!("the {name} task failed: {error}"),
+        }));
+    }
+    let refusal = tokio::select! {
+        Some(cause) = failures.next() => return RunError::Failed(cause),
+        Err(reason) = join::join(node) => return RunError::Refused(reason),
+        refusal = peer_watch::run(shared()) => refusal,
+        () = node.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
+    };
+    node.dir.error(refusal.to_string()).into()
+}
