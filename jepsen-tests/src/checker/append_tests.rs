@@ -252,31 +252,36 @@ fn simulated(rng: &mut StdRng, count: u64, partitions: u64) -> Vec<Call> {
     calls
 }
 
-#[test]
-fn a_hundred_thousand_transactions_are_decided_in_seconds() {
-    let rng = &mut StdRng::seed_from_u64(1);
-    for partitions in [1, 20] {
-        let mut calls = simulated(rng, 100_000, partitions);
-        let began = Instant::now();
-        assert_valid(&check(&calls));
-        let good = began.elapsed();
-        // The last read that saw enough of a list loses its end.
-        let mut broken = None;
-        for (at, call) in calls.iter().enumerate().filter(|(_, call)| call.end == Kind::Ok) {
-            let steps = call.output.as_array().unwrap();
-            if let [step] = steps.as_slice()
-                && step[0] == "r"
-                && step[2].as_array().unwrap().len() > 50 / partitions as usize + 10
-            {
-                broken = Some(at);
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "run by .ci/full: a large history"]
+    fn a_hundred_thousand_transactions_are_decided_in_seconds() {
+        let rng = &mut StdRng::seed_from_u64(1);
+        for partitions in [1, 20] {
+            let mut calls = simulated(rng, 100_000, partitions);
+            let began = Instant::now();
+            assert_valid(&check(&calls));
+            let good = began.elapsed();
+            // The last read that saw enough of a list loses its end.
+            let mut broken = None;
+            for (at, call) in calls.iter().enumerate().filter(|(_, call)| call.end == Kind::Ok) {
+                let steps = call.output.as_array().unwrap();
+                if let [step] = steps.as_slice()
+                    && step[0] == "r"
+                    && step[2].as_array().unwrap().len() > 50 / partitions as usize + 10
+                {
+                    broken = Some(at);
+                }
             }
+            let list = calls[broken.unwrap()].output[0][2].as_array_mut().unwrap();
+            list.truncate(5);
+            let began = Instant::now();
+            let report = check(&calls);
+            println!("{partitions} partitions: {good:?}, with a violation {:?}\n{report}", began.elapsed());
+            assert!(matches!(report.verdict, Verdict::Invalid(_)));
+            assert!(good.as_secs() < 30, "{good:?}");
         }
-        let list = calls[broken.unwrap()].output[0][2].as_array_mut().unwrap();
-        list.truncate(5);
-        let began = Instant::now();
-        let report = check(&calls);
-        println!("{partitions} partitions: {good:?}, with a violation {:?}\n{report}", began.elapsed());
-        assert!(matches!(report.verdict, Verdict::Invalid(_)));
-        assert!(good.as_secs() < 30, "{good:?}");
     }
 }

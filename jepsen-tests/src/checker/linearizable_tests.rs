@@ -349,29 +349,6 @@ fn simulated(rng: &mut StdRng, keys: u64, calls_per_key: u64, processes: u64, pl
 }
 
 #[test]
-fn a_hundred_thousand_calls_are_decided_in_seconds() {
-    let rng = &mut StdRng::seed_from_u64(1);
-    for (keys, per_key, plain) in [(100, 1_000, false), (100, 1_000, true), (1, 20_000, false)] {
-        let mut calls = simulated(rng, keys, per_key, 16, plain);
-        let began = Instant::now();
-        assert_valid(&checked(&calls));
-        let good = began.elapsed();
-        // A read of what was there long before.
-        let reads = |call: &&mut Call| call.f == "read" && call.end == Kind::Ok && call.start_ns > 20_000;
-        let old = calls.iter().find(|call| call.f == "write" && call.end == Kind::Ok).unwrap().clone();
-        calls.iter_mut().filter(reads).rfind(|call| call.key == old.key).unwrap().output = old.input;
-        let began = Instant::now();
-        let report = checked(&calls);
-        println!(
-            "{keys} keys of {per_key}, plain {plain}: {good:?}, with a violation {:?}\n{report}",
-            began.elapsed()
-        );
-        assert!(!report.is_valid());
-        assert!(good.as_secs() < 30, "{good:?}");
-    }
-}
-
-#[test]
 fn that_no_fewer_calls_show_a_violation_is_known_although_many_call_at_once() {
     for seed in 0..3 {
         let mut calls = simulated(&mut StdRng::seed_from_u64(seed), 1, 2_000, 40, false);
@@ -485,32 +462,63 @@ fn a_stale_read_is_found_in_a_history_that_is_too_hard_to_decide() {
     assert!(report.to_string().contains("101"), "{report}");
 }
 
-#[test]
-fn a_hundred_thousand_calls_of_one_key_are_decided_where_values_recur_and_outcomes_are_unknown() {
-    for (values, lost, late) in
-        [(10, 1, 200_000), (1_000, 1, 200_000), (100, 20, 1_000_000), (1_000, 5, 1_000_000)]
-    {
-        let began = Instant::now();
-        let mut calls = as_the_workload(&mut StdRng::seed_from_u64(5), 100_000, 12, lost, late, Some(values));
-        assert_valid(&checked(&calls));
-        println!("{values} values, {lost} % unknown, {late} ns: {:?}", began.elapsed());
-        if (values, lost) != (1_000, 1) {
-            // Nearly any value may be there at nearly any time.
-            continue;
-        }
-        // A value that was there, but long before; of one whose write has an unknown outcome, too.
-        let acknowledged = |call: &Call| call.f == "write" && call.end == Kind::Ok;
-        for at in [20_000, 50_000, 90_000] {
-            let old = calls[..at - 1_000].iter().rfind(|call| acknowledged(call)).unwrap().input.clone();
-            let reads = |call: &&mut Call| call.f == "read" && call.end == Kind::Ok;
-            let read = calls.iter_mut().skip(at).find(reads).unwrap();
-            let truth = std::mem::replace(&mut read.output, old);
-            let place = read.start_ns;
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "run by .ci/full: a large history"]
+    fn a_hundred_thousand_calls_are_decided_in_seconds() {
+        let rng = &mut StdRng::seed_from_u64(1);
+        for (keys, per_key, plain) in [(100, 1_000, false), (100, 1_000, true), (1, 20_000, false)] {
+            let mut calls = simulated(rng, keys, per_key, 16, plain);
+            let began = Instant::now();
+            assert_valid(&checked(&calls));
+            let good = began.elapsed();
+            // A read of what was there long before.
+            let reads = |call: &&mut Call| call.f == "read" && call.end == Kind::Ok && call.start_ns > 20_000;
+            let old = calls.iter().find(|call| call.f == "write" && call.end == Kind::Ok).unwrap().clone();
+            calls.iter_mut().filter(reads).rfind(|call| call.key == old.key).unwrap().output = old.input;
             let began = Instant::now();
             let report = checked(&calls);
-            println!("{report} {:?}", began.elapsed());
+            println!(
+                "{keys} keys of {per_key}, plain {plain}: {good:?}, with a violation {:?}\n{report}",
+                began.elapsed()
+            );
             assert!(!report.is_valid());
-            calls.iter_mut().find(|call| call.start_ns == place && call.f == "read").unwrap().output = truth;
+            assert!(good.as_secs() < 30, "{good:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "run by .ci/full: a large history"]
+    fn a_hundred_thousand_calls_of_one_key_are_decided_where_values_recur_and_outcomes_are_unknown() {
+        for (values, lost, late) in
+            [(10, 1, 200_000), (1_000, 1, 200_000), (100, 20, 1_000_000), (1_000, 5, 1_000_000)]
+        {
+            let began = Instant::now();
+            let mut calls =
+                as_the_workload(&mut StdRng::seed_from_u64(5), 100_000, 12, lost, late, Some(values));
+            assert_valid(&checked(&calls));
+            println!("{values} values, {lost} % unknown, {late} ns: {:?}", began.elapsed());
+            if (values, lost) != (1_000, 1) {
+                // Nearly any value may be there at nearly any time.
+                continue;
+            }
+            // A value that was there, but long before; of one whose write has an unknown outcome, too.
+            let acknowledged = |call: &Call| call.f == "write" && call.end == Kind::Ok;
+            for at in [20_000, 50_000, 90_000] {
+                let old = calls[..at - 1_000].iter().rfind(|call| acknowledged(call)).unwrap().input.clone();
+                let reads = |call: &&mut Call| call.f == "read" && call.end == Kind::Ok;
+                let read = calls.iter_mut().skip(at).find(reads).unwrap();
+                let truth = std::mem::replace(&mut read.output, old);
+                let place = read.start_ns;
+                let began = Instant::now();
+                let report = checked(&calls);
+                println!("{report} {:?}", began.elapsed());
+                assert!(!report.is_valid());
+                calls.iter_mut().find(|call| call.start_ns == place && call.f == "read").unwrap().output =
+                    truth;
+            }
         }
     }
 }

@@ -146,7 +146,9 @@ mod tests {
     #[test]
     fn it_is_cut_where_its_first_bad_batch_begins() {
         let (dir, path, ends) = journal(5);
-        let bytes = fs::read(&path).unwrap();
+        let mut bytes = fs::read(&path).unwrap();
+        // One page of the preallocated zeros is enough, and the file is rewritten for every position.
+        bytes.truncate(ends[4] + 4096);
         let (start, end) = (ends[2], ends[3]);
         for at in (start..end).step_by(97).chain([end - 1]) {
             let mut torn = bytes.clone();

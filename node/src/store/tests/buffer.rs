@@ -4,7 +4,7 @@ mod below;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use bytes::Bytes;
@@ -152,7 +152,7 @@ proptest! {
 }
 
 /// One thread applies, one drains; what readers see never goes back, and is never a part of a batch.
-fn readers_beside_drains(kind: Kind) {
+fn readers_beside_drains(kind: Kind, batches_per_scan: u64) {
     let fixture = Fixture::new(kind);
     let space = fixture.space();
     let stable: Vec<Bytes> = (0..200).map(|n| bytes(format!("k{n:04}-stable"))).collect();
@@ -167,15 +167,19 @@ fn readers_beside_drains(kind: Kind) {
     space.apply(batch(stable.iter().map(|key| put(key, "s")))).unwrap();
     space.apply(round(0)).unwrap();
     let stop = AtomicBool::new(false);
+    let batches_allowed = AtomicU64::new(0);
     let number = |value: Option<Bytes>| u64::from_be_bytes(value.unwrap()[..].try_into().unwrap());
     thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| {
-            for n in 1.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
+            let mut n = 0;
+            while !stop.load(Ordering::Relaxed) {
+                if n < batches_allowed.load(Ordering::Relaxed) {
+                    n += 1;
+                    space.apply(round(n)).unwrap();
+                } else {
+                    thread::yield_now();
                 }
-                space.apply(round(n)).unwrap();
             }
         });
         scope.spawn(|| {
@@ -194,6 +198,7 @@ fn readers_beside_drains(kind: Kind) {
             }
         });
         for reverse in [false, true].into_iter().cycle().take(200) {
+            batches_allowed.fetch_add(batches_per_scan, Ordering::Relaxed);
             let begun = number(space.get(b"a").unwrap());
             let found: Result<Vec<_>, _> = space.scan(ALL, reverse).collect();
             let mut found = found.unwrap();
@@ -213,7 +218,8 @@ fn readers_beside_drains(kind: Kind) {
 
 #[test]
 fn readers_never_go_back_while_layers_are_drained() {
-    readers_beside_drains(Kind::BufferedMemory);
-    readers_beside_drains(Kind::BufferedDisk(EngineKind::Sled));
-    readers_beside_drains(Kind::BufferedDisk(EngineKind::Fjall));
+    readers_beside_drains(Kind::BufferedMemory, 1_000);
+    // Scans on disk slow down as old versions pile up, so an unbounded writer can stretch them to minutes.
+    readers_beside_drains(Kind::BufferedDisk(EngineKind::Sled), 10);
+    readers_beside_drains(Kind::BufferedDisk(EngineKind::Fjall), 10);
 }
