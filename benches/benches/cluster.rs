@@ -159,10 +159,9 @@ fn run(cli: &Cli) -> Result<()> {
             shards: args.shards,
             engine: Some(args.engine.clone()),
             node_args: args.node_arg.clone(),
-            share_processors: true,
             ..local_cluster::Options::new(binary(args)?, dir.path())
         };
-        let cluster = LocalCluster::start(options).await?;
+        let mut cluster = LocalCluster::start(options).await?;
         cluster.wait_ready(READY_WITHIN).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;
         println!("{} nodes, {} shards, engine {}", args.nodes, args.shards, args.engine);
@@ -210,7 +209,7 @@ fn run(cli: &Cli) -> Result<()> {
                     preloaded: true,
                     ..Options::default()
                 };
-                large::run(&cluster, &binary(args)?, load, *cache_bytes).await?;
+                large::run(&mut cluster, &binary(args)?, load, *cache_bytes).await?;
             }
             Command::Join { rate, connections, keys, value_bytes } => {
                 let load = Options {
@@ -223,10 +222,11 @@ fn run(cli: &Cli) -> Result<()> {
                     mix: "get=50,put=50".parse().map_err(|fault| anyhow!("the mix: {fault}"))?,
                     ..Options::default()
                 };
-                join(&cluster, load).await?;
+                join(&mut cluster, load).await?;
             }
         }
-        cluster.stop().await
+        cluster.stop().await;
+        Ok(())
     }))
 }
 
@@ -295,9 +295,9 @@ async fn steady(cluster: &LocalCluster, load: Options) -> Result<()> {
 /// The highest term of each group.
 async fn terms(cluster: &LocalCluster) -> Result<BTreeMap<Option<u32>, u64>> {
     let mut terms = BTreeMap::new();
-    for node in cluster.nodes() {
+    for node in cluster.nodes.values() {
         let list: ReplicaList =
-            reqwest::get(format!("http://{}/debug/replicas", node.admin())).await?.json().await?;
+            reqwest::get(format!("http://{}/debug/replicas", node.admin)).await?.json().await?;
         for replica in list.replicas {
             let term = terms.entry(replica.shard).or_default();
             *term = replica.applied_term.max(*term);
@@ -308,7 +308,7 @@ async fn terms(cluster: &LocalCluster) -> Result<BTreeMap<Option<u32>, u64>> {
 
 /// Slices of load before a node joins and while operations run after it; who comes is measured second by second, so that
 /// a short disturbance is not averaged away.
-async fn join(cluster: &LocalCluster, load: Options) -> Result<()> {
+async fn join(cluster: &mut LocalCluster, load: Options) -> Result<()> {
     on(cluster, &load)?.preload().await?;
     on(cluster, &load)?.measure().await?;
     let mut before = Vec::new();
@@ -376,10 +376,9 @@ struct Usage {
 impl Usage {
     fn of(cluster: &LocalCluster) -> Result<Self> {
         let mut usage = Self::default();
-        let nodes = cluster.nodes();
-        let nodes = nodes.iter().map(|node| (node.name().to_owned(), node.pid()));
-        for (name, pid) in nodes.chain([("router".to_owned(), cluster.router().pid())]) {
-            let pid = pid.with_context(|| format!("{name} has ended"))?;
+        let nodes = cluster.nodes.values().map(|node| (node.name().to_owned(), node.pid()));
+        for (name, pid) in nodes.chain([("router".to_owned(), cluster.router.pid())]) {
+            let pid = pid.with_context(|| format!("{name} has exited"))?;
             usage.cpu.push((name.clone(), usage::cpu_seconds(pid)?));
             usage.memory.push((name, resident_bytes(pid)?));
         }

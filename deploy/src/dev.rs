@@ -3,9 +3,10 @@
 //! It starts them, says when they serve, keeps `dev.json` true, and stops them. What somebody kills
 //! stays dead unless `--restart` is given, and what somebody starts again by hand is left alone.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -14,11 +15,13 @@ use tokio_util::task::TaskTracker;
 
 use crate::cli::DevArgs;
 use crate::exit::{Failure, print, say};
-use crate::local_cluster::{LocalCluster, LocalNode, Options};
+use crate::local_cluster::{LocalCluster, Options, READY_POLL, Server};
 use crate::shutdown;
 
 mod describe;
 
+/// The port that other commands use unless `BOROUGH_ROUTER` is set.
+const DEFAULT_PORT: u16 = 8080;
 /// From the start of the processes to a cluster that serves.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// How often the children and `dev.json` are looked at.
@@ -50,66 +53,89 @@ async fn run_in(args: &DevArgs, dir: &Path) -> Result<()> {
         shards: args.shards,
         engine: args.engine.clone(),
         router_port: args.port,
-        share_processors: true,
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
-    let cluster = LocalCluster::prepare(options)?;
+    let mut cluster = LocalCluster::prepare(options)?;
     // More than were asked for when the directory has more.
-    let nodes = cluster.nodes().len();
+    let nodes = cluster.nodes.len();
     let plural = if nodes == 1 { "" } else { "s" };
     say(&format!("borough dev: {nodes} node{plural} and a router in {}", dir.display()));
+    for (old, new) in &cluster.moved_ports {
+        say(&format!("borough dev: port {old} is in use; using {new} instead"));
+    }
     tokio::select! {
         started = cluster.start_all() => started?,
         // What has been started is killed when it is dropped.
-        () = stop.cancelled() => bail!("interrupted while starting"),
+        () = stop.cancelled() => bail!("interrupted during startup; stopping"),
     }
     let mut description = describe::Description::new(&cluster);
     let served = tokio::select! {
-        served = serve(&cluster, &mut description, args.restart) => served,
+        served = serve(&mut cluster, &mut description, args.restart) => served,
         () = stop.cancelled() => Ok(()),
     };
-    say("borough dev: stopping");
-    let stopped = cluster.stop().await;
+    say("borough dev: stopping (press Ctrl-C again to force)");
+    cluster.stop().await;
     description.remove();
-    served.and(stopped)
+    served
 }
 
-/// Never returns but with an error.
-async fn serve(cluster: &LocalCluster, description: &mut describe::Description, restart: bool) -> Result<()> {
-    description.refresh(cluster)?;
-    announce_ready(cluster, description).await?;
-    let mut watched = watch_list(cluster);
+/// Returns only on error.
+async fn serve(
+    cluster: &mut LocalCluster,
+    description: &mut describe::Description,
+    restart: bool,
+) -> Result<()> {
+    wait_ready(cluster, description).await?;
+    print(&ready_message(cluster.router.port.number()))?;
+    let mut supervisors = BTreeMap::new();
     loop {
-        description.refresh(cluster)?;
-        for watched in &mut watched {
-            watched.look(cluster, restart).await;
+        for server in cluster.servers() {
+            let supervisor = supervisors.entry(server.name().to_owned()).or_insert_with(Supervisor::new);
+            supervisor.check(server, restart).await?;
         }
+        for node in cluster.take_removed() {
+            let (id, dir) = (node.identity().map_or(0, |own| own.node), node.data_dir.display());
+            say(&format!("borough dev: node {id} was removed from the cluster; you can delete {dir}"));
+        }
+        description.refresh(cluster)?;
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-async fn announce_ready(cluster: &LocalCluster, description: &mut describe::Description) -> Result<()> {
+async fn wait_ready(cluster: &mut LocalCluster, description: &mut describe::Description) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
-    let mut told = Instant::now();
+    let mut reported = Instant::now();
     loop {
         description.refresh(cluster)?;
-        let waits = match cluster.missing().await? {
-            Ok(_) => break,
-            Err(waits) => waits,
-        };
+        let Some(missing) = cluster.missing().await? else { return Ok(()) };
         if Instant::now() >= deadline {
-            bail!("the cluster is not ready after {READY_TIMEOUT:?}: {waits}");
+            bail!("the cluster is not ready after {READY_TIMEOUT:?}: {missing}{}", last_warnings(cluster));
         }
-        if told.elapsed() > Duration::from_secs(5) {
-            told = Instant::now();
-            say(&format!("borough dev: waiting: {waits}"));
+        if reported.elapsed() > Duration::from_secs(5) {
+            reported = Instant::now();
+            say(&format!("borough dev: waiting: {missing}{}", last_warnings(cluster)));
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(READY_POLL).await;
     }
-    let url = cluster.router_url();
-    print(&format!(
-        "ready: {url}\n  curl -X PUT {url}/v1/users/1 -H 'Content-Type: application/json' -d '{{\"name\":\"Ada\"}}'\n"
-    ))
+}
+
+/// The last warning or error that each server logged, each on a new line.
+fn last_warnings(cluster: &mut LocalCluster) -> String {
+    let warnings = cluster.servers().filter_map(|server| {
+        let log = server.process.as_ref()?.stderr();
+        let line = log.lines().rfind(|line| line.contains("WARN") || line.contains("ERROR"))?;
+        Some(format!("\n  {}: {line}", server.name()))
+    });
+    warnings.collect()
+}
+
+fn ready_message(port: u16) -> String {
+    let url = format!("http://127.0.0.1:{port}");
+    let export =
+        if port == DEFAULT_PORT { String::new() } else { format!("  export BOROUGH_ROUTER={url}\n") };
+    format!(
+        "ready: {url}\n  curl -X PUT {url}/v1/users/1 -H 'Content-Type: application/json' -d '{{\"name\":\"Ada\"}}'\n{export}"
+    )
 }
 
 fn claim(dir: &Path) -> Result<File> {
@@ -124,7 +150,10 @@ fn lock(dir: &Path) -> Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => {
-            bail!("another `borough dev` runs in {}; stop it or give another --data-dir", dir.display())
+            bail!(
+                "another `borough dev` is running in {}; stop it or choose another --data-dir",
+                dir.display()
+            )
         }
         Err(std::fs::TryLockError::Error(error)) => {
             Err(error).with_context(|| format!("lock {}", path.display()))
@@ -136,7 +165,7 @@ fn check_port(port: u16) -> Result<()> {
     match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            bail!("port {port} is taken by another process; give another --port")
+            bail!("port {port} is in use by another process; choose another --port")
         }
         Err(error) => Err(error).with_context(|| format!("listen on port {port}")),
     }
@@ -167,97 +196,68 @@ fn clear(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A child that is started again, or whose end is told.
-struct Watched {
-    child: Child,
-    /// The end has been told.
-    told: bool,
-    started: Instant,
-    pause: Duration,
-    again_at: Option<Instant>,
-}
-
-enum Child {
-    Node(usize),
-    Router,
-}
-
-fn watch_list(cluster: &LocalCluster) -> Vec<Watched> {
-    let children = cluster.nodes().into_iter().map(|node| Child::Node(node.number())).chain([Child::Router]);
-    let watched =
-        |child| Watched { child, told: false, started: Instant::now(), pause: PAUSE_MIN, again_at: None };
-    children.map(watched).collect()
-}
-
-/// Its directory, and its id where that is another number: `borough cluster remove` takes ids.
-fn title(node: &LocalNode) -> String {
-    match node.identity() {
-        Some(own) if usize::try_from(own.node) != Ok(node.number()) => {
-            format!("{} (node {} of the cluster)", node.name(), own.node)
+/// The server's name, plus its node id if that differs: `borough cluster remove` takes ids.
+fn title(server: &Server) -> String {
+    match server.identity() {
+        Ok(own) if server.name() != format!("node-{}", own.node) => {
+            format!("{} (node {} of the cluster)", server.name(), own.node)
         }
-        Some(_) | None => node.name().to_owned(),
+        Ok(_) | Err(_) => server.name().to_owned(),
     }
 }
 
-impl Watched {
-    async fn look(&mut self, cluster: &LocalCluster, restart: bool) {
-        let (name, pid, log, dir): (String, Option<u32>, PathBuf, Option<PathBuf>) = match self.child {
-            Child::Node(number) => {
-                let Some(node) = cluster.node(number) else { return };
-                (title(&node), node.pid(), node.log(), Some(node.data_dir()))
+/// Reports a server's exit and, with `--restart`, restarts it with exponential backoff.
+struct Supervisor {
+    /// When the server was last started, or is next due to start.
+    start_at: Instant,
+    pause: Duration,
+}
+
+impl Supervisor {
+    fn new() -> Self {
+        Self { start_at: Instant::now(), pause: PAUSE_MIN }
+    }
+
+    async fn check(&mut self, server: &mut Server, restart: bool) -> Result<()> {
+        if let Some(process) = &mut server.process {
+            let Some(status) = process.ended()? else { return Ok(()) };
+            let log = process.log_path().to_owned();
+            say(&format!("borough dev: {} exited ({status}); see {}", title(server), log.display()));
+            server.process = None;
+            self.back_off();
+        }
+        // The user may have started it by hand in the meantime.
+        if !restart || Instant::now() < self.start_at || describe::running(&server.data_dir).is_some() {
+            return Ok(());
+        }
+        match server.start().await {
+            Ok(()) => say(&format!("borough dev: restarted {}", title(server))),
+            Err(error) => {
+                say(&format!("borough dev: {error:#}"));
+                self.back_off();
             }
-            Child::Router => ("router".to_owned(), cluster.router().pid(), cluster.router().log(), None),
-        };
-        if pid.is_some() {
-            self.told = false;
-            return;
         }
-        if !self.told {
-            self.told = true;
-            if let Child::Node(number) = self.child
-                && let Some(node) = cluster.node(number).filter(|node| cluster.has_removed(node))
-            {
-                let (id, dir) = (node.identity().map_or(0, |own| own.node), node.data_dir());
-                say(&format!(
-                    "borough dev: node {id} was removed from the cluster; {} can go",
-                    dir.display()
-                ));
-                self.again_at = None;
-                return;
-            }
-            say(&format!("borough dev: {name} has ended; its log is {}", log.display()));
-            if self.started.elapsed() > SETTLED {
-                self.pause = PAUSE_MIN;
-            }
-            self.again_at = Some(Instant::now() + self.pause);
-            self.pause = (self.pause * 2).min(PAUSE_MAX);
+        Ok(())
+    }
+
+    fn back_off(&mut self) {
+        if self.start_at.elapsed() > SETTLED {
+            self.pause = PAUSE_MIN;
         }
-        let due = restart && self.again_at.is_some_and(|at| Instant::now() >= at);
-        // Somebody may have started it by hand meanwhile.
-        let by_hand = dir.is_some_and(|dir| describe::running(&dir).is_some());
-        if !due || by_hand {
-            return;
-        }
-        self.started = Instant::now();
-        let started = match self.child {
-            Child::Node(number) => match cluster.node(number) {
-                Some(node) => node.start().await,
-                None => return,
-            },
-            Child::Router => cluster.router().start().await,
-        };
-        match started {
-            Ok(()) => say(&format!("borough dev: {name} runs again")),
-            // Told as ended at the next look, and tried again after a longer pause.
-            Err(error) => say(&format!("borough dev: {error:#}")),
-        }
-        self.told = false;
+        self.start_at = Instant::now() + self.pause;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_export_hint_appears_only_for_other_ports() {
+        assert_eq!(ready_message(8080).lines().count(), 2);
+        assert_eq!(ready_message(9000).lines().nth(2), Some("  export BOROUGH_ROUTER=http://127.0.0.1:9000"));
+    }
 
     #[test]
     fn a_taken_port_and_a_taken_directory_are_refused_with_a_way_out() {

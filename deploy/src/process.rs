@@ -1,235 +1,243 @@
-//! A real child process that can be started, signalled, killed and started again.
+//! A child process whose output goes to log files.
 //!
-//! A signal is sent only while the child is known and not yet reaped, so never to a stranger that
-//! got its pid. Dropping a [`Process`] kills and reaps: nothing is left running.
+//! Signals are sent only before the child is reaped, so they never reach a process that reused its pid.
+//! Dropping a [`Process`] kills and reaps it.
 
-use std::ffi::OsString;
-use std::fs::OpenOptions;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use nix::errno::Errno;
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-/// Pause between looks at a child that is about to end.
-const POLL: Duration = Duration::from_millis(10);
+/// Interval between checks on a child that is starting or stopping.
+pub(crate) const POLL: Duration = Duration::from_millis(10);
 
-/// What to run. The output goes to the end of `log`, the input is empty.
-#[derive(Debug, Clone)]
+/// How to run a program, apart from its arguments.
+#[derive(Debug, Clone, Default)]
 pub struct Launch {
     pub binary: PathBuf,
-    pub args: Vec<OsString>,
-    /// Set in addition to this process's own environment.
+    /// Added to the inherited environment.
     pub env: Vec<(String, String)>,
-    /// Taken out of this process's own environment.
-    pub env_removed: Vec<String>,
-    pub log: PathBuf,
+    /// Removed from the inherited environment.
+    pub env_removed: Vec<OsString>,
+    /// Directory for the logs.
+    pub dir: PathBuf,
+    pub logs: Logs,
+    /// Gives the child its own process group, so Ctrl-C reaches only the parent.
+    pub own_group: bool,
 }
 
-/// Why a process could not be started or signalled.
-#[derive(Debug, thiserror::Error)]
-pub enum ProcessError {
-    #[error("open the log {}", path.display())]
-    Log { path: PathBuf, source: io::Error },
-    #[error("start {}", binary.display())]
-    Spawn { binary: PathBuf, source: io::Error },
-    #[error("{name} is running already, with pid {pid}")]
-    Running { name: String, pid: u32 },
-    #[error("{name} is not running")]
-    NotRunning { name: String },
-    #[error("send {signal} to {name}")]
-    Signal { name: String, signal: Signal, source: Errno },
-    #[error("wait for {name}")]
-    Wait { name: String, source: io::Error },
+/// Where a child's output goes.
+#[derive(Debug, Clone, Copy, Default)]
+pub enum Logs {
+    /// Both streams are appended to `NAME.log`.
+    #[default]
+    Combined,
+    /// `NAME.out` and `NAME.err`. An earlier `NAME.err` is renamed to `NAME.NUMBER.err`.
+    Separate,
 }
 
-/// How a child ended that was asked to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ended {
-    pub status: ExitStatus,
-    /// It did not end by itself within the grace period.
-    pub forced: bool,
+impl Launch {
+    /// The command, without redirected output.
+    pub fn command(&self, args: &[impl AsRef<OsStr>]) -> Command {
+        let mut command = Command::new(&self.binary);
+        for name in &self.env_removed {
+            command.env_remove(name);
+        }
+        command.args(args).envs(self.env.iter().cloned());
+        if self.own_group {
+            command.process_group(0);
+        }
+        command
+    }
+
+    /// The files for stdout and stderr.
+    fn prepare_logs(&self, name: &str) -> Result<[PathBuf; 2]> {
+        let path = |suffix: &str| self.dir.join(format!("{name}.{suffix}"));
+        match self.logs {
+            Logs::Combined => Ok([path("log"), path("log")]),
+            Logs::Separate => {
+                let stderr = path("err");
+                let mut numbered = (1_u32..).map(|number| path(&format!("{number}.err")));
+                if stderr.exists()
+                    && let Some(free) = numbered.find(|path| !path.exists())
+                {
+                    std::fs::rename(&stderr, free).with_context(|| format!("rename {}", stderr.display()))?;
+                }
+                Ok([path("out"), stderr])
+            }
+        }
+    }
 }
 
-/// A child process, running or not.
+/// The part of a log file that one process wrote.
+#[derive(Debug)]
+struct Log {
+    path: PathBuf,
+    start: u64,
+}
+
+impl Log {
+    fn open(path: PathBuf) -> Result<(Self, File)> {
+        let file = File::options().create(true).append(true).open(&path);
+        let file = file.with_context(|| format!("open {}", path.display()))?;
+        Ok((Self { path, start: file.metadata()?.len() }, file))
+    }
+
+    /// Empty if the file cannot be read.
+    fn read(&self) -> String {
+        let read = || -> io::Result<String> {
+            let (mut file, mut bytes) = (File::open(&self.path)?, Vec::new());
+            file.seek(SeekFrom::Start(self.start))?;
+            file.read_to_end(&mut bytes)?;
+            Ok(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        read().unwrap_or_default()
+    }
+}
+
+/// A child process that has been started.
 #[derive(Debug)]
 pub struct Process {
     name: String,
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    child: Option<Child>,
-    ended: Option<ExitStatus>,
-}
-
-impl State {
-    /// Takes note of an end; true while the child lives.
-    fn look(&mut self) -> io::Result<bool> {
-        let Some(child) = &mut self.child else { return Ok(false) };
-        let Some(status) = child.try_wait()? else { return Ok(true) };
-        self.ended = Some(status);
-        self.child = None;
-        Ok(false)
-    }
+    child: Child,
+    reaped: bool,
+    stdout: Log,
+    stderr: Log,
 }
 
 impl Process {
-    /// A process that is not running yet; `name` is for messages.
-    pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), state: Mutex::default() }
-    }
-
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wait_error(&self, source: io::Error) -> ProcessError {
-        ProcessError::Wait { name: self.name.clone(), source }
-    }
-
-    /// Starts the process and answers its pid.
+    /// Starts a process with empty input. `name` is used for its logs and in messages.
     ///
     /// # Errors
-    /// When it runs already, or its log or binary cannot be opened.
-    pub fn start(&self, launch: &Launch) -> Result<u32, ProcessError> {
-        let mut state = self.state();
-        if state.look().map_err(|source| self.wait_error(source))? {
-            let pid = state.child.as_ref().map_or(0, Child::id);
-            return Err(ProcessError::Running { name: self.name.clone(), pid });
+    /// When its logs cannot be opened or the binary cannot be executed.
+    pub fn spawn(name: &str, launch: &Launch, args: &[impl AsRef<OsStr>]) -> Result<Self> {
+        let [stdout, stderr] = launch.prepare_logs(name)?;
+        let ((stdout, out), (stderr, err)) = (Log::open(stdout)?, Log::open(stderr)?);
+        let mut command = launch.command(args);
+        command.stdin(Stdio::null()).stdout(out).stderr(err);
+        let child = spawn(command).with_context(|| format!("start {name} ({})", launch.binary.display()))?;
+        Ok(Self { name: name.to_owned(), child, reaped: false, stdout, stderr })
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Its standard output so far.
+    pub fn stdout(&self) -> String {
+        self.stdout.read()
+    }
+
+    /// Its standard error so far.
+    pub fn stderr(&self) -> String {
+        self.stderr.read()
+    }
+
+    pub fn log_path(&self) -> &Path {
+        &self.stderr.path
+    }
+
+    /// The last lines of its log under a heading, for error messages.
+    pub fn log_tail(&self, lines_max: usize) -> String {
+        let log = self.stderr();
+        let tail: Vec<&str> = log.lines().skip(log.lines().count().saturating_sub(lines_max)).collect();
+        format!("--- end of {} (pid {}):\n{}\n", self.log_path().display(), self.pid(), tail.join("\n"))
+    }
+
+    /// Its exit status, once it has exited.
+    ///
+    /// # Errors
+    /// When the system call fails.
+    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+        let status = self.child.try_wait().with_context(|| format!("wait for {}", self.name))?;
+        self.reaped = status.is_some();
+        Ok(status)
+    }
+
+    /// # Errors
+    /// When it is known to have exited.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        ensure!(!self.reaped, "cannot send {signal} to {}: it has exited", self.name);
+        let pid = Pid::from_raw(i32::try_from(self.pid())?);
+        kill(pid, signal).with_context(|| format!("send {signal} to {}", self.name))
+    }
+
+    /// Sends SIGKILL and reaps it.
+    ///
+    /// # Errors
+    /// When a system call fails.
+    pub fn kill(&mut self) -> Result<()> {
+        self.child.kill().and_then(|()| self.child.wait()).with_context(|| format!("kill {}", self.name))?;
+        self.reaped = true;
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits for it to exit.
+    ///
+    /// # Errors
+    /// When it is still running after `limit`.
+    pub async fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
+        if self.ended()?.is_none() {
+            self.signal(Signal::SIGTERM)?;
+            // A paused process would never handle the signal.
+            self.signal(Signal::SIGCONT)?;
         }
-        let log_error = |source| ProcessError::Log { path: launch.log.clone(), source };
-        let log = OpenOptions::new().create(true).append(true).open(&launch.log).map_err(log_error)?;
-        let mut command = Command::new(&launch.binary);
-        command.args(&launch.args).stdin(Stdio::null());
-        command.stdout(log.try_clone().map_err(log_error)?).stderr(log);
-        for name in &launch.env_removed {
-            command.env_remove(name);
-        }
-        command.envs(launch.env.iter().map(|(name, value)| (name, value)));
-        // A group of its own: Ctrl-C in the terminal is for the parent, who stops its children in order.
-        command.process_group(0);
-        let child =
-            spawn(command).map_err(|source| ProcessError::Spawn { binary: launch.binary.clone(), source })?;
-        let pid = child.id();
-        *state = State { child: Some(child), ended: None };
-        Ok(pid)
+        self.wait_end(limit).await
     }
 
-    /// The pid while it runs.
-    pub fn pid(&self) -> Option<u32> {
-        let mut state = self.state();
-        // A child that cannot be waited for is reported by the calls that need its end.
-        let _running = state.look();
-        state.child.as_ref().map(Child::id)
-    }
-
-    /// How the last run ended; `None` while it runs or when it never ran.
-    pub fn ended(&self) -> Option<ExitStatus> {
-        let mut state = self.state();
-        let _running = state.look();
-        state.ended
-    }
-
-    /// Sends a signal.
+    /// Waits for it to exit.
     ///
     /// # Errors
-    /// When it is not running.
-    pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
-        let mut state = self.state();
-        let running = state.look().map_err(|source| self.wait_error(source))?;
-        let pid = state.child.as_ref().and_then(|child| i32::try_from(child.id()).ok()).filter(|_| running);
-        let Some(pid) = pid else { return Err(ProcessError::NotRunning { name: self.name.clone() }) };
-        kill(Pid::from_raw(pid), signal).map_err(|source| ProcessError::Signal {
-            name: self.name.clone(),
-            signal,
-            source,
-        })
-    }
-
-    /// Stops it in its tracks (SIGSTOP) until [`Self::cont`].
-    ///
-    /// # Errors
-    /// When it is not running.
-    pub fn pause(&self) -> Result<(), ProcessError> {
-        self.signal(Signal::SIGSTOP)
-    }
-
-    /// Lets a paused process go on (SIGCONT).
-    ///
-    /// # Errors
-    /// When it is not running.
-    pub fn cont(&self) -> Result<(), ProcessError> {
-        self.signal(Signal::SIGCONT)
-    }
-
-    /// Kills it with SIGKILL and returns when it is gone; nothing to do when it is not running.
-    ///
-    /// # Errors
-    /// When it cannot be signalled or waited for.
-    pub async fn kill9(&self) -> Result<Option<ExitStatus>, ProcessError> {
-        match self.signal(Signal::SIGKILL) {
-            Err(ProcessError::NotRunning { .. }) => return Ok(self.ended()),
-            answer => answer?,
-        }
-        self.wait().await
-    }
-
-    /// Asks it to end (SIGTERM) and kills it when it has not after `grace`.
-    ///
-    /// # Errors
-    /// When it cannot be signalled or waited for.
-    pub async fn terminate(&self, grace: Duration) -> Result<Option<Ended>, ProcessError> {
-        match self.signal(Signal::SIGTERM) {
-            Err(ProcessError::NotRunning { .. }) => {
-                return Ok(self.ended().map(|status| Ended { status, forced: false }));
-            }
-            answer => answer?,
-        }
-        let in_time = tokio::time::timeout(grace, self.wait()).await;
-        match in_time {
-            Ok(status) => Ok(status?.map(|status| Ended { status, forced: false })),
-            Err(_) => Ok(self.kill9().await?.map(|status| Ended { status, forced: true })),
-        }
-    }
-
-    /// Returns when it has ended; at once when it is not running.
-    ///
-    /// # Errors
-    /// When it cannot be waited for.
-    pub async fn wait(&self) -> Result<Option<ExitStatus>, ProcessError> {
+    /// When it is still running after `limit`.
+    pub async fn wait_end(&mut self, limit: Duration) -> Result<ExitStatus> {
+        let deadline = Instant::now() + limit;
         loop {
-            {
-                let mut state = self.state();
-                if !state.look().map_err(|source| self.wait_error(source))? {
-                    return Ok(state.ended);
-                }
+            if let Some(status) = self.ended()? {
+                return Ok(status);
             }
+            ensure!(Instant::now() < deadline, "{} did not exit within {limit:?}", self.name);
             tokio::time::sleep(POLL).await;
         }
+    }
+
+    /// Waits for a line of standard output that starts with `prefix`, and returns the rest of it.
+    ///
+    /// # Errors
+    /// When the process exits first, or after `limit`.
+    pub async fn line(&mut self, prefix: &str, limit: Duration) -> Result<String> {
+        let deadline = Instant::now() + limit;
+        let when = loop {
+            match (self.ended()?, self.find_line(prefix)) {
+                (_, Some(rest)) => return Ok(rest),
+                (Some(status), None) => break format!("before it exited ({status})"),
+                (None, None) if Instant::now() >= deadline => break format!("within {limit:?}"),
+                (None, None) => tokio::time::sleep(POLL).await,
+            }
+        };
+        bail!("{} did not print {prefix:?} {when}\n{}", self.name, self.log_tail(20))
+    }
+
+    /// [`Self::line`] without waiting.
+    pub(crate) fn find_line(&self, prefix: &str) -> Option<String> {
+        let output = self.stdout();
+        let (complete, _) = output.rsplit_once('\n')?;
+        complete.lines().find_map(|line| line.strip_prefix(prefix)).map(|rest| rest.trim().to_owned())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some(child) = &mut state.child {
-            // Fails only when it has ended by itself.
-            let _killed = child.kill();
-            let _reaped = child.wait();
-        }
+        let _already_gone = self.kill();
     }
 }
 
@@ -248,7 +256,7 @@ fn spawn(command: Command) -> io::Result<Child> {
         });
         sender
     });
-    let gone = || io::Error::other("the spawning thread is gone");
+    let gone = || io::Error::other("the thread that starts child processes has exited");
     let (answer, child) = sync_channel(1);
     spawner.send((command, answer)).map_err(|_| gone())?;
     child.recv().map_err(|_| gone())?
@@ -283,101 +291,52 @@ pub fn is_alive(pid: u32) -> bool {
     }
 }
 
-/// The last lines of a log, for messages about a child that ended.
-pub fn log_tail(path: &Path, lines: usize) -> String {
-    const TAIL_BYTES: u64 = 16 << 10;
-    let read = || -> io::Result<String> {
-        let mut file = std::fs::File::open(path)?;
-        let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
-        file.seek(SeekFrom::Start(start))?;
-        let mut bytes = Vec::new();
-        file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = read().unwrap_or_default();
-    let all: Vec<&str> = text.lines().collect();
-    all.get(all.len().saturating_sub(lines)..).unwrap_or_default().join("\n")
-}
-
-/// Polls `probe` until it answers or `deadline` passes.
-pub async fn poll_until<T>(deadline: Instant, mut probe: impl AsyncFnMut() -> Option<T>) -> Option<T> {
-    loop {
-        if let Some(found) = probe().await {
-            return Some(found);
-        }
-        if Instant::now() >= deadline {
-            return None;
-        }
-        tokio::time::sleep(POLL).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
-
     use super::*;
 
-    fn shell(dir: &Path, script: &str) -> Launch {
-        Launch {
-            binary: "/bin/sh".into(),
-            args: vec!["-c".into(), script.into()],
-            env: vec![("GREETING".to_owned(), "hello".to_owned())],
-            env_removed: vec!["PATH".to_owned()],
-            log: dir.join("log"),
+    const LIMIT: Duration = Duration::from_secs(20);
+
+    fn shell(dir: &Path, logs: Logs, script: &str) -> Process {
+        let env = vec![("GREETING".to_owned(), "hello".to_owned())];
+        let launch = Launch { binary: "/bin/sh".into(), env, dir: dir.to_owned(), logs, ..Launch::default() };
+        Process::spawn("shell", &launch, &["-c", script]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn earlier_output_is_kept_but_not_attributed_to_a_new_process() {
+        for (logs, kept) in [(Logs::Combined, "shell.log"), (Logs::Separate, "shell.1.err")] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut first = shell(dir.path(), logs, "echo first >&2; echo said $GREETING");
+            assert_eq!(first.line("said", LIMIT).await.unwrap(), "hello");
+            let mut second = shell(dir.path(), logs, "echo second >&2; exit 3");
+            let error = second.line("said", LIMIT).await.unwrap_err().to_string();
+            assert!(error.contains("exit status: 3"), "{error}");
+            assert_eq!(second.stderr(), "second\n");
+            assert!(std::fs::read_to_string(dir.path().join(kept)).unwrap().contains("first"));
         }
     }
 
-    async fn logged(launch: &Launch, line: &str) {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        let seen = async || log_tail(&launch.log, 10).contains(line).then_some(());
-        poll_until(deadline, seen).await.unwrap();
-    }
-
     #[tokio::test]
-    async fn a_killed_process_is_gone_and_can_be_started_again() {
+    async fn a_process_that_ignores_sigterm_is_killed_when_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let launch = shell(dir.path(), "echo $GREETING; exec /bin/sleep 1000");
-        let process = Process::new("sleeper");
-        let first = process.start(&launch).unwrap();
-        assert!(matches!(process.start(&launch), Err(ProcessError::Running { pid, .. }) if pid == first));
-        logged(&launch, "hello").await;
-        let status = process.kill9().await.unwrap().unwrap();
-        assert_eq!(status.signal(), Some(9));
-        assert!(!is_alive(first));
-        assert_eq!(process.pid(), None);
-        let second = process.start(&launch).unwrap();
-        assert_eq!(process.pid(), Some(second));
-        drop(process);
-        assert!(!is_alive(second), "dropping reaps");
-    }
-
-    #[tokio::test]
-    async fn a_process_that_ignores_the_request_to_end_is_killed_after_the_grace() {
-        let dir = tempfile::tempdir().unwrap();
-        let process = Process::new("stubborn");
-        let launch = shell(dir.path(), "trap '' TERM; echo armed; while :; do /bin/sleep 1000; done");
-        process.start(&launch).unwrap();
-        logged(&launch, "armed").await;
-        let ended = process.terminate(Duration::from_millis(50)).await.unwrap().unwrap();
-        assert!(ended.forced);
-        let launch = shell(dir.path(), "trap 'exit 7' TERM; echo ready; while :; do :; done");
-        process.start(&launch).unwrap();
-        logged(&launch, "ready").await;
-        let ended = process.terminate(Duration::from_secs(20)).await.unwrap().unwrap();
-        assert_eq!((ended.status.code(), ended.forced), (Some(7), false));
-        assert!(matches!(process.pause(), Err(ProcessError::NotRunning { .. })));
-    }
-
-    #[tokio::test]
-    async fn a_paused_process_lives_and_is_killed_all_the_same() {
-        let dir = tempfile::tempdir().unwrap();
-        let process = Process::new("paused");
-        let pid = process.start(&shell(dir.path(), "exec /bin/sleep 1000")).unwrap();
-        process.pause().unwrap();
+        let mut process = shell(dir.path(), Logs::Combined, "trap '' TERM; echo ready; exec /bin/sleep 1000");
+        process.line("ready", LIMIT).await.unwrap();
+        process.terminate(Duration::from_millis(50)).await.unwrap_err();
+        let pid = process.pid();
         assert!(is_alive(pid));
-        process.cont().unwrap();
-        process.pause().unwrap();
-        assert_eq!(process.kill9().await.unwrap().unwrap().signal(), Some(9));
+        drop(process);
+        assert!(!is_alive(pid));
+    }
+
+    #[tokio::test]
+    async fn a_paused_process_stops_gracefully_and_gets_no_signal_afterwards() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = "trap 'exit 7' TERM; echo ready; while :; do :; done";
+        let mut process = shell(dir.path(), Logs::Combined, script);
+        process.line("ready", LIMIT).await.unwrap();
+        process.signal(Signal::SIGSTOP).unwrap();
+        assert_eq!(process.terminate(LIMIT).await.unwrap().code(), Some(7));
+        assert!(process.signal(Signal::SIGCONT).unwrap_err().to_string().contains("has exited"));
     }
 }

@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT: the first asks for a graceful end, the second ends at once.
+//! SIGTERM and SIGINT: the first starts a graceful shutdown, the second exits immediately.
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,7 +23,7 @@ pub fn on_signal(tasks: &TaskTracker) -> Result<CancellationToken> {
                 _ = interrupt.recv() => {}
             }
             if cancel.is_cancelled() {
-                say("borough: a second signal: ending at once");
+                say("borough: received a second signal; exiting immediately");
                 std::process::exit(1);
             }
             cancel.cancel();

@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use axum::routing::get;
 use axum::{Json, Router};
-use borough::local_cluster::{LocalCluster, Options};
+use borough::local_cluster::{LocalCluster, Options, read_runtime};
 use borough::process::is_alive;
+use borough_proto::http_api::headers::{NODE, REQUEST_ID};
 use borough_proto::wire;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -78,10 +79,12 @@ async fn stand_in_router(args: &[String]) {
         "learners": [], "state": "healthy", "keys": 0, "bytes": 0, "appliedIndex": 0, "readsPerSecond": 0.0, "writesPerSecond": 0.0});
     let status = json!({"clusterId": "c", "epoch": 1, "replicationFactor": 3, "operations": [],
         "nodes": (1..=nodes).map(node).collect::<Vec<_>>(), "shards": [shard]});
-    let app = Router::new()
-        .route("/readyz", get(|| async { "ok" }))
-        .route("/admin/v1/cluster", get(move || async move { Json(status) }));
+    let app = Router::new().route("/readyz", get(|| async { "ok" })).route(
+        "/admin/v1/cluster",
+        get(move || async move { ([(NODE, "1"), (REQUEST_ID, "1")], Json(status)) }),
+    );
     let listener = tokio::net::TcpListener::bind(option(args, "--listen")).await.unwrap();
+    println!("listening: http://{}", listener.local_addr().unwrap());
     axum::serve(listener, app).with_graceful_shutdown(until_terminated()).await.unwrap();
 }
 
@@ -306,28 +309,28 @@ fn dev_says_how_many_nodes_it_starts() {
 async fn a_local_cluster_survives_its_faults() {
     let dir = directory(3);
     let options = Options::new(std::env::current_exe().unwrap(), dir.path());
-    let cluster = LocalCluster::start(options).await.unwrap();
-    let status = cluster.wait_ready(Duration::from_secs(30)).await.unwrap();
-    assert_eq!(status.nodes.len(), 3);
-    let node = cluster.node(2).unwrap();
-    let (pid, addr) = (node.pid().unwrap(), node.addr());
-    node.pause().unwrap();
-    node.cont().unwrap();
-    assert_eq!(node.kill9().await.unwrap().unwrap().signal(), Some(9));
-    let error = cluster.wait_ready(Duration::from_secs(30)).await.unwrap_err();
-    assert!(error.to_string().contains("node-2"), "{error:#}");
-    node.restart().await.unwrap();
-    assert_ne!(node.pid(), Some(pid));
-    assert_eq!(node.runtime().unwrap().addr, addr.to_string());
-    let added = cluster.add_node().await.unwrap();
-    assert_eq!((added.number(), added.identity().unwrap().node), (4, 4));
-    let url = cluster.router_url();
-    cluster.router().restart().await.unwrap();
-    assert_eq!(cluster.router_url(), url);
-    cluster.wait_ready(Duration::from_secs(30)).await.unwrap();
-    let ended = node.terminate().await.unwrap().unwrap();
-    assert!(!ended.forced && ended.status.success());
-    let left = cluster.node(1).unwrap().pid().unwrap();
-    drop((node, added, cluster));
+    let limit = Duration::from_secs(30);
+    let mut cluster = LocalCluster::start(options).await.unwrap();
+    cluster.wait_ready(limit).await.unwrap();
+    assert_eq!(cluster.status().await.unwrap().nodes.len(), 3);
+    let (pid, addr) = (cluster.nodes[&2].pid(), cluster.nodes[&2].addr.clone());
+    cluster.nodes.get_mut(&2).unwrap().process().unwrap().kill().unwrap();
+    let error = cluster.wait_ready(limit).await.unwrap_err();
+    assert!(error.to_string().contains("node-2 exited"), "{error:#}");
+    let node = cluster.nodes.get_mut(&2).unwrap();
+    node.shut_down().await;
+    node.start().await.unwrap();
+    assert_ne!(node.pid(), pid);
+    assert_eq!(read_runtime(&node.data_dir).unwrap().addr, addr);
+    cluster.add_node().await.unwrap();
+    assert_eq!(cluster.nodes[&4].identity().unwrap().node, 4);
+    cluster.router.shut_down().await;
+    cluster.router.start().await.unwrap();
+    cluster.wait_ready(limit).await.unwrap();
+    let node = cluster.nodes.get_mut(&2).unwrap();
+    node.shut_down().await;
+    assert_eq!(read_runtime(&node.data_dir), None, "only a graceful stop removes the file");
+    let left = cluster.nodes[&1].pid().unwrap();
+    drop(cluster);
     assert!(!is_alive(left), "dropping leaves nothing running");
 }

@@ -1,11 +1,13 @@
-//! A cluster of real processes on the command-line contract: nodes, routers, their directories, the links between them.
+//! A cluster under test: the launcher of `borough dev`, plus proxies, injected faults and checks on its status.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use borough::local_cluster::start_servers;
 use borough_proto::http_api::{ClusterStatus, headers};
+use futures::FutureExt as _;
 use tempfile::TempDir;
 
 use crate::callers::Callers;
@@ -15,12 +17,14 @@ use crate::process::run;
 use crate::proxy::{End, Links};
 use crate::wait::until;
 
-mod address;
+mod member;
 mod node;
 mod options;
 mod router;
 
-pub use node::{Excuse, Identity, Node};
+pub use borough::local_cluster::Identity;
+pub use member::{Excuse, Member, REFUSED};
+pub use node::Node;
 pub use options::{Options, Preload};
 pub use router::Router;
 
@@ -67,22 +71,18 @@ impl Cluster {
         };
         let links = options.links.then(Links::default);
         let mut nodes: Vec<Node> = Vec::new();
-        let mut seeds = Vec::new();
         for number in 1..=options.nodes {
-            let mut node = prepare_node(&dir, number, &seeds, &options, links.as_ref())?;
-            node.launch().await?;
-            if number == 1 {
-                init(&node.addr, options.shards, options.replicas).await?;
-                seeds.push(node.addr.clone());
-            }
-            nodes.push(node);
+            let seed = nodes.first().map(|first| first.addr.clone());
+            nodes.push(prepare_node(&dir, number, seed.as_slice(), &options, links.as_ref())?);
         }
         let seeds: Vec<String> = nodes.iter().map(|node| node.addr.clone()).collect();
-        let router = start_router(&dir, 1, &seeds, &options).await?;
-        let mut more_routers = Vec::new();
-        for number in 2..=options.routers {
-            more_routers.push(start_router(&dir, number, &seeds, &options).await?);
-        }
+        let mut router = prepare_router(&dir, 1, &seeds, &options)?;
+        let more_routers = (2..=options.routers).map(|number| prepare_router(&dir, number, &seeds, &options));
+        let mut more_routers = more_routers.collect::<anyhow::Result<Vec<_>>>()?;
+        let node_servers = nodes.iter_mut().map(|node| &mut node.server).collect();
+        let routers = std::iter::once(&mut router).chain(&mut more_routers);
+        let router_servers = routers.map(|router| &mut router.server).collect();
+        start_servers(node_servers, router_servers, options.shards, options.replicas).boxed().await?;
         let mut callers = options.callers.map(Callers::new);
         if let Some(callers) = &mut callers {
             for router in std::iter::once(&router).chain(&more_routers) {
@@ -90,6 +90,8 @@ impl Cluster {
             }
         }
         let cluster = Self { router, more_routers, nodes, links, callers, options, dir, temporary };
+        cluster.nodes.iter().try_for_each(|node| node.ensure_preloaded())?;
+        cluster.routers().try_for_each(|router| router.ensure_preloaded())?;
         cluster.wait_whole(HEAL_LIMIT).await?;
         Ok(cluster)
     }
@@ -309,18 +311,11 @@ fn shim(dir: &Path, name: &str, preload: Option<&Preload>) -> anyhow::Result<Opt
     Shim::create(library, &dir.join(format!("{name}-faults")), &dir.join(name), *journal).map(Some)
 }
 
-async fn start_router(
-    dir: &Path,
-    number: usize,
-    seeds: &[String],
-    options: &Options,
-) -> anyhow::Result<Router> {
+fn prepare_router(dir: &Path, number: usize, seeds: &[String], options: &Options) -> anyhow::Result<Router> {
     let name = if number == 1 { "router".to_owned() } else { format!("router-{number}") };
     let end = End::Router(u8::try_from(number).context("too many routers")?);
     let shim = shim(dir, &name, options.preload.as_ref())?;
-    let setting = end.outbound().filter(|_| options.links).map(|from| format!("outbound-address={from}"));
-    let args: Vec<&str> = setting.iter().flat_map(|setting| ["--set", setting]).collect();
-    Router::start_under(dir, &name, seeds, &args, shim).await
+    Router::prepare(dir, &name, seeds, options.links.then_some(end), shim)
 }
 
 impl Drop for Cluster {

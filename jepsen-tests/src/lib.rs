@@ -13,6 +13,25 @@
 //! | `JEPSEN_CASE` | run only the cases whose name contains this |
 //! | `JEPSEN_KEEP` | keep the data directories and logs |
 
+/// Gives a wrapper access to the fields and methods of the value that it wraps.
+macro_rules! deref {
+    ($wrapper:ty, $field:ident: $target:ty) => {
+        impl std::ops::Deref for $wrapper {
+            type Target = $target;
+
+            fn deref(&self) -> &$target {
+                &self.$field
+            }
+        }
+
+        impl std::ops::DerefMut for $wrapper {
+            fn deref_mut(&mut self) -> &mut $target {
+                &mut self.$field
+            }
+        }
+    };
+}
+
 pub mod binary;
 pub mod callers;
 pub mod cases;

@@ -44,8 +44,7 @@ enum Kind {
 /// When a call fails.
 pub async fn run(cluster: &LocalCluster, load: Load) -> Result<()> {
     let router = Client::builder().router(cluster.router_url()).idempotency_keys(false).build()?;
-    let nodes = cluster.nodes();
-    let nodes = nodes.iter().map(|node| node.addr().to_string());
+    let nodes = cluster.nodes.values().map(|node| node.addr.clone());
     let direct = Client::builder().direct(nodes).build()?;
     let ways = [("router", router), ("direct", direct)];
     for (_, client) in &ways {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use borough::local_cluster::{LocalCluster, LocalNode};
+use borough::local_cluster::{LocalCluster, Server};
 use borough_benches::mix::{Kind, Mix};
 use borough_benches::options::Options;
 use borough_benches::report::Report;
@@ -30,7 +30,7 @@ const READERS: u64 = 16;
 ///
 /// # Errors
 /// When a step fails.
-pub async fn run(cluster: &LocalCluster, binary: &Path, load: Options, cache_bytes: u64) -> Result<()> {
+pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache_bytes: u64) -> Result<()> {
     let bytes = import(cluster, binary, &load).await?;
     Usage::of(cluster)?.print_memory("after the import");
     disk(cluster, bytes)?;
@@ -39,9 +39,10 @@ pub async fn run(cluster: &LocalCluster, binary: &Path, load: Options, cache_byt
     let all = read(cluster, &load, 1, "all in the cache").await?;
     ensure!(all.hit_ratio > ALL_CACHED, "the caches do not hold all documents: take fewer, or larger caches");
     Usage::of(cluster)?.print_memory("after reads");
-    for node in cluster.nodes() {
-        node.set_extra(vec!["--set".to_owned(), format!("cache-bytes={cache_bytes}")], Vec::new());
-        node.terminate().await?;
+    for number in 1..=cluster.nodes.len() {
+        let node = cluster.nodes.get_mut(&number).context("no such node")?;
+        node.args.push(format!("--set=cache-bytes={cache_bytes}"));
+        node.shut_down().await;
         node.start().await?;
         cluster.wait_ready(READY_WITHIN).await?;
     }
@@ -58,11 +59,12 @@ pub async fn run(cluster: &LocalCluster, binary: &Path, load: Options, cache_byt
     let report = on(cluster, &writes)?.measure().await?;
     ensure!(report.failed() == 0, "requests failed:\n{report}");
     println!("{} documents written anew, {:.0}/s", report.all.requests, report.all.per_second);
-    for node in cluster.nodes() {
-        node.kill9().await?;
+    for number in 1..=cluster.nodes.len() {
+        let node = cluster.nodes.get_mut(&number).context("no such node")?;
+        node.process.take().context("the node is not running")?.kill()?;
         let begin = Instant::now();
         node.start().await?;
-        ready(&node).await?;
+        ready(node).await?;
         println!(
             "{} is ready {:.2} s after its start behind kill -9",
             node.name(),
@@ -223,8 +225,8 @@ struct Cached {
 impl Cached {
     async fn of(cluster: &LocalCluster) -> Result<Self> {
         let mut all = Self::default();
-        for node in cluster.nodes() {
-            let page = page(&node, "metrics").await?.1;
+        for node in cluster.nodes.values() {
+            let page = page(node, "metrics").await?.1;
             let value = |name: &str| {
                 let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
                 line.and_then(|value| value.trim().parse::<f64>().ok()).with_context(|| format!("no {name}"))
@@ -238,8 +240,8 @@ impl Cached {
     }
 }
 
-async fn page(node: &LocalNode, path: &str) -> Result<(bool, String)> {
-    let answer = reqwest::get(format!("http://{}/{path}", node.admin())).await?;
+async fn page(node: &Server, path: &str) -> Result<(bool, String)> {
+    let answer = reqwest::get(format!("http://{}/{path}", node.admin)).await?;
     Ok((answer.status().is_success(), answer.text().await?))
 }
 
@@ -256,7 +258,7 @@ async fn even_leaders(cluster: &LocalCluster) -> Result<()> {
     }
 }
 
-async fn ready(node: &LocalNode) -> Result<()> {
+async fn ready(node: &Server) -> Result<()> {
     let begin = Instant::now();
     while !page(node, "readyz").await.is_ok_and(|(ready, _)| ready) {
         ensure!(begin.elapsed() < READY_WITHIN, "{} is not ready", node.name());
@@ -266,8 +268,8 @@ async fn ready(node: &LocalNode) -> Result<()> {
 }
 
 fn disk(cluster: &LocalCluster, documents: u64) -> Result<()> {
-    for node in cluster.nodes() {
-        let bytes = taken(&node.data_dir())?;
+    for node in cluster.nodes.values() {
+        let bytes = taken(&node.data_dir)?;
         println!(
             "{} takes {:.0} MB on disk, {:.2} times the documents",
             node.name(),

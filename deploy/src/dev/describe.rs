@@ -66,14 +66,14 @@ impl Description {
 }
 
 fn look(cluster: &LocalCluster) -> Dev {
-    let children = cluster.nodes();
+    let children = &cluster.nodes;
     let mut nodes = Vec::new();
     for number in 1.. {
         let dir = node_dir(cluster.data_dir(), number);
-        let child = children.iter().find(|child| child.number() == number);
+        let child = children.get(&number);
         let Some(identity) = read_identity(&dir) else {
             // Started and not yet told who it is, or removed and deleted; or the end of the row.
-            if children.iter().any(|child| child.number() >= number) { continue } else { break }
+            if number <= cluster.last_number() { continue } else { break }
         };
         let runtime = read_runtime(&dir);
         let own = child.and_then(|child| child.pid());
@@ -87,12 +87,12 @@ fn look(cluster: &LocalCluster) -> Dev {
         nodes.push(Node {
             id: identity.node,
             pid,
-            addr: addr(|runtime| &runtime.addr, child.map(|child| child.addr().to_string())),
-            admin: addr(|runtime| &runtime.admin, child.map(|child| child.admin().to_string())),
+            addr: addr(|runtime| &runtime.addr, child.map(|child| child.addr.clone())),
+            admin: addr(|runtime| &runtime.admin, child.map(|child| child.admin.clone())),
             data_dir: dir,
         });
     }
-    Dev { router: cluster.router_url(), router_pid: cluster.router().pid(), nodes }
+    Dev { router: cluster.router_url(), router_pid: cluster.router.pid(), nodes }
 }
 
 /// The process that a node's directory says it belongs to, if it is alive and one of ours: after a kill the

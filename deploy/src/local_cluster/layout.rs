@@ -10,7 +10,7 @@ use prost::Message as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Options, free_port};
+use super::Options;
 
 /// `layout.json`: what a later start needs to bring up the same cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Layout {
     pub nodes: Vec<Ports>,
 }
 
-/// The ports of one node on 127.0.0.1.
+/// The ports of one node on 127.0.0.1; 0 until they are picked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ports {
     pub grpc: u16,
@@ -73,33 +73,25 @@ impl Layout {
         replace_json(&dir.join(Self::FILE), self)
     }
 
-    /// Merges what is asked for with what is there, and picks the ports that are missing.
-    pub(super) fn complete(&mut self, options: &mut Options) -> Result<()> {
+    /// Merges the options into the saved layout.
+    pub(super) fn complete(&mut self, options: &Options) {
         if options.engine.is_some() {
             self.engine = options.engine.clone();
         }
         if options.router_port != 0 {
             self.router_port = options.router_port;
-        } else if self.router_port == 0 {
-            self.router_port = free_port(&self.taken())?;
         }
         // Directories that somebody added by hand are nodes of this cluster too.
         let found =
             (1..).take_while(|number| read_identity(&node_dir(&options.data_dir, *number)).is_some()).count();
         self.note_removed(&options.data_dir);
         while self.nodes.len() < found || self.members().count() < options.nodes {
-            self.add_node()?;
+            self.add_node();
         }
-        Ok(())
     }
 
-    /// Picks ports for one more node and answers its number.
-    pub(super) fn add_node(&mut self) -> Result<usize> {
-        let grpc = free_port(&self.taken())?;
-        let mut taken = self.taken();
-        taken.push(grpc);
-        self.nodes.push(Ports { grpc, admin: free_port(&taken)?, removed: false });
-        Ok(self.nodes.len())
+    pub(super) fn add_node(&mut self) {
+        self.nodes.push(Ports { grpc: 0, admin: 0, removed: false });
     }
 
     /// Takes up which nodes the cluster has removed.
@@ -114,10 +106,6 @@ impl Layout {
     /// The nodes that are part of the cluster, with their numbers.
     pub(super) fn members(&self) -> impl Iterator<Item = (usize, Ports)> {
         (1..).zip(self.nodes.iter().copied()).filter(|(_, ports)| !ports.removed)
-    }
-
-    fn taken(&self) -> Vec<u16> {
-        self.nodes.iter().flat_map(|ports| [ports.grpc, ports.admin]).chain([self.router_port]).collect()
     }
 }
 

@@ -1,4 +1,5 @@
 use borough_proto::http_api::{NodeStatus, ShardStatus};
+use borough_proto::wire;
 use prost::Message as _;
 
 use super::*;
@@ -31,24 +32,19 @@ fn ready_is_as_many_voters_as_nodes_and_factor_allow() {
     assert!(unready(&leaderless, 3).is_some());
 }
 
-#[test]
-fn a_later_start_has_the_same_ports_and_engine_and_all_nodes() {
+#[tokio::test]
+async fn a_later_start_keeps_the_engine_and_all_nodes_and_replaces_taken_ports() {
     let dir = tempfile::tempdir().unwrap();
-    let mut options = Options { engine: Some("fjall".to_owned()), ..Options::new("borough", dir.path()) };
-    let mut first = Layout::load(dir.path()).unwrap();
-    first.complete(&mut options).unwrap();
-    first.add_node().unwrap();
-    first.save(dir.path()).unwrap();
-    let mut second = Layout::load(dir.path()).unwrap();
-    assert_eq!(second, first);
-    second.complete(&mut Options::new("borough", dir.path())).unwrap();
-    assert_eq!(second, first);
+    let options = || Options::new("borough", dir.path());
+    let first = Options { engine: Some("fjall".to_owned()), nodes: 4, ..options() };
+    let first = LocalCluster::prepare(first).unwrap();
+    assert!(first.moved_ports.is_empty());
+    let second = LocalCluster::prepare(options()).unwrap();
     assert_eq!(second.nodes.len(), 4);
-    let mut ports: Vec<_> = first.nodes.iter().flat_map(|ports| [ports.grpc, ports.admin]).collect();
-    ports.push(first.router_port);
-    ports.sort_unstable();
-    ports.dedup();
-    assert_eq!(ports.len(), 9, "all different");
+    assert_eq!(second.nodes[&4].args, ["--engine=fjall"]);
+    assert_eq!(second.moved_ports.len(), 9, "the first cluster still holds its ports");
+    assert!(second.nodes[&1].seeds.contains(&second.nodes[&2].addr));
+    assert_eq!(Layout::load(dir.path()).unwrap(), second.layout);
 }
 
 #[test]
@@ -61,7 +57,7 @@ fn a_node_added_by_hand_beside_the_others_is_counted() {
             .unwrap();
     }
     let mut layout = Layout::default();
-    layout.complete(&mut Options::new("borough", dir.path())).unwrap();
+    layout.complete(&Options::new("borough", dir.path()));
     assert_eq!(layout.nodes.len(), 4);
 }
 
@@ -76,7 +72,7 @@ fn a_node_that_the_cluster_has_removed_is_passed_over_even_without_its_directory
     };
     let members = |nodes| {
         let mut layout = Layout::load(dir.path()).unwrap();
-        layout.complete(&mut Options { nodes, ..Options::new("borough", dir.path()) }).unwrap();
+        layout.complete(&Options { nodes, ..Options::new("borough", dir.path()) });
         layout.save(dir.path()).unwrap();
         layout.members().map(|(number, _)| number).collect::<Vec<_>>()
     };

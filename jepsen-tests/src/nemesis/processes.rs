@@ -107,12 +107,10 @@ pub async fn launch(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
                 return Ok(Ok(()));
             }
             match node.look_bound() {
-                Ok(bound) => bound.map(Ok),
+                Ok(true) => Ok(Ok(())),
+                Ok(false) => anyhow::bail!("it does not listen yet"),
                 Err(_) if node.ended_as_it_may()? => Ok(Ok(())),
-                Err(ended) => {
-                    let tail = node.process()?.log_tail(30);
-                    Ok(Err(DoesNotStart { who: who.clone(), reason: format!("{ended:#}: {tail}") }.into()))
-                }
+                Err(ended) => Ok(Err(DoesNotStart { who: who.clone(), reason: format!("{ended:#}") }.into())),
             }
         })
     })

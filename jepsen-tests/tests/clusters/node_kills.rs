@@ -69,7 +69,7 @@ async fn an_end_that_nobody_ordered_is_told_whatever_comes_after_it() -> anyhow:
     abort(node).await?;
     ensure!(node.stop().is_err() && node.kill().is_err(), "it is as if it still ran");
     let told = node.unexplained_end()?.context("a crash is not told")?;
-    ensure!(told.contains("node-1 ended by itself"), "{told}");
+    ensure!(told.contains("node-1 exited unexpectedly"), "{told}");
     let pid = node.pid().context("it is taken for gone")?;
     ensure!(node.look_ended(pid)?, "it still runs");
     node.launch().await?;

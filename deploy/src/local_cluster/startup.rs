@@ -1,0 +1,61 @@
+//! The order in which a cluster's servers start, for `borough dev`, tests and benchmarks alike.
+
+use anyhow::{Context, Result, bail};
+use borough_proto::wire;
+use borough_proto::wire::cluster_client::ClusterClient;
+use futures::future::try_join_all;
+
+use super::layout::was_removed;
+use super::server::{STEP_TIMEOUT, Server};
+
+/// Starts the nodes, then the routers. A new cluster is initialised with `shards` and `replicas`.
+///
+/// # Errors
+/// When a server fails to start; the message includes the end of its log.
+pub async fn start_servers(
+    nodes: Vec<&mut Server>,
+    routers: Vec<&mut Server>,
+    shards: u32,
+    replicas: u32,
+) -> Result<()> {
+    let (members, new): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.identity().is_ok());
+    let mut new = new.into_iter();
+    if members.is_empty() {
+        let first = new.next().context("a cluster needs at least one node")?;
+        // There is nothing to join yet.
+        let seeds = std::mem::take(&mut first.seeds);
+        first.start().await?;
+        first.seeds = seeds;
+        if let Err(error) = init(&first.addr, shards, replicas).await {
+            first.check_startup()?;
+            return Err(first.failure(&format!("failed to initialise the cluster: {error:#}")));
+        }
+    }
+    // Together, because they need each other for a quorum.
+    try_join_all(members.into_iter().map(restart)).await?;
+    // One at a time, so that node ids match directory numbers.
+    for node in new {
+        node.join().await?;
+    }
+    try_join_all(routers.into_iter().map(Server::start)).await?;
+    Ok(())
+}
+
+async fn restart(node: &mut Server) -> Result<()> {
+    match node.start().await {
+        // It has only now learned of its removal.
+        Err(_) if was_removed(&node.data_dir) => Ok(()),
+        started => started,
+    }
+}
+
+async fn init(addr: &str, shards: u32, replicas: u32) -> Result<()> {
+    let call = async {
+        let mut node = ClusterClient::connect(format!("http://{addr}")).await?;
+        match node.init(wire::InitRequest { shards, replicas, ..Default::default() }).await {
+            Err(status) if status.code() != tonic::Code::AlreadyExists => bail!("{}", status.message()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    };
+    tokio::time::timeout(STEP_TIMEOUT, call).await.context("no response")?
+}
