@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough::local_cluster::start_servers;
+use borough::local_cluster::{Port, start_servers};
 use borough_proto::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
@@ -49,6 +49,8 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub links: Option<Links>,
     pub callers: Option<Callers>,
+    /// Ports that nodes moved away from. They stay reserved, because peers may still connect to them.
+    old_ports: Vec<Port>,
     options: Options,
     dir: PathBuf,
     temporary: Option<TempDir>,
@@ -89,7 +91,17 @@ impl Cluster {
                 callers.attach(router.http.base())?;
             }
         }
-        let cluster = Self { router, more_routers, nodes, links, callers, options, dir, temporary };
+        let cluster = Self {
+            router,
+            more_routers,
+            nodes,
+            links,
+            callers,
+            old_ports: Vec::new(),
+            options,
+            dir,
+            temporary,
+        };
         cluster.nodes.iter().try_for_each(|node| node.ensure_preloaded())?;
         cluster.routers().try_for_each(|router| router.ensure_preloaded())?;
         cluster.wait_whole(HEAL_LIMIT).await?;
@@ -121,11 +133,34 @@ impl Cluster {
     /// # Errors
     /// As [`Node::prepare`].
     pub fn another_node(&self) -> anyhow::Result<Node> {
-        // All may be dead at this moment: it waits for them.
-        let members = self.nodes.iter().filter(|node| !node.retired);
-        let seeds: Vec<String> = members.map(|node| node.addr.clone()).collect();
-        let number = self.nodes.len() + 1;
-        prepare_node(&self.dir, number, &seeds, &self.options, self.links.as_ref())
+        prepare_node(&self.dir, self.nodes.len() + 1, &self.seeds(), &self.options, self.links.as_ref())
+    }
+
+    /// Addresses of all nodes that have not been removed, running or not.
+    pub fn seeds(&self) -> Vec<String> {
+        self.nodes.iter().filter(|node| !node.retired).map(|node| node.addr.clone()).collect()
+    }
+
+    /// Kills the nodes at these positions and gives them new addresses. Every server gets the new seeds for its next start.
+    ///
+    /// # Errors
+    /// When a node has crashed, or no port is free.
+    pub fn move_nodes(&mut self, positions: &[usize]) -> anyhow::Result<()> {
+        for &at in positions {
+            let node = self.nodes.get_mut(at).context("no such node")?;
+            if node.running() {
+                node.kill()?;
+            }
+            self.old_ports.push(std::mem::replace(&mut node.port, Port::pick()?));
+            node.addr = match self.links.as_ref().zip(node.end) {
+                Some((links, end)) => links.attach(end, &node.port.addr())?,
+                None => node.port.addr(),
+            };
+        }
+        let seeds = self.seeds();
+        self.nodes.iter_mut().for_each(|node| node.seeds.clone_from(&seeds));
+        self.routers_mut().for_each(|router| router.reseed(&seeds));
+        Ok(())
     }
 
     pub fn options(&self) -> &Options {
@@ -272,22 +307,32 @@ impl Cluster {
         prefix: &str,
         count: usize,
     ) -> anyhow::Result<BTreeMap<u32, Vec<String>>> {
-        let shards = usize::try_from(self.options.shards)?;
-        let mut ids: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-        for number in 0..10_000 {
-            let id = format!("{prefix}-{number}");
-            let answer = self.router.http.get(&format!("/v1/users/{id}")).expect(404).await?;
-            let shard: u32 = answer.need(headers::SHARD)?.parse().with_context(|| answer.to_string())?;
-            let of_shard = ids.entry(shard).or_default();
-            if of_shard.len() < count {
-                of_shard.push(id);
-            }
-            if ids.len() == shards && ids.values().all(|of_shard| of_shard.len() == count) {
-                return Ok(ids);
-            }
-        }
-        anyhow::bail!("10,000 ids do not fill {shards} shards: {:?}", ids.keys())
+        ids_by_shard(&self.router.http, self.options.shards, prefix, count).await
     }
+}
+
+/// [`Cluster::ids_by_shard`] without borrowing the cluster.
+pub(crate) async fn ids_by_shard(
+    http: &Http,
+    shards: u32,
+    prefix: &str,
+    count: usize,
+) -> anyhow::Result<BTreeMap<u32, Vec<String>>> {
+    let shards = usize::try_from(shards)?;
+    let mut ids: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    for number in 0..10_000 {
+        let id = format!("{prefix}-{number}");
+        let answer = http.get(&format!("/v1/users/{id}")).expect(404).await?;
+        let shard: u32 = answer.need(headers::SHARD)?.parse().with_context(|| answer.to_string())?;
+        let of_shard = ids.entry(shard).or_default();
+        if of_shard.len() < count {
+            of_shard.push(id);
+        }
+        if ids.len() == shards && ids.values().all(|of_shard| of_shard.len() == count) {
+            return Ok(ids);
+        }
+    }
+    anyhow::bail!("10,000 ids do not fill {shards} shards: {:?}", ids.keys())
 }
 
 fn prepare_node(

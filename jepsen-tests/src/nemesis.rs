@@ -8,6 +8,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+mod addresses;
+mod copies;
 mod damage;
 mod director;
 mod field;
@@ -15,9 +17,16 @@ mod machine;
 mod membership;
 mod partitions;
 mod processes;
+mod recovery;
 mod reorder;
+mod router_links;
 
 pub use director::Director;
+
+/// Marks an error as a violation by Borough, as opposed to a fault that could not be injected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ProductFailure(String);
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +59,9 @@ pub enum Nemesis {
     ClockJump,
     ClockDrift,
     Upgrade,
+    CopiedDirectory,
+    NewAddresses,
+    RouterLinks,
     Mix,
 }
 
@@ -76,7 +88,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 32] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -105,6 +117,9 @@ impl Nemesis {
         Self::ClockJump,
         Self::ClockDrift,
         Self::Upgrade,
+        Self::CopiedDirectory,
+        Self::NewAddresses,
+        Self::RouterLinks,
         Self::Mix,
     ];
 
@@ -138,6 +153,9 @@ impl Nemesis {
             Self::ClockDrift => "clock-drift",
             Self::Upgrade => "upgrade",
             Self::CutCallers => "cut-callers",
+            Self::CopiedDirectory => "copied-directory",
+            Self::NewAddresses => "new-addresses",
+            Self::RouterLinks => "router-links",
             Self::Mix => "mix",
         }
     }
@@ -182,6 +200,11 @@ impl Nemesis {
             Self::CutCallers => {
                 "connections of callers break before a request is whole, after it, or within its answer"
             }
+            Self::CopiedDirectory => {
+                "nodes start from copied and outdated data directories and must be refused"
+            }
+            Self::NewAddresses => "one node, then a majority, then all restart on new ports",
+            Self::RouterLinks => "routers cannot reach a leader; writes must resume within 5 s",
             Self::Upgrade => "a rolling restart with another build, and back later (--other-binary)",
             Self::Mix => {
                 "all of these at random, one after the other, but for upgrade, bit-flip and wrong clocks; ring and bridge \
@@ -205,6 +228,7 @@ impl Nemesis {
             | Self::PartitionBridge
             | Self::LinkDelay
             | Self::LinkLoss
+            | Self::RouterLinks
             | Self::Mix => true,
             Self::None
             | Self::KillMinority
@@ -226,7 +250,9 @@ impl Nemesis {
             | Self::PowerLossAll
             | Self::BitFlip
             | Self::ClockJump
-            | Self::ClockDrift => false,
+            | Self::ClockDrift
+            | Self::CopiedDirectory
+            | Self::NewAddresses => false,
         }
     }
 
@@ -237,7 +263,7 @@ impl Nemesis {
 
     /// Whether callers that use no routers cannot meet it.
     pub fn meets_routers_alone(self) -> bool {
-        matches!(self, Self::CutCallers | Self::KillRouter)
+        matches!(self, Self::CutCallers | Self::KillRouter | Self::RouterLinks)
     }
 
     /// Whether it takes another build.
@@ -260,9 +286,11 @@ impl Nemesis {
         matches!(self, Self::ClockJump | Self::ClockDrift)
     }
 
-    /// Whether `mix` makes it. Flipped bits cost a node, and wrong clocks make for other bounds.
+    /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, and the checks after
+    /// operator mistakes assume that no other fault is active.
     fn mixes(self) -> bool {
         !matches!(self, Self::None | Self::Mix | Self::BitFlip)
+            && !matches!(self, Self::CopiedDirectory | Self::NewAddresses | Self::RouterLinks)
             && !self.needs_clocks()
             && !self.needs_other_build()
     }
@@ -296,7 +324,14 @@ impl Nemesis {
 
     /// Whether it undoes itself and takes as long as it takes.
     pub fn ends_by_itself(self) -> bool {
-        matches!(self, Self::Membership | Self::RollingRestart)
+        matches!(
+            self,
+            Self::Membership
+                | Self::RollingRestart
+                | Self::CopiedDirectory
+                | Self::NewAddresses
+                | Self::RouterLinks
+        )
     }
 
     /// Whether it takes its time to begin.
@@ -327,7 +362,11 @@ impl Nemesis {
             // From when all is of the other build.
             Self::Upgrade => 2000..6000,
             // These take as long as they take.
-            Self::Membership | Self::RollingRestart => 1000..2000,
+            Self::Membership
+            | Self::RollingRestart
+            | Self::CopiedDirectory
+            | Self::NewAddresses
+            | Self::RouterLinks => 1000..2000,
         }
     }
 }

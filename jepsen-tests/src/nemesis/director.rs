@@ -18,8 +18,11 @@ use serde_json::{Value, json};
 
 use super::field::Field;
 use super::machine::{self, Order, restart_excused};
-use super::processes::{DoesNotStart, choose, kill, kill_router, launch, launch_router, roll, roll_back};
-use super::{Event, Nemesis, Phase, damage, membership, partitions, reorder};
+use super::processes::{choose, kill, kill_router, launch, launch_router, roll, roll_back};
+use super::{
+    Event, Nemesis, Phase, ProductFailure, addresses, copies, damage, membership, partitions, reorder,
+    router_links,
+};
 use crate::cluster::{Cluster, HEAL_LIMIT};
 use crate::record::{Kind, NEMESIS, Recorder};
 use crate::wait::until;
@@ -104,8 +107,9 @@ impl Director {
     /// # Errors
     /// What the cluster should have survived: a node or router that does not start again.
     pub async fn run(&self, cluster: &mut Cluster, events: &[Event], length: Duration) -> anyhow::Result<()> {
-        let (field, started) = (Field::new(cluster), Instant::now());
+        let (mut field, started) = (Field::new(cluster), Instant::now());
         let lanes: BTreeSet<usize> = events.iter().map(|event| event.lane).collect();
+        field.faults_overlap = lanes.len() > 1;
         let lanes = lanes.into_iter().map(|lane| {
             let events: Vec<&Event> = events.iter().filter(|event| event.lane == lane).collect();
             self.run_lane(&field, events, started, length)
@@ -210,10 +214,12 @@ impl Director {
             }
             Err(error) => {
                 let told = format!("{error:#}");
-                self.done(|done| done.failures.push(format!("{name}: {told}")));
+                if !error.is::<ProductFailure>() {
+                    self.done(|done| done.failures.push(format!("{name}: {told}")));
+                }
                 let phase = if long { phase } else { "failed" };
                 self.record(name, json!({"phase": phase, "fault": fault}), Some(told));
-                if error.is::<DoesNotStart>() { Err(error.context(name)) } else { Ok(()) }
+                if error.is::<ProductFailure>() { Err(error.context(name)) } else { Ok(()) }
             }
         }
     }
@@ -415,6 +421,12 @@ impl Director {
                 let _in_turn = self.in_turn.lock().await;
                 let met = roll(field, &self.some_awake(field).await?, None).await?;
                 Ok((None, met))
+            }
+            Nemesis::CopiedDirectory => Ok((None, copies::start_copies(field, event.fault, &mut rng).await?)),
+            Nemesis::RouterLinks => Ok((None, router_links::cut(field, event.fault, &mut rng).await?)),
+            Nemesis::NewAddresses => {
+                let _in_turn = self.in_turn.lock().await;
+                Ok((None, addresses::change(field, event.fault, &mut rng).await?))
             }
             Nemesis::Upgrade => {
                 let _in_turn = self.in_turn.lock().await;

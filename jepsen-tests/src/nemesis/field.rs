@@ -19,11 +19,13 @@ const REST_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Field<'a> {
     cluster: Mutex<&'a mut Cluster>,
+    /// Whether several nemeses are running.
+    pub faults_overlap: bool,
 }
 
 impl<'a> Field<'a> {
     pub fn new(cluster: &'a mut Cluster) -> Self {
-        Self { cluster: Mutex::new(cluster) }
+        Self { cluster: Mutex::new(cluster), faults_overlap: false }
     }
 
     /// Looks at the cluster or changes it; nothing else happens to it meanwhile, so this is to be short.

@@ -11,17 +11,10 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
+use super::ProductFailure;
 use super::field::Field;
 use crate::cluster::{BIND_LIMIT, Cluster, STOP_LIMIT};
 use crate::wait::until;
-
-/// A process did not start: the product's failure, whatever the fault.
-#[derive(Debug, thiserror::Error)]
-#[error("{who} does not start: {reason}")]
-pub struct DoesNotStart {
-    who: String,
-    reason: String,
-}
 
 /// `count` of `from`.
 pub fn choose(rng: &mut StdRng, from: &[usize], count: usize) -> anyhow::Result<Vec<usize>> {
@@ -110,7 +103,7 @@ pub async fn launch(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
                 Ok(true) => Ok(Ok(())),
                 Ok(false) => anyhow::bail!("it does not listen yet"),
                 Err(_) if node.ended_as_it_may()? => Ok(Ok(())),
-                Err(ended) => Ok(Err(DoesNotStart { who: who.clone(), reason: format!("{ended:#}") }.into())),
+                Err(ended) => Ok(Err(ProductFailure(format!("{who} failed to start: {ended:#}")).into())),
             }
         })
     })
@@ -123,8 +116,7 @@ pub async fn launch_router(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
     router_ended(field, at).await?;
     let started = field.with(|cluster| -> anyhow::Result<_> {
         // Those of the beginning may have been removed.
-        let seeds: Vec<String> =
-            cluster.nodes.iter().filter(|node| !node.retired).map(|node| node.addr.clone()).collect();
+        let seeds = cluster.seeds();
         let router = cluster.routers_mut().nth(at).context("no such router")?;
         if router.running() {
             return Ok(None);
@@ -144,7 +136,7 @@ pub async fn launch_router(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
             match router.look_bound() {
                 Ok(true) => Ok(Ok(())),
                 Ok(false) => anyhow::bail!("it does not listen yet"),
-                Err(ended) => Ok(Err(DoesNotStart { who: who.clone(), reason: format!("{ended:#}") }.into())),
+                Err(ended) => Ok(Err(ProductFailure(format!("{who} failed to start: {ended:#}")).into())),
             }
         })
     })
@@ -181,7 +173,7 @@ pub async fn restart_router(field: &Field<'_>, at: usize, binary: Option<&Path>)
 /// Restarts nodes one by one, each when all shards are well again, and then the routers.
 ///
 /// # Errors
-/// [`DoesNotStart`]; else what the cluster was not in time, as happens under other faults: the rest is restarted all the same.
+/// [`ProductFailure`]; else what the cluster was not in time, as happens under other faults: the rest is restarted all the same.
 pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> anyhow::Result<Value> {
     let mut names = Vec::new();
     let mut unwell = Ok(());
@@ -192,7 +184,7 @@ pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> 
         }
         let restarted = restart(field, at, binary).await;
         let rested = match restarted {
-            Err(error) if error.is::<DoesNotStart>() => return Err(error),
+            Err(error) if error.is::<ProductFailure>() => return Err(error),
             Err(error) => Err(error),
             Ok(()) => field.rest().await,
         };
@@ -202,7 +194,7 @@ pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> 
     let routers = field.with(|cluster| cluster.routers().count());
     for at in 0..routers {
         unwell = match restart_router(field, at, binary).await {
-            Err(error) if error.is::<DoesNotStart>() => return Err(error),
+            Err(error) if error.is::<ProductFailure>() => return Err(error),
             restarted => unwell.and(restarted),
         };
     }

@@ -163,6 +163,10 @@ impl Plan {
         {
             binary::ensure_runs(&path).context("the other build")?;
         }
+        ensure!(
+            self.nemeses.len() == 1 || !self.nemeses.contains(&Nemesis::CopiedDirectory),
+            "copied-directory must run alone: a copy may replace a node that another fault has stopped"
+        );
         self.long_enough()?;
         let binary = binary::path()?;
         if any(|nemesis| nemesis.needs_other_build())
@@ -186,6 +190,11 @@ impl Plan {
         let least = self.nemeses.iter().map(|nemesis| nemesis.nodes_min()).max().unwrap_or(1);
         if self.nodes < least {
             return Some(format!("{} takes at least {least} nodes", self.nemesis_names()));
+        }
+        if self.through == Through::Direct && self.nemeses.contains(&Nemesis::NewAddresses) {
+            return Some(
+                "new-addresses: direct clients cannot find a cluster whose nodes have all moved".to_owned(),
+            );
         }
         let of_routers = self.nemeses.iter().find(|nemesis| nemesis.meets_routers_alone());
         if let Some(nemesis) = of_routers.filter(|_| self.through == Through::Direct) {
