@@ -53,9 +53,9 @@ enum Command {
         #[arg(long, default_value_t = 30.0)]
         seconds: f64,
     },
-    /// Processor time of a GET, of a PUT, and of a request of 95 GET to 5 PUT, closed loop, one after the other.
+    /// CPU time per request for GET, PUT and a 95/5 mix (closed loop).
     Cost {
-        /// For each of them, in seconds.
+        /// Duration of each load, in seconds.
         #[arg(long, default_value_t = 10.0)]
         seconds: f64,
         #[arg(long, default_value_t = 64)]
@@ -65,21 +65,21 @@ enum Command {
         #[arg(long, default_value_t = 300)]
         value_bytes: usize,
     },
-    /// A load that keeps all processors busy, closed loop, and how many elections there are meanwhile: none is needed.
+    /// Count elections while a closed-loop load saturates all CPUs. None are expected.
     Steady {
         #[arg(long, default_value_t = 3600.0)]
         seconds: f64,
         #[arg(long, default_value_t = 64)]
         connections: usize,
     },
-    /// The client crate through the router and straight to the nodes, in turns, closed loop: GET and PUT.
+    /// Compare the client crate through the router and direct to the nodes (GET and PUT, closed loop).
     Direct {
-        /// For each of them in each round, in seconds.
+        /// Duration of each measurement, in seconds.
         #[arg(long, default_value_t = 5.0)]
         seconds: f64,
         #[arg(long, default_value_t = 3)]
         rounds: usize,
-        /// Calls under way at once.
+        /// Number of concurrent requests.
         #[arg(long, default_value_t = 64)]
         callers: usize,
         #[arg(long, default_value_t = 10_000)]
@@ -94,12 +94,12 @@ enum Command {
         documents: u64,
         #[arg(long, default_value_t = 300)]
         value_bytes: usize,
-        /// The node's `cache-bytes` for the second part: what a tenth of the documents that it leads takes.
+        /// `cache-bytes` for the partly cached phase: about a tenth of the data that a node leads.
         #[arg(long, default_value_t = 16 << 20)]
         cache_bytes: u64,
         #[arg(long, default_value_t = 0.99)]
         zipf: f64,
-        /// For each load, in seconds.
+        /// Duration of each load, in seconds.
         #[arg(long, default_value_t = 20.0)]
         seconds: f64,
         #[arg(long, default_value_t = 64)]
@@ -128,7 +128,7 @@ struct ClusterArgs {
     /// `sled` or `fjall`.
     #[arg(long, global = true, default_value = "sled")]
     engine: String,
-    /// Rest between the start and the first figure, in seconds.
+    /// Delay between startup and the first measurement, in seconds.
     #[arg(long, global = true, default_value_t = 10.0)]
     settle: f64,
     /// The `borough` binary; the one beside this benchmark's directory when not given.
@@ -287,7 +287,7 @@ async fn steady(cluster: &LocalCluster, load: Options) -> Result<()> {
     println!("{report}");
     let grown =
         |(group, term): (&Option<u32>, &u64)| term.saturating_sub(before.get(group).copied().unwrap_or(0));
-    println!("elections of {} groups meanwhile: {}", after.len(), after.iter().map(grown).sum::<u64>());
+    println!("elections in {} groups during the run: {}", after.len(), after.iter().map(grown).sum::<u64>());
     ensure!(report.failed() == 0, "requests failed");
     Ok(())
 }
@@ -357,7 +357,7 @@ fn print_cost(mix: &str, report: &Report, spent: &Usage) {
     print!("{report}");
     let per_request = |seconds: f64| seconds * 1e6 / report.all.requests.max(1) as f64;
     println!(
-        "a request of {mix}: {:.1} µs of processor time in all servers ({:.1} router, {:.1} nodes together)",
+        "per request ({mix}): {:.1} µs of CPU time across all servers ({:.1} router, {:.1} nodes)",
         per_request(spent.router() + spent.nodes()),
         per_request(spent.router()),
         per_request(spent.nodes()),
@@ -414,5 +414,5 @@ fn resident_bytes(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|text| text.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    Ok(kib.with_context(|| format!("{path} names no VmRSS in kB"))? * 1024)
+    Ok(kib.with_context(|| format!("{path} has no VmRSS in kB"))? * 1024)
 }

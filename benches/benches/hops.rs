@@ -37,7 +37,7 @@ const ANSWER_BYTES: usize = 300;
 struct Cli {
     #[command(subcommand)]
     role: Option<Role>,
-    /// For each of them in each round, in seconds.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
     #[arg(long, default_value_t = 3)]
@@ -54,7 +54,7 @@ struct Cli {
 enum Role {
     /// Answers HTTP by itself.
     Alone,
-    /// Answers HTTP with what the other one says.
+    /// Forwards HTTP requests to the gRPC server.
     Front { back: SocketAddr },
     /// Answers gRPC.
     Back,
@@ -123,7 +123,7 @@ struct Ending(Child);
 impl Drop for Ending {
     fn drop(&mut self) {
         if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
-            eprintln!("hops: end process {}: {error}", self.0.id());
+            eprintln!("hops: kill process {}: {error}", self.0.id());
         }
     }
 }

@@ -210,7 +210,7 @@ impl Cluster {
                 return Ok(node.identity()?.node);
             }
         }
-        anyhow::bail!("no node says that it leads the meta group")
+        anyhow::bail!("no node reports leading the meta group")
     }
 
     /// The status document.
@@ -228,7 +228,7 @@ impl Cluster {
     pub async fn wait_whole(&self, limit: Duration) -> anyhow::Result<ClusterStatus> {
         let running = self.nodes.iter().filter(|node| node.running()).count();
         let replicas = usize::try_from(self.options.replicas)?.min(running);
-        until(limit, "all shards to be whole", || async {
+        until(limit, "all shards to be healthy and fully replicated", || async {
             let status = self.status().await?;
             whole(&status, self.options.shards, replicas, running)?;
             Ok(status)
@@ -260,7 +260,7 @@ impl Cluster {
         leaders: bool,
     ) -> anyhow::Result<ClusterStatus> {
         let replicas = usize::try_from(self.options.replicas)?.min(nodes.len());
-        until(limit, "replicas and leaders to be even", || async {
+        until(limit, "replicas and leaders to be balanced", || async {
             let status = self.status().await?;
             even(&status, nodes, replicas, leaders)?;
             Ok(status)
@@ -440,7 +440,7 @@ pub fn whole(status: &ClusterStatus, shards: u32, replicas: usize, running: usiz
 /// Whether nothing is under way and `nodes`, and no others, hold within one of the same number, and lead it if `leaders`.
 fn even(status: &ClusterStatus, nodes: &[u64], replicas: usize, leaders: bool) -> anyhow::Result<()> {
     let under_way = status.operations.iter().find(|operation| operation.ended_ms.is_none());
-    ensure!(under_way.is_none(), "under way: {under_way:?}");
+    ensure!(under_way.is_none(), "operation in progress: {under_way:?}");
     for shard in &status.shards {
         ensure!(shard.state == "healthy" && shard.replicas.len() == replicas, "{shard:?}");
         ensure!(shard.replicas.iter().all(|node| nodes.contains(node)), "{shard:?}");

@@ -62,7 +62,7 @@ type Leaders = BTreeMap<String, BTreeSet<u32>>;
 /// is in `failover.jsonl`.
 pub async fn run(failover: &Failover) -> anyhow::Result<Summary> {
     // An earlier run's nodes are not to be started again.
-    ensure!(!failover.dir.exists(), "{} exists already", failover.dir.display());
+    ensure!(!failover.dir.exists(), "{} already exists", failover.dir.display());
     std::fs::create_dir_all(&failover.dir).with_context(|| format!("make {}", failover.dir.display()))?;
     let mut cluster = Cluster::start(options(failover)).await.context("start the cluster")?;
     let stalls = Stalls::start(&failover.dir)?;
@@ -124,7 +124,7 @@ async fn kill_one(
     let killed = Instant::now();
     cluster.nodes.get_mut(at).context("no such node")?.kill()?;
     let back = probes.back(led, killed, BACK_LIMIT).await.with_context(|| format!("{victim} led {led:?}"))?;
-    let (slowest, failover) = back.iter().max_by_key(|(_, took)| **took).context("it led nothing")?;
+    let (slowest, failover) = back.iter().max_by_key(|(_, took)| **took).context("the node led no shard")?;
     let end = killed + *failover;
     let others = shards.iter().copied().filter(|shard| !led.contains(shard));
     let gap = others.filter_map(|shard| probes.longest_gap(shard, killed, end)).max();

@@ -248,7 +248,7 @@ impl Answer {
         let tag = self.need("etag")?;
         ensure!(
             tag.len() > 2 && tag.starts_with('"') && tag.ends_with('"'),
-            "ETag {tag} is no quoted string"
+            "ETag {tag} is not a quoted string"
         );
         Ok(tag.to_owned())
     }
@@ -258,7 +258,7 @@ impl Answer {
     /// # Errors
     /// When it is none.
     pub fn json(&self) -> anyhow::Result<Value> {
-        serde_json::from_slice(&self.body).with_context(|| format!("the body is no JSON: {self}"))
+        serde_json::from_slice(&self.body).with_context(|| format!("the body is not JSON: {self}"))
     }
 
     /// The answer as a problem of `status`.
@@ -273,7 +273,7 @@ impl Answer {
             "content type of a problem is {content_type:?}: {self}"
         );
         let problem: Problem =
-            serde_json::from_slice(&self.body).with_context(|| format!("no problem: {self}"))?;
+            serde_json::from_slice(&self.body).with_context(|| format!("not a problem document: {self}"))?;
         ensure!(problem.status == status, "the problem's status differs from the answer's: {self}");
         ensure!(!problem.kind.is_empty() && !problem.title.is_empty(), "empty type or title: {self}");
         ensure!(!problem.detail.is_empty(), "empty detail: {self}");

@@ -107,7 +107,7 @@ impl Lister {
     /// The faults.
     pub fn check(&self) -> anyhow::Result<()> {
         let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
-        ensure!(faults.is_empty(), "{} faults in listings: {:?}", faults.len(), faults.first());
+        ensure!(faults.is_empty(), "{} errors in listings: {:?}", faults.len(), faults.first());
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Lister {
         self.tasks.wait().await;
         self.check()?;
         let passes = self.passes();
-        ensure!(passes > 0, "nothing was listed to its end");
+        ensure!(passes > 0, "no listing completed");
         Ok(passes)
     }
 }

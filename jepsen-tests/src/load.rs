@@ -119,7 +119,7 @@ impl Load {
         let counts = self.history.counts();
         println!("        history: {counts:?}");
         // A history in which nothing happened is linearizable.
-        ensure!(counts.writes >= writes_min && counts.reads > 0, "too little happened: {counts:?}");
+        ensure!(counts.writes >= writes_min && counts.reads > 0, "too few operations: {counts:?}");
         self.history.check().context("not linearizable")?;
         Ok(counts)
     }
@@ -168,7 +168,7 @@ async fn read(http: &Http, history: &History, shard: u32, key: &Arc<str>) -> Ope
     {
         read = answer.json().ok().as_ref().and_then(|document| document.get("value").and_then(Value::as_u64));
         if read.is_none() {
-            (result, detail) = (End::Unknown, format!("no value in it: {answer}"));
+            (result, detail) = (End::Unknown, format!("the response has no value: {answer}"));
         }
     }
     Operation { shard, key: Arc::clone(key), wrote: None, read, start, end, result, detail }

@@ -56,12 +56,12 @@ impl Looker {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         ensure!(
             seen.faults.is_empty(),
-            "{} of {} looks: {:?}",
+            "{} of {} status checks: {:?}",
             seen.faults.len(),
             seen.looks,
             seen.faults.first()
         );
-        ensure!(seen.looks > 0, "the status was never told");
+        ensure!(seen.looks > 0, "no status request succeeded");
         Ok(seen.looks)
     }
 }

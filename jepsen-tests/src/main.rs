@@ -20,7 +20,7 @@ const INTERRUPTED: u8 = 130;
 
 /// Chaos runs against real borough processes.
 ///
-/// Exit codes: 0 all passed or skipped; 1 a promise was broken; 2 the harness failed, so nothing was shown;
+/// Exit codes: 0 all passed or skipped; 1 a guarantee was violated; 2 the harness failed (inconclusive);
 /// 130 interrupted.
 #[derive(Debug, Parser)]
 #[command(
@@ -36,23 +36,23 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Every workload under every nemesis, and a table at the end
+    /// Run every workload under every nemesis and print a summary table
     All(AllArgs),
-    /// Kill leaders again and again, and tell how long their shards stood still
+    /// Kill leaders repeatedly and measure how long their shards are unavailable
     Failover(FailoverArgs),
-    /// Judge the history of an earlier run again
+    /// Check the history of an earlier run
     Check(CheckArgs),
 }
 
 #[derive(Debug, Args)]
 struct Common {
-    /// Length of the load with its faults; starting, healing and judging come on top
+    /// Duration of the workload, excluding startup, recovery and checking
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: u64,
-    /// Decides the schedule of faults and what callers ask
+    /// Random seed for the fault schedule and the workload
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Under which each run gets a directory
+    /// Parent directory for each run's logs and history
     #[arg(long, value_name = "DIR")]
     artefacts: Option<PathBuf>,
     /// Storage engine of the nodes, `sled` or `fjall`
@@ -61,36 +61,38 @@ struct Common {
     /// Call through the client crate instead of REST
     #[arg(long)]
     client: bool,
-    /// The same, straight to the nodes
+    /// Call the nodes directly through the client crate, bypassing the routers
     #[arg(long, conflicts_with = "client")]
     direct: bool,
-    /// Another build of borough, for the nemesis `upgrade`; else JEPSEN_OTHER_BIN. See jepsen-tests/other-build
+    /// Another build of borough for the `upgrade` nemesis (default: JEPSEN_OTHER_BIN). See jepsen-tests/other-build
     #[arg(long, value_name = "FILE")]
     other_binary: Option<PathBuf>,
-    /// A rule that all nodes break (a binary with the feature `defects`; node/src/defect.rs names them): to be found
+    /// Enable a planted bug on all nodes to test the harness. Needs the `defects` feature; see node/src/defect.rs
     #[arg(long, value_name = "NAME")]
     defect: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// See --list
+    /// Workload to run (see --list)
     #[arg(long, value_parser = workload, required_unless_present = "list")]
     workload: Option<Workload>,
-    /// See --list; several overlap
+    /// Faults to inject (see --list). Several comma-separated nemeses run concurrently
     #[arg(long, value_parser = nemesis, value_delimiter = ',', default_value = "none")]
     nemesis: Vec<Nemesis>,
-    /// Nodes; 3, or as many as the nemesis takes
+    /// Number of nodes (default: 3, or as many as the nemesis needs)
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=15))]
     nodes: Option<u8>,
+    /// Number of shards
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     shards: u32,
-    /// Sequential callers
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=500))]
     concurrency: u64,
-    /// Calls a second that all callers together aim at
+    /// Target requests per second across all clients
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
+    /// Number of routers
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
     routers: u8,
     /// Show workloads and nemeses
@@ -102,10 +104,10 @@ struct RunArgs {
 
 #[derive(Debug, Args)]
 struct CheckArgs {
-    /// Of a history that does not name its own
+    /// Workload, if the history does not name one
     #[arg(long, value_parser = workload)]
     workload: Option<Workload>,
-    /// Its `history.jsonl`
+    /// The run's `history.jsonl`
     history: PathBuf,
 }
 
@@ -113,13 +115,16 @@ struct CheckArgs {
 /// 130 interrupted.
 #[derive(Debug, Args)]
 struct FailoverArgs {
+    /// Number of kills
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     kills: u32,
-    /// Decides which shard's leader dies, and when
+    /// Random seed for which leader is killed, and when
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=15))]
     nodes: u8,
+    /// Number of shards
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     shards: u32,
     /// The nodes' longest election timeout, in milliseconds
@@ -128,7 +133,7 @@ struct FailoverArgs {
     /// Storage engine of the nodes, `sled` or `fjall`
     #[arg(long, value_parser = engine)]
     engine: Option<Engine>,
-    /// For `failover.jsonl`, a line a kill, and `failover.txt`
+    /// Directory for `failover.jsonl` (one line per kill) and `failover.txt`
     #[arg(long, value_name = "DIR", default_value = "target/jepsen/failover")]
     artefacts: PathBuf,
 }

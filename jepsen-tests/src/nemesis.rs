@@ -164,42 +164,34 @@ impl Nemesis {
     pub fn about(self) -> &'static str {
         match self {
             Self::None => "nothing",
-            Self::KillMinority => "kill -9 of less than half of the nodes, started again later",
+            Self::KillMinority => "kill -9 of a minority of the nodes, restarted later",
             Self::KillLeader => "kill -9 of the leader of a random shard",
             Self::KillMeta => "kill -9 of the node that leads the meta group",
             Self::KillAll => "kill -9 of all nodes at once",
             Self::KillRouter => "kill -9 of a router",
             Self::Pause => "SIGSTOP of a node for longer than an election, then SIGCONT",
-            Self::PauseLeader => "the same to the leader of a random shard",
+            Self::PauseLeader => "pause the leader of a random shard",
             Self::PartitionMajority => {
-                "less than half of the nodes, alone or with a router, are cut off from the majority"
+                "a minority of the nodes, sometimes with a router, is cut off from the majority"
             }
-            Self::PartitionMinority => {
-                "no part has a majority: each node is cut off from all others, and routers reach all"
-            }
-            Self::PartitionOneWay => "one node no longer hears the others, or they no longer hear it",
+            Self::PartitionMinority => "every node is cut off from all other nodes; routers still reach them",
+            Self::PartitionOneWay => "one node loses its incoming or its outgoing traffic",
             Self::PartitionRing => "each node reaches only its neighbours on a ring (five nodes)",
-            Self::PartitionBridge => "two halves that only one node in the middle connects (five nodes)",
+            Self::PartitionBridge => "two halves connected only through one node (five nodes)",
             Self::LinkDelay => "slow links between some nodes and routers",
             Self::LinkLoss => "connections between nodes and routers break at random",
-            Self::LinkReorder => "messages to some nodes, or to all, and their answers overtake each other",
+            Self::LinkReorder => "requests and responses are reordered on some or all nodes",
             Self::Membership => "a node joins, another is drained and removed",
-            Self::RollingRestart => "SIGTERM and a new start, node by node, router by router",
-            Self::DiskFull => "no file grows on some nodes, or on all",
+            Self::RollingRestart => "graceful restart of each node, then each router",
+            Self::DiskFull => "the disk is full on some or all nodes",
             Self::SlowFsync => "each fsync takes up to 1.5 s longer on some nodes, or on all",
-            Self::FailingFsync => {
-                "one or more fsyncs fail on some nodes, or on all; at times their power is lost then"
-            }
-            Self::PowerLoss => "kill -9 of a node; what it had not synced is gone, or torn",
-            Self::PowerLossAll => "the same to all nodes at once",
+            Self::FailingFsync => "fsync fails on some or all nodes, sometimes followed by power loss",
+            Self::PowerLoss => "kill -9 of a node; unsynced writes are lost or torn",
+            Self::PowerLossAll => "power loss on all nodes at once",
             Self::BitFlip => "kill -9 of a node, and a bit of its log or engine flips",
             Self::ClockJump => "the wall clocks of some nodes and routers jump by up to 3 h, and back",
-            Self::ClockDrift => {
-                "the clocks of some nodes and routers go up to a tenth too slowly or too fast"
-            }
-            Self::CutCallers => {
-                "connections of callers break before a request is whole, after it, or within its answer"
-            }
+            Self::ClockDrift => "the clocks of some nodes and routers run up to 10% slow or fast",
+            Self::CutCallers => "client connections break during a request, after it, or during the response",
             Self::CopiedDirectory => {
                 "nodes start from copied and outdated data directories and must be refused"
             }
@@ -207,8 +199,8 @@ impl Nemesis {
             Self::RouterLinks => "routers cannot reach a leader; writes must resume within 5 s",
             Self::Upgrade => "a rolling restart with another build, and back later (--other-binary)",
             Self::Mix => {
-                "all of these at random, one after the other, but for upgrade, bit-flip and wrong clocks; ring and bridge \
-                 only with five nodes, faults of the disk only where they can be made"
+                "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
+                 new-addresses and router-links; ring and bridge need five nodes, disk faults need Linux"
             }
         }
     }
@@ -385,7 +377,7 @@ pub struct Means {
 }
 
 /// Why callers that go straight to nodes meet no fault of routers.
-pub const PAST_ROUTERS: &str = "callers go past routers";
+pub const PAST_ROUTERS: &str = "direct clients bypass the routers";
 
 /// All faults of a run of `length`, by time.
 pub fn schedule(nemeses: &[Nemesis], seed: u64, length: Duration, means: Means) -> Vec<Event> {
@@ -437,7 +429,7 @@ pub fn left_out(means: Means, no_preload: impl Fn() -> String) -> Vec<String> {
     let missing = mixed(means).filter(|(_, possible)| !possible);
     let told = missing.map(|(nemesis, _)| {
         let why = if nemesis.nodes_min() > means.nodes {
-            format!("it takes at least {} nodes", nemesis.nodes_min())
+            format!("needs at least {} nodes", nemesis.nodes_min())
         } else if nemesis.meets_routers_alone() {
             PAST_ROUTERS.to_owned()
         } else {

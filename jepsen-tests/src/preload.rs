@@ -29,12 +29,12 @@ pub fn library() -> anyhow::Result<&'static Path> {
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     match FOUND.get_or_init(|| find().map_err(|error| format!("{error:#}"))) {
         Ok(path) => Ok(path),
-        Err(reason) => anyhow::bail!("faults of disk and clocks need a preloaded library: {reason}"),
+        Err(reason) => anyhow::bail!("disk and clock faults need the preload library: {reason}"),
     }
 }
 
 fn find() -> anyhow::Result<PathBuf> {
-    ensure!(cfg!(target_os = "linux"), "there is one for Linux alone");
+    ensure!(cfg!(target_os = "linux"), "it is only available on Linux");
     let library = binary::preload()?.canonicalize().context("the library's path")?;
     ensure_loads(&library, binary::path()?)?;
     Ok(library)
@@ -49,7 +49,7 @@ pub fn ensure_loads(library: &Path, binary: &Path) -> anyhow::Result<()> {
     let shim = Shim::create(library, &dir.path().join("faults"), &dir.path().join("data"), false)?;
     let output = Command::new(binary).arg("--version").envs(shim.env()).output();
     let output = output.context("run borough --version")?;
-    ensure!(output.status.success(), "borough --version with it: {}", output.status);
+    ensure!(output.status.success(), "borough --version with the library preloaded: {}", output.status);
     // A binary that is linked statically, or against another C library, ignores it.
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(shim.get(Word::Loaded)? != 0, "it does not load into {}: {told}", binary.display());
@@ -136,7 +136,7 @@ impl Shim {
         let bytes = std::fs::read(&journal).with_context(|| format!("read {}", journal.display()))?;
         let unsynced = Unsynced::of(&bytes);
         ensure!(unsynced.records > 0, "the journal is empty");
-        let loss = undo::apply(unsynced, &self.root, &grave, rng).context("undo what was not synced")?;
+        let loss = undo::apply(unsynced, &self.root, &grave, rng).context("discard unsynced writes")?;
         // What is there now is what the disk holds.
         let clear = || {
             std::fs::remove_dir_all(&grave)?;

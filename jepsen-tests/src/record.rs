@@ -148,7 +148,7 @@ mod process_number {
         if number.as_i64() == Some(-1) {
             return Ok(NEMESIS);
         }
-        number.as_u64().ok_or_else(|| de::Error::custom(format!("{number} is no process")))
+        number.as_u64().ok_or_else(|| de::Error::custom(format!("{number} is not a process number")))
     }
 }
 
@@ -172,15 +172,15 @@ pub struct Call {
 /// Why lines do not make calls. The harness is at fault, not what it tests.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PairError {
-    #[error("line {index}: process {process} begins a call while it has one under way")]
+    #[error("line {index}: process {process} begins a call while another is in progress")]
     Busy { index: u64, process: u64 },
-    #[error("line {index}: process {process} goes on after a call whose outcome is unknown")]
+    #[error("line {index}: process {process} continues after a call whose outcome is unknown")]
     Crashed { index: u64, process: u64 },
     #[error("line {index}: process {process} ends a call that it has not begun")]
     NotBegun { index: u64, process: u64 },
     #[error("line {index}: process {process} began {begun} and ends {ended}")]
     Another { index: u64, process: u64, begun: String, ended: String },
-    #[error("line {index} is not after the line before it")]
+    #[error("line {index} is out of order")]
     Order { index: u64 },
 }
 

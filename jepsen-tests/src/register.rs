@@ -33,9 +33,9 @@ pub struct Read {
 /// Why a history is not linearizable. Times are `[first end, last start]` of values.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Breach {
-    #[error("{read:?} gave a value that nobody wrote")]
+    #[error("{read:?} returned a value that was never written")]
     Phantom { read: Read },
-    #[error("{read:?} gave the value of a write that was answered as not applied")]
+    #[error("{read:?} returned the value of a rejected write")]
     Refused { read: Read },
     #[error("{read:?} ended before {write:?} of its value began")]
     Future { read: Read, write: Write },

@@ -75,7 +75,7 @@ pub fn held(lists: &[(String, ReplicaList)], shards: u32, voters: usize) -> anyh
 /// # Errors
 /// When they do not come to stand at the same index.
 pub async fn compare(cluster: &Cluster) -> anyhow::Result<Report> {
-    let hashes = until(REST_LIMIT, "all replicas of a shard to stand at the same index", || async {
+    let hashes = until(REST_LIMIT, "all replicas of a shard to reach the same index", || async {
         // The cheap question first.
         let lists_now = lists(cluster, false).await?;
         let indexes = lists_now.iter().flat_map(|(node, list)| {
@@ -109,8 +109,8 @@ fn by_node(lists: Vec<(String, ReplicaList)>) -> anyhow::Result<Hashes> {
     let mut hashes = Hashes::new();
     for (node, list) in lists {
         for replica in list.replicas {
-            ensure!(replica.role != Role::None, "replica {} on {node} is no member", replica.replica);
-            let content = replica.content.with_context(|| format!("{node} told no hash"))?;
+            ensure!(replica.role != Role::None, "replica {} on {node} is not a member", replica.replica);
+            let content = replica.content.with_context(|| format!("{node} reported no hash"))?;
             hashes.entry(name(replica.shard)).or_default().insert(node.clone(), content);
         }
     }

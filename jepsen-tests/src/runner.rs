@@ -85,7 +85,7 @@ pub async fn run(plan: &Plan) -> Report {
     if let Some((found, told)) = found.filter(|_| history.exists())
         && let Err(error) = add_found(&history, found, told)
     {
-        eprintln!("add what was found to {}: {error}", history.display());
+        eprintln!("append the verdict to {}: {error}", history.display());
     }
     let report = Report::new(plan, verdict, &seen.records, seen.faults, seen.missed, Some(dir.clone()));
     if let Err(error) = report::write(&report, &dir, &seen.records, &seen.judged) {
@@ -159,7 +159,10 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
     }
     let faults = site.faults();
     if !faults.is_empty() {
-        return Err(Failure::Violation(anyhow::anyhow!("answers break the contract: {}", faults.join("; "))));
+        return Err(Failure::Violation(anyhow::anyhow!(
+            "responses violate the API contract: {}",
+            faults.join("; ")
+        )));
     }
     if let Some(told) = failed.pop() {
         return Err(Failure::Harness(told));
@@ -239,7 +242,7 @@ async fn live(
     site: &Arc<Site>,
     director: &Director,
 ) -> Result<(), Failure> {
-    let prober = Prober::start(cluster, site.recorder.clone()).await.context("start to ask for epochs");
+    let prober = Prober::start(cluster, site.recorder.clone()).await.context("start the epoch prober");
     let prober = prober.map_err(Failure::Harness)?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     for number in 0..plan.callers {
@@ -255,7 +258,7 @@ async fn live(
     };
     stop.cancel();
     prober.stop().await;
-    let ended = tokio::time::timeout(CALLS_LIMIT, tasks.wait()).await.context("callers do not end");
+    let ended = tokio::time::timeout(CALLS_LIMIT, tasks.wait()).await.context("clients did not finish");
     // The violation first: it may be why callers wait.
     healed.map_err(Failure::Violation)?;
     ended.map_err(Failure::Harness)?;
@@ -279,7 +282,7 @@ fn crashed(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.ends_are_explained()?;
     for node in cluster.nodes.iter_mut().filter(|node| node.retired) {
         let Some(pid) = node.pid() else { continue };
-        ensure!(node.look_ended(pid)?, "{} was removed and still runs", node.name());
+        ensure!(node.look_ended(pid)?, "{} was removed but is still running", node.name());
     }
     cluster.ends_are_explained()
 }
@@ -315,7 +318,7 @@ fn write_file(records: &[Record], path: &Path) -> anyhow::Result<()> {
 /// A history in which nothing happened breaks no promise, and shows nothing.
 fn enough(plan: &Plan, calls: &[Call], director: &Director) -> anyhow::Result<()> {
     let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * 3);
-    ensure!(ok >= least, "only {ok} calls succeeded, of at least {least}");
+    ensure!(ok >= least, "only {ok} calls succeeded; at least {least} are needed");
     let read = |call: &Call| call.f == plan.workload.read_function() && call.end == Kind::Ok;
     ensure!(calls.iter().any(read), "no read succeeded");
     took_effect(&plan.nemeses, director.injected(), |nemesis| director.injected_by(nemesis))
@@ -340,7 +343,7 @@ fn is_broken_on_purpose(plan: &Plan, dir: &Path) -> anyhow::Result<()> {
     let told = std::fs::read_to_string(dir.join("node-1.err")).context("read the log of node-1")?;
     ensure!(
         told.contains("a rule is broken on purpose"),
-        "the binary has no defect {defect:?}: is it built with the feature `defects`, and is there one of that name?"
+        "the binary has no defect {defect:?}: check the name, and build with the `defects` feature"
     );
     Ok(())
 }
@@ -348,12 +351,12 @@ fn is_broken_on_purpose(plan: &Plan, dir: &Path) -> anyhow::Result<()> {
 /// The workload that a history is to be judged as: the one that it names, which `asked` must not contradict.
 fn workload_to_judge(asked: Option<Workload>, records: &[Record]) -> anyhow::Result<Workload> {
     let Some(told) = workload_of(records) else {
-        return asked.context("the history does not say of which workload it is: name it by --workload");
+        return asked.context("the history does not name its workload: pass --workload");
     };
-    let of = Workload::named(told)
-        .with_context(|| format!("the history is of a workload {told:?}, and there is none"))?;
+    let of =
+        Workload::named(told).with_context(|| format!("the history names an unknown workload {told:?}"))?;
     if let Some(asked) = asked.filter(|asked| *asked != of) {
-        bail!("--workload {}: the history is of {told}", asked.name());
+        bail!("--workload {}: the history was recorded with {told}", asked.name());
     }
     Ok(of)
 }
@@ -365,7 +368,7 @@ fn workload_to_judge(asked: Option<Workload>, records: &[Record]) -> anyhow::Res
 /// When the file is no history, is one of another workload, or nobody says of which.
 pub fn check_file(workload: Option<Workload>, path: &Path) -> anyhow::Result<(String, u8)> {
     if path.extension().is_some_and(|extension| extension == "edn") {
-        bail!("{}: is for other checkers; this one takes the history.jsonl beside it", path.display());
+        bail!("{} is for external checkers; pass the history.jsonl beside it", path.display());
     }
     let records = crate::record::read(path).with_context(|| format!("read {}", path.display()))?;
     let workload = workload_to_judge(workload, &records)?;
@@ -394,7 +397,7 @@ pub fn check_file(workload: Option<Workload>, path: &Path) -> anyhow::Result<(St
         }
         // What its calls show, they show all the same.
         Some((Found::Broken, why)) => {
-            told.push(format!("the run itself was broken: {why}"));
+            told.push(format!("the harness failed during the run: {why}"));
             if code == 1 { 1 } else { 2 }
         }
     };

@@ -23,7 +23,7 @@ where
                 return Err(reason.context(format!("waited {limit:?} for: {what}")));
             }
             Ok(Err(_)) => {}
-            Err(_) => anyhow::bail!("waited {limit:?} for: {what}; no answer at all"),
+            Err(_) => anyhow::bail!("waited {limit:?} for: {what}; the check never returned"),
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }

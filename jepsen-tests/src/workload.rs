@@ -172,14 +172,14 @@ impl Workload {
     pub fn about(self) -> &'static str {
         match self {
             Self::Register => "documents are linearizable: read, write, create, compare-and-set, delete",
-            Self::Ttl => "documents with a time to live are seen until then and never after",
+            Self::Ttl => "documents with a TTL are visible until they expire and never after",
             Self::Set => "items added to a partition are in every later listing of it",
-            Self::Counter => "increments by compare-and-set, resent under their key, count once",
+            Self::Counter => "compare-and-set increments count once when retried with an idempotency key",
             Self::Idempotent => "a write resent under its Idempotency-Key is applied once",
             Self::Append => "transactions within a partition are strict-serializable",
-            Self::Session => "a session reads its own writes and never goes back, from any replica",
+            Self::Session => "sessions get read-your-writes and monotonic reads from any replica",
             Self::Stale => "a max-stale read is at most that stale",
-            Self::Scan => "a paginated listing neither misses nor doubles what exists throughout",
+            Self::Scan => "a paginated listing neither skips nor repeats documents that exist throughout",
         }
     }
 
@@ -369,7 +369,7 @@ impl Caller {
             while !self.last_read(&key).await {
                 anyhow::ensure!(
                     started.elapsed() < LAST_READ_LIMIT,
-                    "the last read of {key} is not answered"
+                    "the final read of {key} got no response"
                 );
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -148,7 +148,7 @@ async fn call(
             }
         }
         let micros = u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX);
-        latency.record(micros).context("keep a latency")?;
+        latency.record(micros).context("record a latency")?;
     }
     Ok(latency)
 }

@@ -36,8 +36,11 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
     disk(cluster, bytes)?;
     read_each(cluster, load.keys).await?;
     Usage::of(cluster)?.print_memory("after each document was read");
-    let all = read(cluster, &load, 1, "all in the cache").await?;
-    ensure!(all.hit_ratio > ALL_CACHED, "the caches do not hold all documents: take fewer, or larger caches");
+    let all = read(cluster, &load, 1, "fully cached").await?;
+    ensure!(
+        all.hit_ratio > ALL_CACHED,
+        "the documents do not fit in the caches: use fewer documents or larger caches"
+    );
     Usage::of(cluster)?.print_memory("after reads");
     for number in 1..=cluster.nodes.len() {
         let node = cluster.nodes.get_mut(&number).context("no such node")?;
@@ -47,9 +50,9 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
         cluster.wait_ready(READY_WITHIN).await?;
     }
     even_leaders(cluster).await?;
-    let part = read(cluster, &load, 2, "a part in the cache").await?;
+    let part = read(cluster, &load, 2, "partly cached").await?;
     println!(
-        "p99 is {:.2} times that of all in the cache",
+        "p99 is {:.2} times the fully cached p99",
         part.report.all.p99_us as f64 / all.report.all.p99_us.max(1) as f64
     );
     Usage::of(cluster)?.print_memory("after reads with a small cache");
@@ -58,7 +61,7 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
     let writes = Options { mix: Mix::only(Kind::Put), zipf: 0.0, warm_up: 0.0, ..load };
     let report = on(cluster, &writes)?.measure().await?;
     ensure!(report.failed() == 0, "requests failed:\n{report}");
-    println!("{} documents written anew, {:.0}/s", report.all.requests, report.all.per_second);
+    println!("{} documents rewritten, {:.0}/s", report.all.requests, report.all.per_second);
     for number in 1..=cluster.nodes.len() {
         let node = cluster.nodes.get_mut(&number).context("no such node")?;
         node.process.take().context("the node is not running")?.kill()?;
@@ -66,7 +69,7 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
         node.start().await?;
         ready(node).await?;
         println!(
-            "{} is ready {:.2} s after its start behind kill -9",
+            "{} was ready {:.2} s after restarting from kill -9",
             node.name(),
             begin.elapsed().as_secs_f64()
         );

@@ -15,6 +15,6 @@ pub fn cpu_seconds(pid: u32) -> Result<f64> {
     // The name in parentheses may hold anything; behind it, `utime` and `stime` are fields 12 and 13.
     let behind = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
     let ticks: Vec<u64> = behind.split_whitespace().skip(11).take(2).flat_map(str::parse).collect();
-    ensure!(ticks.len() == 2, "{path} is not understood: {stat:?}");
+    ensure!(ticks.len() == 2, "cannot parse {path}: {stat:?}");
     Ok(ticks.iter().sum::<u64>() as f64 / TICKS_PER_SECOND)
 }

@@ -106,8 +106,8 @@ fn members(calls: &[Call], findings: &mut Findings) -> Members {
         let (Some((shard, epoch)), Some(nodes)) = (epoch_told(call), replicas(call)) else { continue };
         let known = members.entry((shard.to_owned(), epoch)).or_insert_with(|| nodes.clone());
         if *known != nodes {
-            findings.add("two maps of one epoch", shard, || {
-                format!("{}: others told of replicas on {known:?}", describe(call))
+            findings.add("conflicting maps for one epoch", shard, || {
+                format!("{}: other nodes reported replicas on {known:?}", describe(call))
             });
         }
     }
@@ -124,7 +124,7 @@ fn answered(call: &Call, members: &Members, findings: &mut Findings) {
     if let Some(nodes) = members.get(&(call.key.clone(), epoch))
         && !nodes.contains(&node)
     {
-        findings.add("answer of no replica", &call.key, || {
+        findings.add("answer from a node without a replica", &call.key, || {
             format!("{}: the replicas are on {nodes:?}", describe(call))
         });
     }
@@ -166,7 +166,7 @@ fn enough(calls: &[Call], members: &Members, changed: bool, findings: &mut Findi
     let answered: BTreeSet<(String, u64)> =
         calls.iter().filter(|call| call.f == FENCE && ok_end(call).is_some()).map(named).collect();
     if !answered.iter().any(|(_, epoch)| *epoch > 0) {
-        findings.unknown(|| "no node answered a question that named an epoch".to_owned());
+        findings.unknown(|| "no node answered an epoch probe".to_owned());
     }
     // All but each shard's first.
     let shards: BTreeMap<&str, u64> =
@@ -174,10 +174,10 @@ fn enough(calls: &[Call], members: &Members, changed: bool, findings: &mut Findi
     let mut grown =
         members.keys().filter(|(shard, epoch)| shards.get(shard.as_str()) != Some(epoch)).peekable();
     if changed && grown.peek().is_none() {
-        findings.unknown(|| "nodes gave replicas to others, and no epoch was seen to grow".to_owned());
+        findings.unknown(|| "replicas moved, but no epoch increased".to_owned());
     }
     if grown.peek().is_some() && !grown.any(|of| answered.contains(of)) {
-        findings.unknown(|| "epochs grew, and no question that named one of these was answered".to_owned());
+        findings.unknown(|| "epochs increased, but no probe at a new epoch was answered".to_owned());
     }
 }
 

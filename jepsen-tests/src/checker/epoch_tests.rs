@@ -52,8 +52,8 @@ fn an_answer_at_an_older_epoch_than_named_is_found() {
 
 #[test]
 fn an_answer_of_a_node_that_is_no_replica_is_found() {
-    assert_invalid(&with(&[fence((80, 90), 3, 3, 3)]), &["answer of no replica"]);
-    assert_invalid(&with(&[fence((80, 90), 0, 9, 2)]), &["answer of no replica"]);
+    assert_invalid(&with(&[fence((80, 90), 3, 3, 3)]), &["answer from a node without a replica"]);
+    assert_invalid(&with(&[fence((80, 90), 0, 9, 2)]), &["answer from a node without a replica"]);
     assert_valid(&with(&[fence((80, 90), 3, 3, 3).of("another shard")]));
 }
 
@@ -72,7 +72,7 @@ fn epochs_that_go_back_are_found() {
 
 #[test]
 fn two_maps_of_one_epoch_are_found() {
-    assert_invalid(&with(&[map(2, 80, 3, &[1, 2, 3])]), &["two maps of one epoch"]);
+    assert_invalid(&with(&[map(2, 80, 3, &[1, 2, 3])]), &["conflicting maps for one epoch"]);
     assert_valid(&with(&[map(2, 80, 3, &[4, 2, 1])]));
 }
 

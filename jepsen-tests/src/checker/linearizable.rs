@@ -165,11 +165,12 @@ fn table(part: &Part, calls: &[&Call]) -> String {
         "no order explains these {} of its {} calls{}, from {} to {}",
         shown.len(),
         calls.len(),
-        if part.fewest { "" } else { " (fewer may show it)" },
+        if part.fewest { "" } else { " (may not be minimal)" },
         milliseconds(from),
         milliseconds(to)
     );
-    let left_out = if left_out > 0 { format!("\n  ({left_out} before these)") } else { String::new() };
+    let left_out =
+        if left_out > 0 { format!("\n  ({left_out} earlier calls omitted)") } else { String::new() };
     format!("{heading}{left_out}\n{}", columns(&rows))
 }
 

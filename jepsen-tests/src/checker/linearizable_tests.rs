@@ -159,7 +159,7 @@ fn a_violation_that_takes_a_long_chain_is_told_all_the_same() {
     calls.extend([read(9, (10, 11), length), read(9, (20, 21), 1)]);
     let report = checked(&calls);
     assert_invalid(&report, &["stale read or lost write"]);
-    assert!(report.to_string().contains("(fewer may show it)"), "{report}");
+    assert!(report.to_string().contains("(may not be minimal)"), "{report}");
 }
 
 #[test]

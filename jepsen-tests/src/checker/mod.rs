@@ -128,7 +128,7 @@ impl Findings {
 
     /// A call whose form the checker does not know proves nothing, and must not be passed over.
     pub(crate) fn not_understood(&mut self, call: &Call) {
-        self.unknown(|| format!("a call is not of this workload: {}", describe(call)));
+        self.unknown(|| format!("a call does not belong to this workload: {}", describe(call)));
     }
 
     /// Violations so far.

@@ -68,7 +68,7 @@ pub fn check(calls: &[Call]) -> Report {
             && let Some(calls) = order.contradiction()
         {
             let detail = || calls.iter().map(|call| describe(call)).collect::<Vec<_>>().join("; ");
-            findings.add("no order of writes", key, detail);
+            findings.add("inconsistent write order", key, detail);
         }
     }
     if !compared {

@@ -96,17 +96,20 @@ fn all_sessions_see_one_order() {
     // The writes overlap, so either may be the older one.
     assert_valid(&with(&[read(3, (110, 115), 1), read(3, (120, 125), 2), read(4, (110, 115), 2)]));
     let back = [read(3, (110, 115), 1), read(3, (120, 125), 2), read(3, (130, 135), 1)];
-    assert_invalid(&with(&back), &["no order of writes"]);
+    assert_invalid(&with(&back), &["inconsistent write order"]);
     let other =
         [read(3, (110, 115), 1), read(3, (120, 125), 2), read(4, (110, 115), 2), read(4, (120, 125), 1)];
-    assert_invalid(&with(&other), &["no order of writes"]);
+    assert_invalid(&with(&other), &["inconsistent write order"]);
     // Of three, by three sessions, of which no two disagree.
     let three = [writes(), vec![wrote(5, "write", (0, 100), 3)]].concat();
     let around = [(6, 1, 2), (7, 2, 3), (8, 3, 1)];
     let reads = around
         .iter()
         .flat_map(|&(session, one, next)| [read(session, (110, 115), one), read(session, (120, 125), next)]);
-    assert_invalid(&check(&three.iter().cloned().chain(reads).collect::<Vec<_>>()), &["no order of writes"]);
+    assert_invalid(
+        &check(&three.iter().cloned().chain(reads).collect::<Vec<_>>()),
+        &["inconsistent write order"],
+    );
 }
 
 #[test]
@@ -130,11 +133,14 @@ fn what_sessions_saw_and_what_linearizable_reads_saw_must_fit_one_order() {
     let with = |reads: &[Call]| check(&writes.iter().chain(reads).cloned().collect::<Vec<_>>());
     // A session saw 2 come after 1; then 2, which was acknowledged, is gone.
     let seen = [read(3, (10, 11), 1), read(3, (12, 13), 2)];
-    assert_invalid(&with(&[seen[0].clone(), seen[1].clone(), latest((20, 21), 1)]), &["no order of writes"]);
+    assert_invalid(
+        &with(&[seen[0].clone(), seen[1].clone(), latest((20, 21), 1)]),
+        &["inconsistent write order"],
+    );
     assert_valid(&with(&[seen[0].clone(), seen[1].clone(), latest((20, 21), 2)]));
     // With nothing on its way, the latest is one and the same.
     let other = |at, value: i64| Call { process: 8, ..latest(at, value) };
-    assert_invalid(&with(&[latest((20, 21), 1), other((22, 23), 2)]), &["no order of writes"]);
+    assert_invalid(&with(&[latest((20, 21), 1), other((22, 23), 2)]), &["inconsistent write order"]);
     assert_valid(&with(&[latest((20, 21), 1), latest((22, 23), 1), other((22, 23), 1)]));
 }
 
@@ -162,5 +168,5 @@ fn a_session_goes_back_by_way_of_another() {
         read(4, (10, 11), 3),
         read(4, (12, 13), 1),
     ];
-    assert_invalid(&check(&calls), &["no order of writes"]);
+    assert_invalid(&check(&calls), &["inconsistent write order"]);
 }

@@ -90,7 +90,7 @@ fn look(key: &str, read: &Call, since: u64, versions: &Versions<'_>, findings: &
     if applied_by.is_none_or(|applied_by| applied_by < newer.start) {
         findings.add("too stale", key, || {
             format!(
-                "{} gave what {} had overwritten before {}",
+                "{} returned a value that {} had overwritten before {}",
                 describe(read),
                 describe(newer.call),
                 milliseconds(Some(since))

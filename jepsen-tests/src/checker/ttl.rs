@@ -54,14 +54,14 @@ pub fn check(calls: &[Call], tolerance_ns: Option<u64>) -> Report {
                             let (read, seen) = (describe(read), describe(seen));
                             format!("{read} after {seen}, though {} had not expired", describe(there.call))
                         };
-                        findings.add("gone too early", key, detail);
+                        findings.add("expired too early", key, detail);
                         continue;
                     }
                     if let Some(newest) = newest.filter(|newest| expired.is_none_or(|by| by < newest.start)) {
                         let detail = || {
                             format!("{} although {} had not expired", describe(read), describe(newest.call))
                         };
-                        findings.add("gone too early", key, detail);
+                        findings.add("expired too early", key, detail);
                     }
                 }
             }
@@ -73,7 +73,7 @@ pub fn check(calls: &[Call], tolerance_ns: Option<u64>) -> Report {
     if reads == 0 {
         findings.unknown(|| "no acknowledged read".to_owned());
     } else if !late {
-        findings.unknown(|| "no read after a time to live was over".to_owned());
+        findings.unknown(|| "no read happened after a TTL elapsed".to_owned());
     }
     findings.report("ttl", calls)
 }
@@ -125,7 +125,7 @@ impl<'a> Looks<'a> {
         let gone = first.iter().flatten().find(|other| other.output != read.output);
         if let Some(gone) = gone.filter(|gone| gone.end_ns.is_some_and(|end| end < read.start_ns)) {
             let detail = || format!("{} although it was gone for {}", describe(read), describe(gone));
-            findings.add("back after it was gone", &read.key, detail);
+            findings.add("reappeared after expiry", &read.key, detail);
         }
     }
 }

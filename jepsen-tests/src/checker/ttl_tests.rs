@@ -48,12 +48,12 @@ fn a_value_that_outlives_its_time_is_found() {
 #[test]
 fn a_value_that_goes_too_early_is_found() {
     let early = read(2, (1_080, 1_089), Value::Null);
-    assert_invalid(&checked(&[write((100, 110), 1, 1_000), early]), &["gone too early"]);
+    assert_invalid(&checked(&[write((100, 110), 1, 1_000), early]), &["expired too early"]);
     let forever = [write((100, 110), 1, Value::Null), read(2, (9_000, 9_010), Value::Null)];
-    assert_invalid(&checked(&forever), &["gone too early"]);
+    assert_invalid(&checked(&forever), &["expired too early"]);
     // What was written over it has a longer time.
     let longer = [write((100, 110), 1, 50), write((120, 130), 2, 1_000), read(2, (300, 310), Value::Null)];
-    assert_invalid(&checked(&longer), &["gone too early"]);
+    assert_invalid(&checked(&longer), &["expired too early"]);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn what_has_expired_does_not_come_back() {
         checked(&[&[write((100, 210), 1, 1_000)], reads.as_slice()].concat())
     };
     assert_valid(&with(json!(1), Value::Null));
-    assert_invalid(&with(Value::Null, json!(1)), &["back after it was gone"]);
+    assert_invalid(&with(Value::Null, json!(1)), &["reappeared after expiry"]);
     // Its write may have taken effect only then.
     let late = [
         write((100, 110), 1, 5_000).unknown(),
@@ -121,7 +121,7 @@ fn without_a_read_after_a_time_to_live_nothing_is_known() {
     assert_unknown(&check(&[write.clone(), read(2, (1_110, 1_120), 1)], Some(10)));
     assert_valid(&check(&[write.clone(), read(2, (1_121, 1_130), Value::Null)], Some(10)));
     // What is wrong is told all the same.
-    assert_invalid(&check(&[write, read(2, (200, 210), Value::Null)], Some(10)), &["gone too early"]);
+    assert_invalid(&check(&[write, read(2, (200, 210), Value::Null)], Some(10)), &["expired too early"]);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_read_shows_which_of_two_writes_came_last() {
     let short = Call { process: 3, ..write((100, 111), 2, 100) };
     let calls =
         [write((100, 110), 1, 5_000), short, read(2, (150, 160), 1), read(2, (1_000, 1_010), Value::Null)];
-    assert_invalid(&checked(&calls), &["gone too early"]);
+    assert_invalid(&checked(&calls), &["expired too early"]);
     // Had it not been seen, the other one may have come last; and so may one whose outcome nobody knows.
     assert_valid(&checked(&[calls[0].clone(), calls[1].clone(), calls[3].clone()]));
     let unknown = Call { process: 4, ..write((100, 110), 3, 100) }.unknown();
@@ -143,7 +143,7 @@ fn whatever_clocks_say_nothing_comes_back() {
     // Sooner or later than its time.
     assert_valid(&check(&[write.clone(), there(200), gone(300)], None));
     assert_valid(&check(&[write.clone(), there(9_000), gone(9_100)], None));
-    assert_invalid(&check(&[write.clone(), gone(300), there(400)], None), &["back after it was gone"]);
+    assert_invalid(&check(&[write.clone(), gone(300), there(400)], None), &["reappeared after expiry"]);
     // Nothing went: nothing is known.
     assert_unknown(&check(&[write, there(9_000)], None));
 }

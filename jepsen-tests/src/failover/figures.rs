@@ -45,7 +45,7 @@ impl fmt::Display for Kill {
             write!(f, ", longest gap elsewhere {:.0} ms", millis(gap))?;
         }
         if self.stalled_us > 0 {
-            write!(f, ", the machine stood still for {:.0} ms", millis(self.stalled_us))?;
+            write!(f, ", the machine stalled for {:.0} ms", millis(self.stalled_us))?;
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl fmt::Display for Summary {
             "milliseconds", "count", "min", "p50", "p90", "p99", "max"
         )?;
         for (name, histogram) in
-            [("until all led shards write", &self.failover), ("longest gap of the others", &self.others)]
+            [("until writes resume", &self.failover), ("longest gap elsewhere", &self.others)]
         {
             let millis = |micros: u64| format!("{:.0}", micros as f64 / 1000.0);
             let at = |quantile| millis(histogram.value_at_quantile(quantile));
@@ -130,7 +130,7 @@ impl fmt::Display for Summary {
         let verdict = if self.passed() { "p99 is within" } else { "VIOLATION: p99 is above" };
         write!(
             f,
-            "{verdict} {TIMEOUTS_MAX} election timeouts ({:?}); the machine stood still during {} kills",
+            "{verdict} {TIMEOUTS_MAX} election timeouts ({:?}); the machine stalled during {} kills",
             self.limit(),
             self.stalled
         )

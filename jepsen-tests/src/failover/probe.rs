@@ -48,7 +48,7 @@ impl Probes {
         }
         let started = Instant::now();
         let all: BTreeSet<u32> = probes.acks.keys().copied().collect();
-        probes.back(&all, started, ANSWER_LIMIT).await.context("shards take no writes")?;
+        probes.back(&all, started, ANSWER_LIMIT).await.context("shards accept no writes")?;
         Ok(probes)
     }
 
@@ -70,7 +70,7 @@ impl Probes {
             let back: BTreeMap<u32, Duration> =
                 shards.iter().filter_map(|&shard| Some((shard, self.first_after(shard, since)?))).collect();
             let missing: Vec<&u32> = shards.iter().filter(|shard| !back.contains_key(shard)).collect();
-            ensure!(missing.is_empty(), "shards {missing:?} acknowledge nothing");
+            ensure!(missing.is_empty(), "shards {missing:?} have acknowledged no write");
             Ok(back)
         })
         .await

@@ -28,7 +28,7 @@ const EXCUSE: Excuse = Excuse {
 pub async fn repaired(field: &Field<'_>) -> anyhow::Result<()> {
     let (shards, replicas) = field.with(|cluster| (cluster.options().shards, cluster.options().replicas));
     let replicas = usize::try_from(replicas)?;
-    until(REPAIR_LIMIT, "all shards to be whole", || async {
+    until(REPAIR_LIMIT, "all shards to be healthy and fully replicated", || async {
         let running = field.running().len();
         let voters = replicas.min(running);
         whole(&field.status().await?, shards, voters, running)?;

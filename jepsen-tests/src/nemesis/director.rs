@@ -282,7 +282,7 @@ impl Director {
             self.done(|done| {
                 let injected = done.injected.entry(nemesis.name()).or_default();
                 *injected = injected.saturating_sub(1);
-                done.failures.push(format!("{}: nothing met it", nemesis.name()));
+                done.failures.push(format!("{}: the fault had no effect", nemesis.name()));
             });
         }
     }
@@ -354,7 +354,7 @@ impl Director {
 
     /// The same once there are any: another fault may have all of them for a moment.
     async fn some_awake(&self, field: &Field<'_>) -> anyhow::Result<Vec<usize>> {
-        until(STATUS_LIMIT, "a node that is awake", || async {
+        until(STATUS_LIMIT, "a node that is running and not paused", || async {
             let awake = self.awake(field);
             ensure!(!awake.is_empty(), "none is");
             Ok(awake)
@@ -366,7 +366,7 @@ impl Director {
         let mut rng = StdRng::seed_from_u64(event.pick);
         let killed = |nodes: Vec<usize>| kill(field, &nodes).map(|met| (Some(Undo::Launch(nodes)), met));
         match event.nemesis {
-            Nemesis::None | Nemesis::Mix => anyhow::bail!("no fault of its own"),
+            Nemesis::None | Nemesis::Mix => anyhow::bail!("this nemesis has no fault of its own"),
             Nemesis::KillMinority => {
                 let members = field.with(|cluster| cluster.nodes.iter().filter(|node| !node.retired).count());
                 let count = members.saturating_sub(1) / 2;
@@ -482,7 +482,7 @@ impl Director {
             let leaders: Vec<u64> = status.shards.iter().filter_map(|shard| shard.leader).collect();
             let leader = leaders.get(pick % leaders.len().max(1)).context("no shard has a leader")?;
             let at = field.position(*leader)?;
-            ensure!(self.awake(field).contains(&at), "node {leader} is away already");
+            ensure!(self.awake(field).contains(&at), "node {leader} is already stopped or paused");
             Ok(at)
         })
         .await

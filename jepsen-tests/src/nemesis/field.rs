@@ -59,7 +59,7 @@ impl<'a> Field<'a> {
     /// # Errors
     /// When none does.
     pub async fn status(&self) -> anyhow::Result<ClusterStatus> {
-        let mut last = anyhow::anyhow!("no router runs");
+        let mut last = anyhow::anyhow!("no router is running");
         for http in self.routers() {
             match tokio::time::timeout(ANSWER_LIMIT, status(&http)).await {
                 Ok(Ok(status)) => return Ok(status),
@@ -99,7 +99,7 @@ impl<'a> Field<'a> {
                 return Ok(at);
             }
         }
-        anyhow::bail!("no node says that it leads the meta group")
+        anyhow::bail!("no node reports leading the meta group")
     }
 
     /// Waits until every shard has a leader and all its voters, as somebody who restarts nodes one by one would.

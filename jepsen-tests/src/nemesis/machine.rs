@@ -74,7 +74,7 @@ pub fn order(
         Nemesis::FailingFsync => (Word::SyncFailures, Word::Failed),
         Nemesis::ClockJump => (Word::WallOffsetNs, Word::WrongTimes),
         Nemesis::ClockDrift => (Word::ClockRatePpm, Word::WrongTimes),
-        _ => anyhow::bail!("{} is no order", nemesis.name()),
+        _ => anyhow::bail!("{} is not a disk or clock fault", nemesis.name()),
     };
     let (count, excuse) = (rng.random_range(1..=awake.len().max(1)), excuse(nemesis));
     let nodes = choose(rng, awake, count)?;
@@ -174,7 +174,7 @@ impl Order {
 
 /// Kills these nodes, and takes from each what it had not synced.
 pub fn lose_power(cluster: &mut Cluster, nodes: &[usize], rng: &mut StdRng) -> anyhow::Result<Value> {
-    ensure!(!nodes.is_empty(), "no node is awake");
+    ensure!(!nodes.is_empty(), "all nodes are stopped or paused");
     // All at once: none goes on while another is already without.
     kill(cluster, nodes)?;
     let mut told = Vec::new();

@@ -26,7 +26,7 @@ pub async fn replace_one(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -
     })?;
     launch(field, newcomer).await?;
     let joined = field.name(newcomer);
-    until(JOIN_LIMIT, "the newcomer to be up", || async {
+    until(JOIN_LIMIT, "the new node to be up", || async {
         let id = identity(field, newcomer)?;
         let status = field.status().await?;
         let node = status.nodes.iter().find(|node| node.id == id).context("it is not in the status")?;
@@ -54,7 +54,7 @@ fn identity(field: &Field<'_>, at: usize) -> anyhow::Result<u64> {
 }
 
 fn router(field: &Field<'_>) -> anyhow::Result<Http> {
-    field.routers().into_iter().next().context("no router runs")
+    field.routers().into_iter().next().context("no router is running")
 }
 
 /// Waits until the node, which is drained, holds nothing, and takes it out for good.
@@ -94,10 +94,10 @@ async fn remove(field: &Field<'_>, id: u64) -> anyhow::Result<()> {
 async fn removed_ends(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
     let pid = field.with(|cluster| cluster.nodes.get(at).filter(|node| node.retired)?.pid());
     let Some(pid) = pid else { return Ok(()) };
-    until(END_LIMIT, "a removed node to end by itself", || async {
+    until(END_LIMIT, "a removed node to exit", || async {
         let gone =
             field.with(|cluster| cluster.nodes.get_mut(at).context("no such node")?.look_ended(pid))?;
-        ensure!(gone, "it still runs");
+        ensure!(gone, "it is still running");
         Ok(())
     })
     .await

@@ -34,14 +34,14 @@ pub fn rules(nemesis: Nemesis, cluster: &Cluster, rng: &mut StdRng) -> anyhow::R
                 0 => "see both sides",
                 1 => {
                     far.extend(&routers);
-                    "with the others"
+                    "with the majority"
                 }
                 _ => {
                     let with_it = rng.random_range(0..routers.len().max(1));
                     for (at, router) in routers.iter().enumerate() {
                         if at == with_it { near.push(*router) } else { far.push(*router) }
                     }
-                    "one with it"
+                    "one with the minority"
                 }
             };
             let pairs = near.iter().flat_map(|&a| far.iter().map(move |&b| (a, b)));
@@ -56,7 +56,7 @@ pub fn rules(nemesis: Nemesis, cluster: &Cluster, rng: &mut StdRng) -> anyhow::R
         Nemesis::PartitionOneWay => {
             let deaf = rng.random_bool(0.5);
             let ways = others.iter().map(|&end| if deaf { (end, one) } else { (one, end) }).collect();
-            let what = if deaf { "does not hear" } else { "is not heard" };
+            let what = if deaf { "cannot receive" } else { "cannot send" };
             (with(HOLD, ways), json!({"node": one.to_string(), "what": what}))
         }
         Nemesis::PartitionRing => (with(HOLD, ring(&nodes)), json!("ring")),
@@ -79,7 +79,7 @@ pub fn rules(nemesis: Nemesis, cluster: &Cluster, rng: &mut StdRng) -> anyhow::R
             let rule = Rule { reset, ..Rule::default() };
             (with(rule, all(&nodes, &routers)), json!({"resetProbability": reset}))
         }
-        _ => bail!("{} concerns no links", nemesis.name()),
+        _ => bail!("{} is not a link fault", nemesis.name()),
     })
 }
 

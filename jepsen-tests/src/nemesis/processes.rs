@@ -18,7 +18,7 @@ use crate::wait::until;
 
 /// `count` of `from`.
 pub fn choose(rng: &mut StdRng, from: &[usize], count: usize) -> anyhow::Result<Vec<usize>> {
-    ensure!(!from.is_empty(), "no node is awake");
+    ensure!(!from.is_empty(), "all nodes are stopped or paused");
     let mut left = from.to_vec();
     let mut chosen = Vec::new();
     while chosen.len() < count && !left.is_empty() {
@@ -29,7 +29,7 @@ pub fn choose(rng: &mut StdRng, from: &[usize], count: usize) -> anyhow::Result<
 
 /// Kills nodes, and tells their names.
 pub fn kill(field: &Field<'_>, nodes: &[usize]) -> anyhow::Result<Value> {
-    ensure!(!nodes.is_empty(), "no node is awake");
+    ensure!(!nodes.is_empty(), "all nodes are stopped or paused");
     field.with(|cluster| {
         let mut names = Vec::new();
         for &at in nodes {
@@ -56,10 +56,10 @@ pub fn kill_router(field: &Field<'_>, rng: &mut StdRng) -> anyhow::Result<usize>
 async fn ended(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
     let stopping = |cluster: &mut Cluster| cluster.nodes.get(at).filter(|node| node.stopping())?.pid();
     let Some(pid) = field.with(stopping) else { return Ok(()) };
-    until(STOP_LIMIT, &format!("{} to end", field.name(at)), || async {
+    until(STOP_LIMIT, &format!("{} to exit", field.name(at)), || async {
         let gone =
             field.with(|cluster| cluster.nodes.get_mut(at).context("no such node")?.look_ended(pid))?;
-        ensure!(gone, "it still runs");
+        ensure!(gone, "it is still running");
         Ok(())
     })
     .await
@@ -70,10 +70,10 @@ async fn router_ended(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
     let stopping =
         |cluster: &mut Cluster| cluster.routers().nth(at).filter(|router| router.stopping())?.pid();
     let Some(pid) = field.with(stopping) else { return Ok(()) };
-    until(STOP_LIMIT, &format!("router-{} to end", at + 1), || async {
+    until(STOP_LIMIT, &format!("router-{} to exit", at + 1), || async {
         let gone =
             field.with(|cluster| cluster.routers_mut().nth(at).context("no such router")?.look_ended(pid))?;
-        ensure!(gone, "it still runs");
+        ensure!(gone, "it is still running");
         Ok(())
     })
     .await
@@ -101,7 +101,7 @@ pub async fn launch(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
             }
             match node.look_bound() {
                 Ok(true) => Ok(Ok(())),
-                Ok(false) => anyhow::bail!("it does not listen yet"),
+                Ok(false) => anyhow::bail!("it is not listening yet"),
                 Err(_) if node.ended_as_it_may()? => Ok(Ok(())),
                 Err(ended) => Ok(Err(ProductFailure(format!("{who} failed to start: {ended:#}")).into())),
             }
@@ -135,7 +135,7 @@ pub async fn launch_router(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
             }
             match router.look_bound() {
                 Ok(true) => Ok(Ok(())),
-                Ok(false) => anyhow::bail!("it does not listen yet"),
+                Ok(false) => anyhow::bail!("it is not listening yet"),
                 Err(ended) => Ok(Err(ProductFailure(format!("{who} failed to start: {ended:#}")).into())),
             }
         })

@@ -38,7 +38,7 @@ pub async fn begin(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -> anyh
         let what = format!("the metrics of {}", field.name(at));
         let page = until(METRICS_LIMIT, &what, || async { field.metrics(at).await.context("no answer") });
         let page = page.await?;
-        nodes.push((at, overtaken(&page).context("the binary has no feature `reordering`")?));
+        nodes.push((at, overtaken(&page).context("the binary was built without the `reordering` feature")?));
     }
     let mut told = Vec::new();
     for &(at, _) in &nodes {

@@ -68,7 +68,7 @@ fn expiry(calls: &[Call], tolerance_ns: u64, strayed: Duration) -> Report {
     }
     let first = violations.first().map(ToString::to_string).unwrap_or_default();
     let reason = format!(
-        "the machine's wall clock strayed by {strayed:.1?} from its monotonic one, so this shows nothing: {first}"
+        "inconclusive: the machine's wall clock drifted by {strayed:.1?} from its monotonic clock: {first}"
     );
     Report { verdict: Verdict::Unknown(reason), left_out: 0, ..report }
 }

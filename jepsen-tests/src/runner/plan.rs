@@ -143,7 +143,7 @@ impl Plan {
                 events.iter().find(|event| event.lane == lane).map_or(Duration::ZERO, |event| event.at);
             ensure!(
                 first <= self.length,
-                "{} s are too few: with this seed the first fault of {} is due after {:.1} s",
+                "{} s is too short: with this seed the first fault of {} is due after {:.1} s",
                 self.length.as_secs(),
                 nemesis.name(),
                 first.as_secs_f64()
@@ -189,7 +189,7 @@ impl Plan {
     pub fn skipped(&self) -> Option<String> {
         let least = self.nemeses.iter().map(|nemesis| nemesis.nodes_min()).max().unwrap_or(1);
         if self.nodes < least {
-            return Some(format!("{} takes at least {least} nodes", self.nemesis_names()));
+            return Some(format!("{} needs at least {least} nodes", self.nemesis_names()));
         }
         if self.through == Through::Direct && self.nemeses.contains(&Nemesis::NewAddresses) {
             return Some(
@@ -201,12 +201,14 @@ impl Plan {
             return Some(format!("{}: {PAST_ROUTERS}", nemesis.name()));
         }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()) && self.other_binary().is_none() {
-            return Some(format!("no other build: name one by --other-binary or {OTHER_BINARY}"));
+            return Some(format!("no other build: pass --other-binary or set {OTHER_BINARY}"));
         }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_links()) {
             let address = End::Node(1).outbound()?;
             if let Err(error) = TcpListener::bind((address, 0)) {
-                return Some(format!("links need addresses of their own, such as {address}: {error}"));
+                return Some(format!(
+                    "link faults need extra loopback addresses, such as {address}: {error}"
+                ));
             }
         }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_preload()) {

@@ -100,8 +100,8 @@ impl std::fmt::Display for Report {
         let Probed { asked, answered, grown } = self.probed;
         write!(
             f,
-            "{} seed {}: {} ({ok} ok, {fail} fail, {info} info, {} faults; {grown} newer epochs, {answered} of {asked} \
-             questions about them answered)",
+            "{} seed {}: {} ({ok} ok, {fail} fail, {info} info, {} faults; {grown} new epochs, {answered} of {asked} \
+             epoch probes answered)",
             self.name,
             self.seed,
             self.word(),
@@ -114,10 +114,10 @@ impl std::fmt::Display for Report {
             write!(f, "\n  skipped: {}", left_out.lines().next().unwrap_or_default())?;
         }
         for missed in &self.missed {
-            write!(f, "\n  not made: {}", missed.lines().next().unwrap_or_default())?;
+            write!(f, "\n  not injected: {}", missed.lines().next().unwrap_or_default())?;
         }
         if let Some(dir) = self.dir.as_ref().filter(|_| self.verdict != Verdict::Passed) {
-            write!(f, "\n  artefacts: {}\n  again: {}", dir.display(), self.command)?;
+            write!(f, "\n  artefacts: {}\n  rerun: {}", dir.display(), self.command)?;
         }
         Ok(())
     }

@@ -64,11 +64,11 @@ async fn an_upgrade_to_the_build_under_test_is_refused() {
 #[test]
 fn what_a_mix_went_without_is_told() {
     let left_out =
-        vec!["partition-ring: it takes at least 5 nodes".to_owned(), "disk-full: no library".to_owned()];
+        vec!["partition-ring: needs at least 5 nodes".to_owned(), "disk-full: no library".to_owned()];
     let passed = Report { left_out, ..report(Verdict::Passed) };
     let told = passed.to_string();
     assert!(told.contains("passed, 2 kinds of fault skipped"), "{told}");
-    assert!(told.contains("\n  skipped: partition-ring: it takes at least 5 nodes"), "{told}");
+    assert!(told.contains("\n  skipped: partition-ring: needs at least 5 nodes"), "{told}");
     assert!(table(&[passed]).contains("passed, 2 kinds of fault skipped"));
     assert!(!table(&[report(Verdict::Passed)]).contains("skipped"));
     // As many as all that it is made of takes.
@@ -149,7 +149,7 @@ fn a_history_is_judged_as_what_it_is_and_as_nothing_else() {
     assert_eq!(check(named(), None), Ok(0));
     assert_eq!(check(named(), Some(Workload::Set)), Ok(0));
     let other = check(named(), Some(Workload::Register)).unwrap_err();
-    assert!(other.contains("--workload register") && other.contains("of set"), "{other}");
+    assert!(other.contains("--workload register") && other.contains("with set"), "{other}");
     let unnamed = || Recorder::create(&path).unwrap();
     assert_eq!(check(unnamed(), Some(Workload::Set)), Ok(0));
     assert!(check(unnamed(), None).unwrap_err().contains("--workload"));
@@ -229,12 +229,12 @@ fn when_documents_go_is_judged_give_or_take_what_the_machines_clock_strayed() {
     let early = [json!(1), Value::Null];
     for too_little in [Duration::ZERO, Duration::from_secs(1)] {
         let (told, code) = check(too_little, &early);
-        assert!(code == 1 && told.contains("gone too early"), "{too_little:?}: {told}");
+        assert!(code == 1 && told.contains("expired too early"), "{too_little:?}: {told}");
     }
     let (told, code) = check(Duration::from_secs(3), &early);
-    assert!(code == 2 && told.contains("strayed by 3.0s") && told.contains("gone too early"), "{told}");
+    assert!(code == 2 && told.contains("drifted by 3.0s") && told.contains("expired too early"), "{told}");
     let (told, code) = check(Duration::from_secs(3), &[json!(1), Value::Null, json!(1)]);
-    assert!(code == 1 && !told.contains("gone too early"), "{told}");
+    assert!(code == 1 && !told.contains("expired too early"), "{told}");
 }
 
 #[test]
@@ -255,7 +255,7 @@ async fn a_run_that_is_too_short_for_its_faults_is_refused() {
     let mut refused = 0;
     for seed in 0..20 {
         let short = Plan::new(Workload::Set, vec![Nemesis::KillLeader], Duration::from_secs(2), seed);
-        refused += usize::from(short.named().is_err_and(|error| error.to_string().contains("too few")));
+        refused += usize::from(short.named().is_err_and(|error| error.to_string().contains("too short")));
         let long = Plan { length: Duration::from_secs(5), ..short };
         assert!(long.named().is_ok());
     }

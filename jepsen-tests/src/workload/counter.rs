@@ -88,7 +88,7 @@ async fn attempt(
         };
         unknown |= matches!(end, End::Info(_));
         if started.elapsed() > GIVE_UP {
-            let error = format!("given up: {end:?}");
+            let error = format!("gave up: {end:?}");
             return Err(if unknown { End::Info(error) } else { End::Fail(error) });
         }
         tokio::time::sleep(PAUSE).await;

@@ -176,14 +176,15 @@ impl<'a> Observer<'a, '_> {
                     }
                     let appended = own.get(&list).map(Vec::as_slice).unwrap_or_default();
                     let Some(count) = ids.strip_suffix(appended).map(<[ElementId]>::len) else {
-                        let detail = || format!("not what it had appended itself: {}", describe(call));
+                        let detail = || format!("a transaction missed its own append: {}", describe(call));
                         self.findings.add("internal", self.key, detail);
                         continue;
                     };
                     ids.truncate(count);
                     if ids.iter().any(|&id| self.observed.elements.get(id).is_some_and(|own| own.txn == txn))
                     {
-                        let detail = || format!("what it appended only later: {}", describe(call));
+                        let detail =
+                            || format!("a transaction read its own later append: {}", describe(call));
                         self.findings.add("internal", self.key, detail);
                         continue;
                     }
@@ -261,7 +262,7 @@ impl<'a> Observer<'a, '_> {
                 let name =
                     self.observed.lists.get(read.list).map(|list| list.name.clone()).unwrap_or_default();
                 let detail =
-                    || format!("list {name}: neither read is a beginning of the other:\n  {one}\n  {other}");
+                    || format!("list {name}: neither read is a prefix of the other:\n  {one}\n  {other}");
                 self.findings.add("incompatible order", self.key, detail);
                 continue;
             }
@@ -288,7 +289,7 @@ impl<'a> Observer<'a, '_> {
             let next = self.observed.elements.get(next).map_or(&Value::Null, |next| next.value);
             let writer = self.observed.calls.get(element.txn).copied();
             let [reader, writer] = [by, writer].map(|call| call.map(describe).unwrap_or_default());
-            let detail = || format!("{next} stands before {} of {writer} in {reader}", element.value);
+            let detail = || format!("{next} precedes {} of {writer} in {reader}", element.value);
             self.findings.add("reversed appends", self.key, detail);
         }
     }
@@ -348,7 +349,7 @@ impl<'a> Observer<'a, '_> {
             if list.last_read > Some(known) {
                 let detail = || {
                     format!(
-                        "{} to {} is in no read: {}",
+                        "append of {} to {} appears in no read: {}",
                         shorten(&element.value.to_string()),
                         list.name,
                         describe(call)
