@@ -2,7 +2,7 @@
 //!
 //! The `.proto` services (`wire`), distinct id types, the hash that places a document, the
 //! cluster map, documents as they are stored and shown, session tokens, errors with what the
-//! caller may do about them, and the JSON types of the REST API. It knows no sockets and no disks.
+//! caller may do about them, and the JSON types of the REST API. Only the `exchange` feature uses sockets.
 
 pub mod cluster_map;
 pub mod document;
@@ -14,6 +14,8 @@ pub mod id;
 pub mod idempotency;
 pub mod key;
 pub mod limits;
+#[cfg(feature = "exchange")]
+pub mod listen;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;
