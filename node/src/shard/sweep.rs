@@ -10,7 +10,7 @@ use borough_proto::{ClusterMap, wire};
 use tokio::time::Instant;
 
 use super::Shard;
-use crate::clock::now_ms;
+use crate::clock::{self, now_ms};
 use crate::raft::proposal;
 use crate::state::{self, SweepLimits};
 
@@ -20,6 +20,7 @@ const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
 pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
+    clock::monitor();
     let deleted: Arc<[_]> = deleted_collections(map).into();
     let mut turns = VecDeque::from(shards);
     let (mut first_turns, until) = (turns.len(), Instant::now() + AGAIN_MAX);
@@ -57,6 +58,11 @@ impl Shard {
         let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
         let limits = if settled { limits } else { limits.documents_only() };
         let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
+        let limits = SweepLimits {
+            keys_retention: clock::extend_retention(limits.keys_retention),
+            sessions_retention: clock::extend_retention(limits.sessions_retention),
+            ..limits
+        };
         // It reads what would go: not on a thread that serves others.
         let looking = crate::blocking::spawn(move || {
             let space = shard.group.state.space();
