@@ -21,6 +21,7 @@ mod export;
 mod import;
 pub mod local_cluster;
 mod logging;
+mod open_files;
 mod operations;
 pub mod process;
 mod scheduling;
@@ -44,6 +45,7 @@ pub fn run() -> ExitCode {
 fn start(cli: Cli) -> Result<(), Failure> {
     let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_));
     logging::init(&cli.log, if is_service { logging::SERVICE } else { logging::COMMAND })?;
+    open_files::raise_limit();
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;

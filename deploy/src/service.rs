@@ -9,7 +9,7 @@ use crate::cli::{NodeArgs, RouterArgs};
 use crate::exit::{Failure, print};
 use crate::process::die_with_parent;
 use crate::settings::{self, Flag, Settings, Sources};
-use crate::shutdown;
+use crate::{open_files, shutdown};
 
 /// What a node is told by its flags, its environment and its file.
 ///
@@ -29,6 +29,7 @@ pub fn node_config(args: &NodeArgs) -> Result<borough_node::Config, Failure> {
 pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     borough_node::exit_on_panic();
+    open_files::check_node_limit();
     borough_node::run(config, shutdown).await.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
         RunError::Config(_) | RunError::Listen { .. } | RunError::Failed(_) => Failure::Failed(error.into()),

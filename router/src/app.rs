@@ -19,6 +19,7 @@ use tracing::error;
 use crate::api::call::{Call, REQUEST_ID, panicked};
 use crate::api::{admin, batch_get, batch_write, document, list, operations, transact, write};
 use crate::auth::{self, Auth, Caller, Denied, Right};
+use crate::capacity::Capacity;
 use crate::catalog::Catalog;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
@@ -38,6 +39,7 @@ const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
 /// What all requests share.
 pub struct App {
     pub config: Config,
+    pub capacity: Capacity,
     pub forwarder: Arc<Forwarder>,
     pub cluster: ClusterCalls,
     pub catalog: Catalog,
@@ -59,6 +61,7 @@ impl App {
         let bodies = Room::new(config.limits.body_bytes_max, 0);
         let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
         Self {
+            capacity: Capacity::of_process(config.limits.connections_max),
             config,
             forwarder,
             cluster,
@@ -78,15 +81,15 @@ impl App {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Answers one request; on a `spare` connection only probes and `/metrics` get what they ask for. Never fails and never
+    /// Answers one request; on an `overflow` connection only probes and `/metrics` get what they ask for. Never fails and never
     /// panics: what goes wrong is a problem with an outcome (I9).
-    pub async fn handle(&self, request: Request<Body>, spare: bool) -> Response {
+    pub async fn handle(&self, request: Request<Body>, overflow: bool) -> Response {
         let arrived = Instant::now();
         let (head, mut body) = request.into_parts();
         let _place = Place::take(&self.in_flight);
         let mut extra = HeaderMap::new();
         let mut route = Route::Other;
-        let work = self.answer(&head, &mut body, arrived, spare, &mut route, &mut extra);
+        let work = self.answer(&head, &mut body, arrived, overflow, &mut route, &mut extra);
         let answer = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
             error!(method = %head.method, path = head.uri.path(), "panic while handling a request");
             Err(panicked())
@@ -132,7 +135,7 @@ impl App {
         head: &Parts,
         body: &mut Body,
         arrived: Instant,
-        spare: bool,
+        overflow: bool,
         route: &mut Route,
         extra: &mut HeaderMap,
     ) -> Result<Response, Refusal> {
@@ -146,8 +149,8 @@ impl App {
             Ok(Target::Metrics) => return get_only(head).map(|()| self.metrics_page()),
             _ => {}
         }
-        if spare {
-            let detail = "the router has as many connections as limits.connections-max lets it have";
+        if overflow {
+            let detail = self.capacity.exceeded();
             return Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1)));
         }
         let caller = self.admit(head, target.as_ref().ok()).map_err(|denied| self.deny(denied))?;

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use crate::listener::{BoundedListener, Connection, SPARE_TIME};
+use crate::listener::{BoundedListener, Connection, OVERFLOW_TIME};
 use crate::serve::Entry;
 
 /// How long a connection without any request is kept at stop.
@@ -41,10 +41,10 @@ pub async fn serve(
     http.timer(TokioTimer::new()).header_read_timeout(idle_max).half_close(true);
     let connections = TaskTracker::new();
     let start = |connection: Connection, addr| {
-        let spare = connection.is_spare();
+        let overflow = connection.is_overflow();
         let served = serve_one(http.clone(), connection, Peer(addr), entry.clone(), stop.clone());
-        if spare {
-            connections.spawn(tokio::time::timeout(SPARE_TIME, served).map(drop));
+        if overflow {
+            connections.spawn(tokio::time::timeout(OVERFLOW_TIME, served).map(drop));
         } else {
             connections.spawn(served);
         }
@@ -69,15 +69,15 @@ async fn serve_one(
     entry: Entry,
     stop: CancellationToken,
 ) {
-    let spare = connection.is_spare();
-    http.keep_alive(!spare);
+    let overflow = connection.is_overflow();
+    http.keep_alive(!overflow);
     let asked = CancellationToken::new();
     let first = asked.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
         let entry = entry.clone();
-        async move { Ok::<_, Infallible>(entry.answer(request.map(Body::new), spare).await) }
+        async move { Ok::<_, Infallible>(entry.answer(request.map(Body::new), overflow).await) }
     });
     let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(connection), service));
     let ended = match stop.run_until_cancelled(served.as_mut()).await {

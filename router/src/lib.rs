@@ -7,6 +7,7 @@ mod api;
 mod app;
 mod auth;
 mod bare;
+mod capacity;
 mod catalog;
 mod cluster_calls;
 mod config;

@@ -1,5 +1,5 @@
-//! A TCP listener that bounds its connections (I8). While all places are taken, new connections get one of a few spare places
-//! for a moment, so that probes are answered and others are told; when those are taken too, they wait in the kernel.
+//! A TCP listener with a connection limit (I8). Beyond the limit, a few overflow connections are accepted briefly, to answer
+//! probes and send 503s. Further connections wait in the kernel's backlog.
 //!
 //! A connection that is closed while its peer still sends is not cut: what arrives is read and forgotten for a bounded
 //! time, because the reset that answers unread bytes would take the answer with it (RFC 9112 §9.6).
@@ -14,22 +14,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::serve::Listener;
+use borough_proto::listen::{Listener, LogThrottle};
 use bytes::{Buf as _, Bytes};
 use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use crate::bare;
+use crate::capacity::Capacity;
 use crate::patience::PatientStream;
 
-/// Spare places. With [`SPARE_TIME`], a full queue of the kernel's that only sends silence is through in seconds.
-pub const SPARE_PLACES: usize = 256;
-/// How long a connection may have a spare place: enough for a request and its answer.
-pub const SPARE_TIME: Duration = Duration::from_secs(2);
+/// Lifetime of an overflow connection: enough for one request and its response.
+pub const OVERFLOW_TIME: Duration = Duration::from_secs(2);
 
 /// A closed connection whose peer has been silent for this long is let go. Above the time for which a peer that still
 /// uploads may be kept from its processor or its network, or the reset takes the answer after all.
@@ -40,46 +38,56 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 /// Once the router stops, no closed connection is kept for longer than this, or its peer would hold up the stop.
 const LINGER_STOP: Duration = Duration::from_millis(500);
 
-/// Accepts at most so many connections at a time, and [`SPARE_PLACES`] more.
+/// Accepts connections up to a [`Capacity`].
 pub struct BoundedListener {
-    tcp: TcpListener,
+    tcp: Listener,
+    capacity: Capacity,
+    overflow_log: LogThrottle,
     places: Arc<Semaphore>,
-    spare: Arc<Semaphore>,
+    overflow: Arc<Semaphore>,
     stall_max: Duration,
     /// Cancelled when the listener is dropped: the router stops.
     stop: DropGuard,
 }
 
 impl BoundedListener {
-    /// A peer may take nothing of what is sent to it for `stall_max`.
-    pub fn new(tcp: TcpListener, connections_max: usize, stall_max: Duration) -> Self {
-        let places = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
-        let spare = Arc::new(Semaphore::new(SPARE_PLACES));
-        Self { tcp, places, spare, stall_max, stop: CancellationToken::new().drop_guard() }
+    /// Connections are closed when their peer reads nothing for `stall_max`.
+    pub fn new(tcp: Listener, capacity: Capacity, stall_max: Duration) -> Self {
+        let places = Arc::new(Semaphore::new(capacity.connections.min(Semaphore::MAX_PERMITS)));
+        let overflow = Arc::new(Semaphore::new(capacity.overflow));
+        Self {
+            tcp,
+            capacity,
+            overflow_log: LogThrottle::default(),
+            places,
+            overflow,
+            stall_max,
+            stop: CancellationToken::new().drop_guard(),
+        }
     }
 
     /// The next connection and the address of its other end.
     pub async fn accept(&mut self) -> (Connection, SocketAddr) {
         // The semaphores are never closed.
-        let (mut place, mut spare) = tokio::select! {
+        let (mut place, mut overflow) = tokio::select! {
             biased;
             place = Arc::clone(&self.places).acquire_owned() => (place.ok(), false),
-            place = Arc::clone(&self.spare).acquire_owned() => (place.ok(), true),
+            place = Arc::clone(&self.overflow).acquire_owned() => (place.ok(), true),
         };
-        // axum's own accept waits out errors such as too many open files.
-        let (stream, addr) = Listener::accept(&mut self.tcp).await;
-        // Others may have left while nobody came.
-        if spare && let Ok(left) = Arc::clone(&self.places).try_acquire_owned() {
-            (place, spare) = (Some(left), false);
+        let (stream, addr) = self.tcp.accept().await;
+        // A regular permit may have been released during the wait.
+        if overflow && let Ok(left) = Arc::clone(&self.places).try_acquire_owned() {
+            (place, overflow) = (Some(left), false);
         }
-        // Small answers must not wait for the acknowledgement of the last one.
-        let _ = stream.set_nodelay(true);
+        if overflow && let Some(connections) = self.overflow_log.record() {
+            tracing::warn!(connections, "{}; new connections get 503", self.capacity.exceeded());
+        }
         let connection = Connection {
             stream: PatientStream::new(stream, self.stall_max),
             refusal: Bytes::new(),
             linger: None,
             stop: self.stop.token().clone(),
-            spare,
+            overflow,
             _place: place,
         };
         (connection, addr)
@@ -101,7 +109,7 @@ pub struct Connection {
     /// Our side is closed; the peer's is being waited for.
     linger: Option<Linger>,
     stop: CancellationToken,
-    spare: bool,
+    overflow: bool,
     _place: Option<OwnedSemaphorePermit>,
 }
 
@@ -150,9 +158,9 @@ impl Linger {
 }
 
 impl Connection {
-    /// Whether it has a spare place, for one request and no longer than [`SPARE_TIME`].
-    pub fn is_spare(&self) -> bool {
-        self.spare
+    /// Whether this is an overflow connection, limited to one request and to [`OVERFLOW_TIME`].
+    pub fn is_overflow(&self) -> bool {
+        self.overflow
     }
 
     /// Ready when nothing is left of a refusal.
@@ -248,9 +256,9 @@ mod tests {
     const DONE: &str = "HTTP/1.1 204 No Content\r\nx-request-id: 1\r\n\r\n";
 
     async fn pair() -> (Connection, TcpStream) {
-        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = tcp.local_addr().unwrap();
-        let mut listener = BoundedListener::new(tcp, 1, Duration::from_secs(60));
+        let tcp = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addr = tcp.local_addr();
+        let mut listener = BoundedListener::new(tcp, Capacity::of_process(1), Duration::from_secs(60));
         let (peer, (connection, _)) = tokio::join!(TcpStream::connect(addr), listener.accept());
         (connection, peer.unwrap())
     }

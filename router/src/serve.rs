@@ -17,10 +17,10 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::mux::Limits;
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::listen::Listener;
 use http::header::HOST;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Version};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
@@ -41,11 +41,14 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Why a router stopped, or did not start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RunError {
     #[error("bind {addr}")]
     Bind { addr: SocketAddr, source: std::io::Error },
     #[error("requests were still in flight {after:?} after the stop")]
     DrainTimeout { after: Duration },
+    #[error("a background task of the router stopped unexpectedly; see the log for the cause")]
+    TaskStopped,
 }
 
 /// Runs a router until `shutdown`, then drains it: `/readyz` says no, requests in flight are finished.
@@ -66,16 +69,17 @@ pub async fn run_with(
     on_bound: impl FnOnce(SocketAddr),
 ) -> Result<(), RunError> {
     let addr = config.listen;
-    let bind = |source| RunError::Bind { addr, source };
-    let tcp = TcpListener::bind(addr).await.map_err(bind)?;
-    let bound = tcp.local_addr().map_err(bind)?;
+    let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
+    let bound = tcp.local_addr();
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let forwarder = Forwarder::start(config.nodes.clone(), settings(&config), &tasks, &stop);
     let app = Arc::new(App::new(config, forwarder));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
     info!(%bound, auth = app.auth.is_on(), nodes = ?app.config.nodes, "router listens");
     on_bound(bound);
-    let served = serve(&app, tcp, shutdown).await;
+    // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
+    let served =
+        stop.run_until_cancelled(serve(&app, tcp, shutdown)).await.unwrap_or(Err(RunError::TaskStopped));
     stop.cancel();
     tasks.close();
     tasks.wait().await;
@@ -92,9 +96,9 @@ fn settings(config: &Config) -> ForwardSettings {
     ForwardSettings { pool: PoolSettings { channel: config.channel(), mux }, attempt: config.attempt_timeout }
 }
 
-async fn serve(app: &Arc<App>, tcp: TcpListener, shutdown: CancellationToken) -> Result<(), RunError> {
+async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Result<(), RunError> {
     let limits = &app.config.limits;
-    let listener = BoundedListener::new(tcp, limits.connections_max, limits.connection_stall_max);
+    let listener = BoundedListener::new(tcp, app.capacity, limits.connection_stall_max);
     let accepting = CancellationToken::new();
     let idle_max = limits.connection_idle_max;
     let entry = Entry { app: Arc::clone(app), routes: service(app) };
@@ -130,10 +134,10 @@ pub struct Entry {
 
 impl Entry {
     /// Answers one request. Those of the data plane, which are nearly all, go straight to what answers them: looking for another
-    /// route first costs as much as parsing them. What comes on a `spare` connection does, too.
-    pub async fn answer(&self, request: Request<Body>, spare: bool) -> Response {
-        if spare || request.uri().path().starts_with("/v1/") {
-            return completed(request, |request| self.app.handle(request, spare)).await;
+    /// route first costs as much as parsing them. What comes on an `overflow` connection does, too.
+    pub async fn answer(&self, request: Request<Body>, overflow: bool) -> Response {
+        if overflow || request.uri().path().starts_with("/v1/") {
+            return completed(request, |request| self.app.handle(request, overflow)).await;
         }
         // No service of axum's fails.
         let Ok(response) = self.routes.clone().oneshot(request).await;
@@ -190,6 +194,7 @@ async fn handle(State(app): State<Arc<App>>, request: Request<Body>) -> Response
 }
 
 async fn upkeep(app: Arc<App>, stop: CancellationToken) {
+    let _stop_on_panic = stop.clone().drop_guard();
     let mut ticks = tokio::time::interval(UPKEEP_EVERY);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         app.metrics.upkeep();

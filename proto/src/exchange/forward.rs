@@ -110,7 +110,11 @@ impl Forwarder {
             attempt: settings.attempt,
         });
         let (watching, stop) = (Arc::clone(&this), stop.clone());
-        tracker.spawn(async move { watching.watch.run(&watching.pool, &stop).await });
+        tracker.spawn(async move {
+            // The map goes stale without this task, so its death must stop the owner.
+            let _stop_on_exit = stop.clone().drop_guard();
+            watching.watch.run(&watching.pool, &stop).await;
+        });
         this
     }
 

@@ -10,8 +10,8 @@ use tokio_util::task::TaskTracker;
 
 use super::fake::FakeNode;
 use super::process::{exchange, start, statuses};
+use crate::capacity::OVERFLOW_MAX;
 use crate::config::{Config, LimitsConfig};
-use crate::listener::SPARE_PLACES;
 
 /// Far above what a spare place is given for.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -59,7 +59,7 @@ async fn a_full_router_answers_its_probes_and_refuses_the_others() {
 
     // Those who say nothing keep their places for a moment only.
     let mut silent = Vec::new();
-    for _ in 0..SPARE_PLACES {
+    for _ in 0..OVERFLOW_MAX {
         silent.push(TcpStream::connect(addr).await.unwrap());
     }
     assert_eq!(statuses(&ask("/livez").await), [200]);

@@ -114,6 +114,15 @@ pub async fn start(
     (bound.await.unwrap(), run)
 }
 
+#[tokio::test]
+async fn the_router_exits_when_its_map_watch_ends() {
+    // The watch gives up when it has no node to ask.
+    let config = Config { listen: "127.0.0.1:0".parse().unwrap(), nodes: Vec::new(), ..Config::default() };
+    let (_, run) = start(&TaskTracker::new(), config, &CancellationToken::new()).await;
+    let ended = tokio::time::timeout(Duration::from_secs(30), run).await.unwrap().unwrap();
+    assert!(matches!(ended, Err(RunError::TaskStopped)), "{ended:?}");
+}
+
 /// One request over a connection of its own.
 pub async fn exchange(addr: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(addr).await.unwrap();
