@@ -83,7 +83,8 @@ pub fn inspect(body: &[u8]) -> Result<Inspected<'_>, DocumentError> {
 /// [`DocumentError`] but never `TooLarge`.
 pub fn inspect_unbounded(body: &[u8]) -> Result<Inspected<'_>, DocumentError> {
     // serde_json does not check UTF-8 in strings that it skips, so check all of it first.
-    let text = std::str::from_utf8(body).map_err(|error| malformed(format!("not UTF-8: {error}")))?;
+    let text = std::str::from_utf8(body)
+        .map_err(|error| encoding_error(body).unwrap_or_else(|| malformed(format!("not UTF-8: {error}"))))?;
     let first = text.trim_start_matches([' ', '\t', '\r', '\n']).as_bytes().first();
     match first {
         Some(b'{') => {}
@@ -94,19 +95,33 @@ pub fn inspect_unbounded(body: &[u8]) -> Result<Inspected<'_>, DocumentError> {
         }
         Some(b'n') if text.trim() == "null" => return Err(DocumentError::NotAnObject { found: "null" }),
         Some(b'-' | b'0'..=b'9') => return Err(DocumentError::NotAnObject { found: "a number" }),
-        Some(_) => return Err(malformed("expected `{` at the start")),
+        Some(_) => return Err(encoding_error(body).unwrap_or_else(|| malformed("expected `{` at the start"))),
         None => return Err(malformed("the body is empty")),
     }
     let too_deep = Cell::new(false);
     let mut json = serde_json::Deserializer::from_str(text);
     let walked = json.deserialize_map(TopLevel { too_deep: &too_deep });
-    let inspected = walked.map_err(|error| DocumentError::Malformed {
-        reason: error.to_string(),
-        field: fault(text),
-        limit: too_deep.get().then_some(limits::DOCUMENT_DEPTH_MAX),
+    let inspected = walked.map_err(|error| {
+        encoding_error(body).unwrap_or_else(|| DocumentError::Malformed {
+            reason: error.to_string(),
+            field: fault(text),
+            limit: too_deep.get().then_some(limits::DOCUMENT_DEPTH_MAX),
+        })
     })?;
     json.end().map_err(|error| malformed(error.to_string()))?;
     Ok(inspected)
+}
+
+/// Explains a parse failure whose cause is invisible in an editor: a byte order mark, UTF-16 or compression.
+pub fn encoding_error(body: &[u8]) -> Option<DocumentError> {
+    Some(malformed(match body {
+        [0xef, 0xbb, 0xbf, ..] => "the text begins with a byte order mark (BOM); send UTF-8 without one",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
+            "the text is UTF-16, not UTF-8"
+        }
+        [0x1f, 0x8b, ..] => "the text is compressed with gzip; send it uncompressed",
+        _ => return None,
+    }))
 }
 
 fn malformed(reason: impl Into<String>) -> DocumentError {

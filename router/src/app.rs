@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::error;
 
 use crate::api::call::{Call, REQUEST_ID, panicked};
-use crate::api::{admin, batch_get, batch_write, document, list, operations, transact, write};
+use crate::api::{admin, batch_get, batch_write, document, list, operations, preconditions, transact, write};
 use crate::auth::{self, Auth, Caller, Denied, Right};
 use crate::capacity::Capacity;
 use crate::catalog::Catalog;
@@ -26,8 +26,8 @@ use crate::config::Config;
 use crate::connections::Peer;
 use crate::http::answer::{SHARD, without_body};
 use crate::http::body;
-use crate::http::headers::valid_request_id;
-use crate::http::path::Target;
+use crate::http::headers::{explain_weak_tag, valid_request_id};
+use crate::http::path::{SLASH_HINT, Target};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 use crate::metrics::{Metrics, Route};
@@ -164,7 +164,13 @@ impl App {
             return Err(refusal.retry_after(Duration::from_secs(1)));
         }
         let call = Call::new(self, head, arrived, caller)?;
-        dispatch(&call, target, body).await
+        let mut response = dispatch(&call, target, body)
+            .await
+            .map_err(|refusal| explain_weak_tag(&head.headers, refusal))?;
+        if matches!(head.method, Method::GET | Method::HEAD) {
+            preconditions::check_read(&head.headers, &mut response)?;
+        }
+        Ok(response)
     }
 
     /// Who calls, if they may. Which resources there are is nobody else's business, so that comes after.
@@ -235,7 +241,7 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             if !info.sort_key {
                 let detail =
                     format!("collection {name:?} is not sorted: its documents are /v1/{name}/{{id}}");
-                return Err(Refusal::new(ProblemType::NotFound, detail));
+                return Err(Refusal::new(ProblemType::NotFound, detail).detail(SLASH_HINT));
             }
             match (reads, changes) {
                 (true, _) => document::get(call, &info, &id, Some(&sort)).await,
@@ -248,6 +254,7 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             if reads {
                 Box::pin(list::collection(call, &info)).await
             } else if *method == Method::POST {
+                preconditions::check_post(&call.head.headers)?;
                 Box::pin(write::create(call, body, &info)).await
             } else {
                 Err(Refusal::method(
@@ -259,15 +266,18 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
         Target::BatchGet { collection: name } => {
             post_only(method)?;
             let info = call.collection(&name).await?;
+            preconditions::check_post(&call.head.headers)?;
             Box::pin(batch_get::batch_get(call, body, &info)).await
         }
         Target::BatchWrite { collection: name } => {
             post_only(method)?;
             let info = call.collection(&name).await?;
+            preconditions::check_batch(&call.head.headers)?;
             Box::pin(batch_write::batch_write(call, body, &info)).await
         }
         Target::Transact { id } => {
             post_only(method)?;
+            preconditions::check_batch(&call.head.headers)?;
             Box::pin(transact::transact(call, body, &id)).await
         }
         Target::Cluster => {
@@ -281,6 +291,7 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
         Target::AdminCollection { name } => Box::pin(admin::one(call, body, &name)).await,
         Target::Rebalances => {
             post_only(method)?;
+            preconditions::check_post(&call.head.headers)?;
             Box::pin(operations::rebalance(call)).await
         }
         Target::Operations => {
@@ -293,10 +304,12 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
         }
         Target::OperationControl { id, control } => {
             post_only(method)?;
+            preconditions::check_post(&call.head.headers)?;
             Box::pin(operations::control(call, id, control)).await
         }
         Target::NodeChange { id, change } => {
             post_only(method)?;
+            preconditions::check_post(&call.head.headers)?;
             Box::pin(operations::change_node(call, id, change)).await
         }
         // Answered before a call is made of the request.

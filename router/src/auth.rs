@@ -276,8 +276,10 @@ pub fn collection_of<'a>(target: &'a Target<'_>) -> Option<&'a str> {
     }
 }
 
-/// Reads 64 hex digits.
+/// Parses 64 hex digits, with or without the `  -` that `sha256sum` prints after them.
 pub fn digest_of_hex(text: &str) -> Option<Digest> {
+    let text = text.trim();
+    let text = text.strip_suffix(" -").or_else(|| text.strip_suffix(" *-")).unwrap_or(text).trim_end();
     let mut digest = Digest::default();
     let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     if pairs.len() != digest.len() {

@@ -8,6 +8,8 @@ use borough_proto::error::{Problem, ProblemType};
 use borough_proto::http_api::headers as names;
 use bytes::Bytes;
 
+use crate::http::answer::CACHE_POLICY;
+
 /// Longer than any of them; those of HTTP/1.1 have some 100 bytes.
 const BARE_BYTES_MAX: usize = 256;
 
@@ -58,6 +60,7 @@ pub fn completed(written: &[u8], request_id: &str) -> Option<Bytes> {
         (names::SHARD, "none"),
         (names::NODE, "none"),
         (names::REQUEST_ID, request_id),
+        ("cache-control", CACHE_POLICY),
         ("connection", "close"),
     ] {
         head.push_str(&format!("{name}: {value}\r\n"));

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use borough_proto::error::ProblemType;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::api::call::Call;
@@ -23,6 +23,7 @@ const PUSH_MAX: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub struct Catalog {
     looks: Mutex<Looks>,
+    conditional_change: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +41,17 @@ struct Status {
 }
 
 impl Catalog {
+    /// Brings the map up to date and blocks this router's other conditional changes of collections until the guard is dropped.
+    /// Other routers are not blocked.
+    ///
+    /// # Errors
+    /// 503 when the deadline passes first.
+    pub async fn begin_change(&self, call: &Call<'_>) -> Result<MutexGuard<'_, ()>, Refusal> {
+        self.catch_up(call).await?;
+        let guard = tokio::time::timeout_at(call.deadline, self.conditional_change.lock()).await;
+        guard.map_err(|_| unconfirmed("another change is still in progress"))
+    }
+
     /// Waits until the map holds everything that was in the catalog when `call` arrived.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ pub struct Config {
     #[garde(skip)]
     pub listen: SocketAddr,
     /// gRPC addresses of nodes, `host:port`. One that answers is enough: it names the others.
-    #[garde(length(min = 1, max = 64), inner(custom(addr)))]
+    #[garde(custom(node_count), inner(custom(addr)))]
     pub nodes: Vec<String>,
     /// The machine's IP address that connections to nodes are made from, where it has several; the system's choice when empty.
     #[garde(skip)]
@@ -77,16 +77,16 @@ pub struct AuthConfig {
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct TokenConfig {
     /// For people: problems and this file's faults name it.
-    #[garde(length(min = 1, max = 64))]
+    #[garde(custom(token_name))]
     pub name: String,
     /// SHA-256 of the token, in hex: the token itself is never configured here.
     #[garde(custom(digest))]
     pub sha256: String,
     /// `read`, `write`, `admin`.
-    #[garde(length(min = 1), inner(custom(right)))]
+    #[garde(custom(not_empty), inner(custom(right)))]
     pub rights: Vec<String>,
     /// Confines it to these collections; all when absent.
-    #[garde(inner(length(min = 1), inner(custom(collection))))]
+    #[garde(inner(custom(not_empty), inner(custom(collection))))]
     pub collections: Option<Vec<String>>,
 }
 
@@ -221,10 +221,26 @@ impl AuthConfig {
     }
 }
 
+fn node_count(nodes: &[String], (): &()) -> garde::Result {
+    match nodes.len() {
+        0 => Err(garde::Error::new("must be set, for example --nodes 10.0.0.1:7070,10.0.0.2:7070")),
+        1..=64 => Ok(()),
+        _ => Err(garde::Error::new("must list at most 64 nodes; the router discovers the others")),
+    }
+}
+
+fn token_name(name: &str, (): &()) -> garde::Result {
+    if (1..=64).contains(&name.len()) { Ok(()) } else { Err(garde::Error::new("must be 1 to 64 bytes long")) }
+}
+
+fn not_empty(list: &[String], (): &()) -> garde::Result {
+    if list.is_empty() { Err(garde::Error::new("must not be empty")) } else { Ok(()) }
+}
+
 fn digest(text: &str, (): &()) -> garde::Result {
     match digest_of_hex(text) {
         // What an empty shell variable gives.
-        Some(_) if text.eq_ignore_ascii_case(SHA256_OF_NOTHING) => {
+        digest if digest == digest_of_hex(SHA256_OF_NOTHING) => {
             Err(garde::Error::new("is the digest of an empty token"))
         }
         Some(_) => Ok(()),
@@ -269,7 +285,7 @@ mod tests {
 
     #[test]
     fn the_default_needs_only_nodes() {
-        assert!(Config::default().validate().is_err());
+        assert!(Config::default().validate().unwrap_err().to_string().starts_with("nodes: must be set"));
         let config = Config { nodes: vec!["a:1".to_owned()], ..Config::default() };
         assert!(config.validate().is_ok() && config.cross_field_faults().is_empty());
     }
@@ -336,6 +352,15 @@ mod tests {
         assert_eq!(faults.len(), 3, "{faults:?}");
         for start in ["auth.tokens[2].name: ", "auth.tokens[2].sha256: ", "auth.tokens[2].collections: "] {
             assert!(faults.iter().any(|fault| fault.starts_with(start)), "{start}: {faults:?}");
+        }
+    }
+
+    #[test]
+    fn the_output_of_sha256sum_can_be_pasted() {
+        for suffix in ["  -", "  -\n", " *-"] {
+            assert_eq!(digest_of_hex(&format!("{}{suffix}", "ab".repeat(32))), Some([0xab; 32]));
+            let empty = digest(&format!("{SHA256_OF_NOTHING}{suffix}"), &()).unwrap_err();
+            assert!(empty.message().contains("empty token"), "{empty}");
         }
     }
 

@@ -72,6 +72,12 @@ fn handle() -> Option<&'static PrometheusHandle> {
 impl Default for Metrics {
     fn default() -> Self {
         handle();
+        // Prometheus's `rate()` misses the first event of a series that does not start at 0.
+        for route in Route::ALL {
+            for status in ["200", "429", "500", "503", "504"] {
+                counter!(REQUESTS, "route" => route.name(), "status" => status).increment(0);
+            }
+        }
         let per_route = |route: &Route| PerRoute {
             seconds: histogram!(SECONDS, "route" => route.name()),
             counters: (100..600).map(|_| OnceLock::new()).collect(),
@@ -128,6 +134,7 @@ mod tests {
         metrics.request(Route::Transact, StatusCode::OK, Duration::from_millis(3));
         metrics.upkeep();
         let page = metrics.render();
+        assert!(page.contains("requests_total{route=\"list\",status=\"500\"} 0"), "{page}");
         assert!(
             page.contains("borough_router_requests_total{route=\"transact\",status=\"200\"} 2"),
             "{page}"

@@ -47,7 +47,9 @@ impl ClientLimit {
         let limiter = RateLimiter::keyed(Quota::per_second(per_second).allow_burst(burst))
             .with_middleware::<StateInformationMiddleware>();
         let window = burst.get().div_ceil(per_second.get());
-        let policy = HeaderValue::from_str(&format!("\"client\";q={burst};w={window}")).ok()?;
+        // Clients pace themselves by quota / window, so that ratio must be the sustained rate.
+        let quota = u64::from(window) * u64::from(per_second.get());
+        let policy = HeaderValue::from_str(&format!("\"client\";q={quota};w={window}")).ok()?;
         Some(Self {
             limiter,
             clock: DefaultClock::default(),
@@ -102,7 +104,10 @@ impl ClientLimit {
     fn address(&self, peer: Option<SocketAddr>, headers: &HeaderMap) -> Option<IpAddr> {
         let forwarded = || {
             let last = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
-            last.rsplit(',').next()?.trim().parse::<IpAddr>().ok()
+            let last = last.rsplit(',').next()?.trim();
+            // Some gateways append the client's port.
+            let with_port = last.parse::<SocketAddr>().map(|addr| addr.ip());
+            with_port.or_else(|_| last.trim_matches(['[', ']']).parse()).ok()
         };
         let addr = self.trust_forwarded.then(forwarded).flatten().or(peer.map(|peer| peer.ip()))?;
         Some(match addr.to_canonical() {
@@ -167,6 +172,27 @@ mod tests {
         assert_eq!(limit.check(Some(0), peer("10.0.0.3"), &none).unwrap_err().status(), 429);
         assert!(limit.check(Some(1), peer("10.0.0.3"), &none).is_ok());
         assert!(limit.check(None, peer("10.0.0.3"), &none).is_ok());
+    }
+
+    #[test]
+    fn the_policy_states_the_sustained_rate() {
+        for (burst, policy) in [(10, "q=100;w=1"), (0, "q=100;w=1"), (150, "q=200;w=2")] {
+            let config = RateLimitConfig { per_second: 100, burst, trust_forwarded: false };
+            assert_eq!(ClientLimit::new(&config).unwrap().policy, format!("\"client\";{policy}"));
+        }
+    }
+
+    #[test]
+    fn a_forwarded_address_may_have_a_port() {
+        for (sent, client) in [
+            ("10.0.0.9:4711", "10.0.0.9"),
+            ("[2001:db8::1]:4711", "2001:db8::"),
+            ("[2001:db8::1]", "2001:db8::"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert("x-forwarded-for", HeaderValue::from_static(sent));
+            assert_eq!(limit(true).address(peer("10.0.0.1"), &headers), client.parse().ok());
+        }
     }
 
     #[test]

@@ -30,7 +30,7 @@ use crate::api::call::REQUEST_ID;
 use crate::app::{App, request_id};
 use crate::config::Config;
 use crate::connections;
-use crate::http::answer::put_none;
+use crate::http::answer::put_common;
 use crate::http::refusal::Refusal;
 use crate::listener::BoundedListener;
 use crate::openapi;
@@ -166,7 +166,7 @@ async fn completed<F: Future<Output = Response>>(
         None => answer(request).await,
     };
     response.headers_mut().insert(REQUEST_ID, id);
-    put_none(response.headers_mut());
+    put_common(response.headers_mut());
     response
 }
 

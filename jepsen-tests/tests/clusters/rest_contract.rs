@@ -13,6 +13,7 @@ mod idempotency;
 mod lists;
 mod operations;
 mod refusals;
+mod semantics;
 mod sorted;
 mod transact;
 
@@ -34,6 +35,7 @@ async fn rest_contract() -> anyhow::Result<()> {
     idempotency::run(&mut cases, &http).await;
     freshness::run(&mut cases, &http).await;
     collections::run(&mut cases, &cluster).await;
+    semantics::run(&mut cases, &http).await;
     admin::run(&mut cases, &cluster).await;
     operations::run(&mut cases, &cluster).await;
     cases

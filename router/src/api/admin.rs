@@ -9,9 +9,12 @@ use borough_proto::http_api::{
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
 use borough_proto::wire;
 use http::{Method, StatusCode};
+use tokio::sync::MutexGuard;
 
 use super::call::Call;
+use super::preconditions::check_collection;
 use crate::http::answer::{empty, json, json_value};
+use crate::http::headers::Conditions;
 use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -41,7 +44,7 @@ pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
 /// `GET`, `HEAD`, `PUT` and `DELETE` of `/admin/v1/collections/{name}`.
 ///
 /// # Errors
-/// 400, 404, 409 (what cannot be changed), 503, 504.
+/// 400, 404, 409 (an immutable option), 412, 503, 504.
 pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     match call.head.method {
@@ -74,6 +77,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         default_ttl_ms,
         require_preconditions: options.require_preconditions,
     };
+    let _guard = check_preconditions(call, name).await?;
     let reply = call.app.cluster.put_collection(info.clone(), call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
@@ -84,18 +88,35 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
 }
 
 async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
+    let _guard = check_preconditions(call, name).await?;
     let reply = call.app.cluster.delete_collection(name, call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
     if !reply.existed {
-        return Err(Refusal::new(
-            ProblemType::CollectionNotFound,
-            format!("there is no collection {name:?}"),
-        ));
+        return Err(nothing_to_delete(name));
     }
     reached(call, reply.epoch).await?;
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+fn nothing_to_delete(name: &str) -> Refusal {
+    Refusal::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
+}
+
+/// Evaluates the request's preconditions, if any. Hold the guard until the map includes the change.
+async fn check_preconditions<'a>(call: &Call<'a>, name: &str) -> Result<Option<MutexGuard<'a, ()>>, Refusal> {
+    let conditions = Conditions::read(&call.head.headers)?;
+    if conditions.is_empty() {
+        return Ok(None);
+    }
+    let guard = call.app.catalog.begin_change(call).await?;
+    let exists = call.map().await?.collection(name).is_some();
+    if !exists && call.head.method == Method::DELETE {
+        return Err(nothing_to_delete(name));
+    }
+    check_collection(&conditions, name, exists)?;
+    Ok(Some(guard))
 }
 
 /// Waits until this router's map includes the change, so that the caller's next request here sees it.

@@ -184,7 +184,14 @@ fn fingerprint(method: &str, parts: &[&[u8]]) -> u64 {
 /// 404.
 pub fn collection(map: &ClusterMap, name: &str) -> Result<Arc<CollectionInfo>, Refusal> {
     map.collection(name).cloned().ok_or_else(|| {
+        let hint = if valid_collection_name(name) {
+            format!("create it with `borough collection create {name}` or PUT /admin/v1/collections/{name}")
+        } else {
+            "this is not a valid collection name; `borough collection list` shows the existing ones"
+                .to_owned()
+        };
         Refusal::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
+            .detail(&hint)
     })
 }
 

@@ -73,12 +73,14 @@ fn show(
     conditions: &Conditions,
     named: Named<'_>,
 ) -> Result<Response, Refusal> {
-    if conditions.read_fails(document.as_ref().map(|document| document.version)) {
-        let mut refusal = Refusal::new(ProblemType::PreconditionFailed, "If-Match names another version");
-        put_etag(refusal.headers_mut(), document.map_or(0, |document| document.version));
+    // A 404 takes precedence over preconditions (RFC 9110 §13.2.1).
+    let Some(document) = document else { return Err(not_found(named)) };
+    if conditions.read_fails(document.version) {
+        let mut refusal =
+            Refusal::new(ProblemType::PreconditionFailed, "If-Match does not match the current ETag");
+        put_etag(refusal.headers_mut(), document.version);
         return Err(refusal);
     }
-    let Some(document) = document else { return Err(not_found(named)) };
     let mut response = if conditions.not_modified(document.version) {
         empty(StatusCode::NOT_MODIFIED)
     } else if query.stored {

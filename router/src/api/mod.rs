@@ -8,6 +8,7 @@ pub mod document;
 pub mod list;
 pub mod operations;
 pub mod page_token;
+pub mod preconditions;
 pub mod settle;
 pub mod transact;
 pub mod write;

@@ -6,12 +6,12 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::{KeyField, flags, inspect, present};
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::headers::MERGE_PATCH;
+use borough_proto::http_api::headers::{IDEMPOTENCY_KEY, MERGE_PATCH};
 use borough_proto::idempotency::position_of;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::{self, CollectionInfo, op::Action};
 use bytes::Bytes;
-use http::header::{HeaderValue, IF_MATCH, LOCATION};
+use http::header::{CONTENT_LOCATION, HeaderValue, LOCATION};
 use http::{Method, StatusCode};
 use uuid::Uuid;
 
@@ -19,8 +19,8 @@ use super::call::{Call, require_precondition, shard_of};
 use super::settle::{Named, settle};
 use crate::auth::Right;
 use crate::http::answer::{empty, json, put_etag, put_expires};
-use crate::http::headers::{Conditions, content_type};
-use crate::http::path::{check_key, escape};
+use crate::http::headers::Conditions;
+use crate::http::path::{check_key, document_path};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -70,10 +70,15 @@ pub async fn change(
         (Action::Delete(wire::Delete {}), Bytes::new())
     };
     let ttl = query.ttl_ms.unwrap_or(0).to_le_bytes();
-    let idempotency = call.idempotency(
-        position_of(&[&info.name, id, sort.unwrap_or_default()]),
-        &[info.name.as_bytes(), id.as_bytes(), sort.unwrap_or_default().as_bytes(), &ttl, &bytes],
-    )?;
+    // Computing the position allocates, so skip it for requests without a key.
+    let idempotency = if call.head.headers.contains_key(IDEMPOTENCY_KEY) {
+        call.idempotency(
+            position_of(&[&info.name, id, sort.unwrap_or_default()]),
+            &[info.name.as_bytes(), id.as_bytes(), sort.unwrap_or_default().as_bytes(), &ttl, &bytes],
+        )?
+    } else {
+        None
+    };
     let edit = Edit {
         info,
         id: Cow::Borrowed(id),
@@ -93,13 +98,6 @@ pub async fn change(
 /// A [`Refusal`] with the write's outcome.
 pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::Ttl])?;
-    if call.head.headers.contains_key(IF_MATCH) {
-        // Ignoring it would create what the caller meant to change.
-        let detail =
-            "a POST creates a document, so there is no version to match; PUT and PATCH take If-Match";
-        return Err(Refusal::new(ProblemType::BadRequest, detail).field("if-match"));
-    }
-    content_type(&call.head.headers, JSON)?;
     let document = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
     let inspected = inspect(&document)?;
     let sort = match (info.sort_key, &inspected.sort) {
@@ -189,7 +187,7 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
         };
         // It is done, so it is told, whether there is room or not.
         let document = document.map(|document| call.app.answers.hold(document));
-        done(status, document, &reply, edit.create.then_some(named))
+        done(status, document, &reply, named)
     });
     trace.write(match &mut settled {
         Ok(response) => response.headers_mut(),
@@ -198,7 +196,8 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
     settled
 }
 
-fn done(status: u16, document: Option<Bytes>, reply: &wire::OpReply, created: Option<Named<'_>>) -> Response {
+fn done(status: u16, document: Option<Bytes>, reply: &wire::OpReply, named: Named<'_>) -> Response {
+    let has_document = document.is_some();
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
     let mut response = match document {
         None if status == StatusCode::NO_CONTENT => return empty(status),
@@ -208,15 +207,15 @@ fn done(status: u16, document: Option<Bytes>, reply: &wire::OpReply, created: Op
     let headers = response.headers_mut();
     put_etag(headers, reply.version);
     put_expires(headers, reply.expires_ms);
-    if let Some(Named { collection, id, sort, .. }) = created {
-        let mut location = format!("/v1/{collection}/{}", escape(id));
-        if let Some(sort) = sort {
-            location.push('/');
-            location.push_str(&escape(sort));
+    if has_document
+        && let Some(path) = document_path(named.collection, named.id, named.sort)
+        && let Ok(path) = HeaderValue::try_from(path)
+    {
+        if named.create {
+            headers.insert(LOCATION, path.clone());
         }
-        if let Ok(value) = HeaderValue::from_maybe_shared(Bytes::from(location)) {
-            headers.insert(LOCATION, value);
-        }
+        // Says that the ETag belongs to the response body, which may have gained an `id` (RFC 9110 §8.7).
+        headers.insert(CONTENT_LOCATION, path);
     }
     response
 }

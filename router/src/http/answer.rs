@@ -13,7 +13,7 @@ use borough_proto::http_api::{format_time, headers as names};
 use borough_proto::session::Session;
 use borough_proto::{NodeId, ShardId, wire};
 use bytes::{BufMut as _, Bytes, BytesMut};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
+use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::refusal::Refusal;
@@ -24,6 +24,11 @@ pub const NODE: HeaderName = HeaderName::from_static(names::NODE);
 const SESSION: HeaderName = HeaderName::from_static(names::SESSION);
 const EXPIRES: HeaderName = HeaderName::from_static(names::EXPIRES);
 const CACHE_STATUS: HeaderName = HeaderName::from_static(names::CACHE_STATUS);
+
+/// `Cache-Control` of every response. Without it, caches may choose a lifetime themselves (RFC 9111 §4.2.2).
+pub const CACHE_POLICY: &str = "private, no-cache";
+/// Enough for a response with a document, so that its header map is allocated once.
+const HEADERS_USUAL: usize = 12;
 
 /// What nodes said besides their answers: who they are, and what a session has seen now.
 #[derive(Debug, Clone, Default)]
@@ -101,8 +106,9 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, text: String) {
     }
 }
 
-/// Completes what every answer carries: the shard and the node that it concerns, `none` where there are none.
-pub fn put_none(headers: &mut HeaderMap) {
+/// Adds the headers of every response: the cache policy, and `none` for a shard or node that is not set yet.
+pub fn put_common(headers: &mut HeaderMap) {
+    headers.insert(CACHE_CONTROL, const { HeaderValue::from_static(CACHE_POLICY) });
     for name in [SHARD, NODE] {
         headers.entry(name).or_insert(HeaderValue::from_static("none"));
     }
@@ -172,6 +178,7 @@ impl Gathered {
 pub fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::from(body.into()));
     *response.status_mut() = status;
+    *response.headers_mut() = HeaderMap::with_capacity(HEADERS_USUAL);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

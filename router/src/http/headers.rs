@@ -8,8 +8,11 @@ use borough_proto::http_api::headers as names;
 use borough_proto::limits::{DEADLINE_MAX, IDEMPOTENCY_KEY_BYTES_MAX};
 use borough_proto::session::Session;
 use borough_proto::wire::Precondition;
-use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderName};
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, IF_MATCH,
+    IF_NONE_MATCH,
+};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::refusal::Refusal;
 
@@ -18,19 +21,11 @@ fn bad(name: &str, detail: impl std::fmt::Display) -> Refusal {
 }
 
 /// All values of a list header as one, or `None` when there is none.
-fn joined(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>, Refusal> {
-    let mut joined: Option<String> = None;
-    for value in headers.get_all(name) {
-        let text = value.to_str().map_err(|_| bad(name.as_str(), "not visible ASCII"))?;
-        match &mut joined {
-            None => joined = Some(text.to_owned()),
-            Some(all) => {
-                all.push(',');
-                all.push_str(text);
-            }
-        }
-    }
-    Ok(joined)
+fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+    // Entity tags and quoted strings may contain bytes outside ASCII (RFC 9110 §5.5).
+    let values =
+        headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    values.reduce(|all, next| all + "," + &next)
 }
 
 /// A header that occurs at most once.
@@ -75,7 +70,7 @@ impl Tags {
             let (weak, opaque) = rest.strip_prefix("W/").map_or((false, rest), |strong| (true, strong));
             let inner = opaque.strip_prefix('"')?;
             let (inside, after) = inner.split_once('"')?;
-            if !inside.bytes().all(|byte| byte == 0x21 || (0x23..=0x7e).contains(&byte)) {
+            if !inside.bytes().all(|byte| byte.is_ascii_graphic() || !byte.is_ascii()) {
                 return None;
             }
             let tag = opaque.get(..inside.len() + 2)?;
@@ -89,7 +84,7 @@ impl Tags {
     }
 
     fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Refusal> {
-        let Some(text) = joined(headers, name)? else { return Ok(None) };
+        let Some(text) = joined(headers, name) else { return Ok(None) };
         let tags = Self::parse(&text);
         tags.map(Some).ok_or_else(|| bad(name.as_str(), "neither `*` nor a list of quoted entity tags"))
     }
@@ -154,11 +149,10 @@ impl Conditions {
     }
 
     /// `If-Match` of a read: whether it fails for the document of that version.
-    pub fn read_fails(&self, version: Option<u64>) -> bool {
-        match (&self.if_match, version) {
-            (None, _) | (Some(Tags::Any), Some(_)) => false,
-            (Some(_), None) => true,
-            (Some(Tags::List(tags)), Some(version)) => !Tags::strong(tags).contains(&version),
+    pub fn read_fails(&self, version: u64) -> bool {
+        match &self.if_match {
+            None | Some(Tags::Any) => false,
+            Some(Tags::List(tags)) => !Tags::strong(tags).contains(&version),
         }
     }
 
@@ -170,6 +164,30 @@ impl Conditions {
             Some(Tags::List(tags)) => Tags::weak(tags).contains(&version),
         }
     }
+}
+
+/// Adds the likely cause to a 412 whose request has a weak tag in `If-Match`.
+pub fn explain_weak_tag(headers: &HeaderMap, refusal: Refusal) -> Refusal {
+    if refusal.status() == 412
+        && let Ok(Some(Tags::List(tags))) = Tags::header(headers, &IF_MATCH)
+        && tags.iter().any(|tag| tag.weak)
+    {
+        return refusal.detail(
+            "a weak ETag (W/) never satisfies If-Match. A proxy that compresses responses may have added the W/: \
+             remove it, or turn compression off",
+        );
+    }
+    refusal
+}
+
+/// Splits a list header at the commas outside quoted strings (RFC 9110 §5.6.4).
+fn list_members(text: &str) -> impl Iterator<Item = &str> {
+    let (mut quoted, mut escaped) = (false, false);
+    text.split(move |character| {
+        quoted ^= character == '"' && !escaped;
+        escaped = quoted && character == '\\' && !escaped;
+        character == ',' && !quoted
+    })
 }
 
 /// How old a read may be.
@@ -185,7 +203,7 @@ impl CacheControl {
     /// # Errors
     /// 400 for a `max-stale` of something else than seconds; directives that mean nothing here are ignored (RFC 9111 §5.2.3).
     pub fn read(headers: &HeaderMap) -> Result<Self, Refusal> {
-        match joined(headers, &CACHE_CONTROL)? {
+        match joined(headers, &CACHE_CONTROL) {
             Some(text) => Self::parse(&text)
                 .ok_or_else(|| bad("cache-control", "max-stale takes whole seconds: max-stale=5")),
             None => Ok(Self::default()),
@@ -195,7 +213,7 @@ impl CacheControl {
     /// `None` when `max-stale` has something else than seconds.
     pub fn parse(text: &str) -> Option<Self> {
         let mut control = Self::default();
-        for directive in text.split(',') {
+        for directive in list_members(text) {
             let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
             let name = name.trim();
             if name.eq_ignore_ascii_case("no-cache") {
@@ -257,43 +275,53 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
     Ok(Some(key))
 }
 
-/// Checks that the body is what the call takes. A request that does not say is believed.
+/// Checks that the body is complete, uncompressed and of an `accepted` type. `Content-Type` is optional, and its parameters are
+/// ignored: JSON has no `charset` (RFC 8259 §11), and the parser checks for UTF-8.
 ///
 /// # Errors
-/// 415 naming what is accepted.
+/// 415 with headers that say what is accepted; 400 for a partial body (RFC 9110 §14.5).
 pub fn content_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), Refusal> {
-    if let Some(coding) = headers.get(CONTENT_ENCODING).filter(|coding| *coding != "identity") {
-        let detail =
-            format!("the body is encoded as {coding:?}; it is taken as it is, without a content coding");
-        return Err(Refusal::new(ProblemType::UnsupportedMediaType, detail).field("content-encoding"));
+    if headers.contains_key(CONTENT_RANGE) {
+        return Err(bad("content-range", "partial uploads are not supported; send the whole body"));
     }
+    let is_plain = |coding: &str| coding.is_empty() || coding.eq_ignore_ascii_case("identity");
+    if let Some(codings) = joined(headers, &CONTENT_ENCODING)
+        && !list_members(&codings).map(str::trim).all(is_plain)
+    {
+        let detail = format!("Content-Encoding {codings:?} is not supported; send the body uncompressed");
+        let refusal = Refusal::new(ProblemType::UnsupportedMediaType, detail).field("content-encoding");
+        return Err(refusal.header(ACCEPT_ENCODING, HeaderValue::from_static("identity")));
+    }
+    let is_accepted = |value: &HeaderValue| {
+        let essence = value.as_bytes().split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
+        accepted.iter().any(|accepted| essence.eq_ignore_ascii_case(accepted.as_bytes()))
+    };
     let mut values = headers.get_all(CONTENT_TYPE).iter();
-    let Some(value) = values.next() else { return Ok(()) };
-    if values.next().is_some() {
-        let detail = "the body has one type; there is more than one Content-Type";
-        return Err(Refusal::new(ProblemType::UnsupportedMediaType, detail).field("content-type"));
+    let detail = match (values.next(), values.next()) {
+        (None, _) => return Ok(()),
+        (Some(value), None) if is_accepted(value) => return Ok(()),
+        (Some(value), None) => {
+            format!("Content-Type {value:?} is not supported; use {}", accepted.join(" or "))
+        }
+        (Some(_), Some(_)) => "the request has more than one Content-Type header".to_owned(),
+    };
+    let mut refusal = Refusal::new(ProblemType::UnsupportedMediaType, detail).field("content-type");
+    if let Ok(types) = HeaderValue::try_from(accepted.join(", ")) {
+        if accepted.contains(&names::MERGE_PATCH) {
+            refusal.headers_mut().insert("accept-patch", types.clone());
+        }
+        refusal.headers_mut().insert(ACCEPT, types);
     }
-    let text = value.to_str().unwrap_or_default();
-    let (essence, parameters) = text.split_once(';').unwrap_or((text, ""));
-    let known = accepted.iter().any(|accepted| essence.trim().eq_ignore_ascii_case(accepted));
-    let charset = parameters.split(';').filter_map(|parameter| parameter.split_once('='));
-    let mut charset = charset.filter(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
-    let utf8 = charset.all(|(_, value)| value.trim().trim_matches('"').eq_ignore_ascii_case("utf-8"));
-    if known && utf8 {
-        return Ok(());
-    }
-    let detail = format!("the body is {text:?}; this call takes {} in UTF-8", accepted.join(" or "));
-    Err(Refusal::new(ProblemType::UnsupportedMediaType, detail).field("content-type"))
+    Err(refusal)
 }
 
 /// Whether a caller's `X-Request-Id` can be echoed: 1 to 128 visible characters.
-pub fn valid_request_id(value: &http::HeaderValue) -> bool {
+pub fn valid_request_id(value: &HeaderValue) -> bool {
     (1..=128).contains(&value.len()) && value.as_bytes().iter().all(u8::is_ascii_graphic)
 }
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
     use proptest::prelude::*;
 
     use super::*;
@@ -322,10 +350,10 @@ mod tests {
     fn if_match_is_strong_and_if_none_match_weak() {
         let read = |pairs: &[_]| Conditions::read(&headers(pairs)).unwrap();
         let weak = read(&[("if-match", "W/\"5\"")]);
-        assert!(weak.read_fails(Some(5)));
+        assert!(weak.read_fails(5));
         assert_eq!(weak.precondition().unwrap().if_match, [0], "matches no document");
         let listed = read(&[("if-match", "\"5\""), ("if-match", "\"6\"")]);
-        assert!(!listed.read_fails(Some(6)) && listed.read_fails(Some(7)) && listed.read_fails(None));
+        assert!(!listed.read_fails(6) && listed.read_fails(7));
         assert!(read(&[("if-none-match", "W/\"5\"")]).not_modified(5));
         assert!(read(&[("if-none-match", "*")]).precondition().unwrap().if_absent);
         assert_eq!(read(&[("if-none-match", "\"9\"")]).precondition().unwrap().if_none_match, [9]);
@@ -340,6 +368,7 @@ mod tests {
         assert_eq!(parse("no-transform, Max-Stale = \"7\""), Some(Some(7000)));
         assert_eq!(parse("max-stale=99999999999"), Some(Some(u32::MAX)));
         assert_eq!(parse("max-age=0"), Some(None));
+        assert_eq!(parse(r#"max-stale=1, note="a\", max-stale, b""#), Some(Some(1000)));
         assert_eq!(parse("no-transform, max-stale"), Some(Some(u32::MAX)));
         for text in ["max-stale=", "max-stale=-1", "max-stale=1.5"] {
             assert_eq!(parse(text), None, "{text}");
@@ -367,7 +396,7 @@ mod tests {
         let coded = |coding| content_type(&headers(&[("content-encoding", coding)]), &["application/json"]);
         assert!(coded("identity").is_ok());
         assert_eq!(coded("gzip").unwrap_err().status(), 415);
-        for text in ["text/plain", "application/json; charset=latin1", "", "application/jsonx"] {
+        for text in ["text/plain", "", "application/jsonx"] {
             assert_eq!(check(text).unwrap_err().status(), 415, "{text}");
         }
     }

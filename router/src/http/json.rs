@@ -5,6 +5,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{BatchDelete, BatchKey, BatchPatch, BatchPut, BatchWrite, TransactOp};
 use borough_proto::place::{join, place};
@@ -21,6 +22,9 @@ pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
     match serde_json::from_slice::<Object<T>>(body) {
         Ok(parsed) => Ok(parsed.0),
         Err(error) => {
+            if let Some(error) = encoding_error(body) {
+                return Err(error.into());
+            }
             // Read once more for the place, so that envelopes without fault pay nothing for it.
             let mut json = serde_json::Deserializer::from_slice(body);
             let again = serde_path_to_error::deserialize::<_, Object<T>>(&mut json);

@@ -1,15 +1,19 @@
 //! What a request's path names.
 //!
-//! Paths are taken apart by hand: ids hold any character once percent-encoded, and a raw `:` in the last segment sets a
-//! custom method off (`users:batchGet`), which a routing table of patterns cannot tell from an id.
+//! Paths are taken apart by hand: ids hold any character once percent-encoded, and a raw `:` in the last segment starts a
+//! custom method (`users:batchGet`), which a routing table cannot tell from an id. In a sort key, `:` is an ordinary character.
 
 use std::borrow::Cow;
 
 use borough_proto::error::ProblemType;
+use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::Control;
 
 use super::refusal::Refusal;
+
+/// Added to the 404 for a path with too many segments.
+pub const SLASH_HINT: &str = "a `/` in an id or sort key must be percent-encoded as %2F";
 
 /// A path, with its segments decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +106,7 @@ impl<'a> Target<'a> {
         if let Some(name) = path.strip_prefix("/admin/v1/collections/").filter(|name| !name.contains('/')) {
             return Ok(Self::AdminCollection { name: decode(name, "collection")? });
         }
-        let rest = path.strip_prefix("/v1/").ok_or_else(|| no_such_path(path))?;
+        let rest = path.strip_prefix("/v1/").ok_or_else(|| outside_api(path))?;
         let mut segments = rest.split('/');
         match (segments.next(), segments.next(), segments.next(), segments.next()) {
             (Some(collection), None, None, None) => Self::collection(path, collection),
@@ -111,19 +115,16 @@ impl<'a> Target<'a> {
                 Some(_) | None => Err(no_such_path(path)),
             },
             (Some(collection), Some(id), None, None) => {
-                no_colon(id, "id")?;
+                no_colon(id)?;
                 let (collection, id) = (decode(collection, "collection")?, key(id, "id", ID_BYTES_MAX)?);
                 Ok(Self::Document { collection, id })
             }
-            (Some(collection), Some(id), Some(sort), None) => {
-                no_colon(sort, "sort")?;
-                Ok(Self::Item {
-                    collection: decode(collection, "collection")?,
-                    id: key(id, "id", ID_BYTES_MAX)?,
-                    sort: key(sort, "sort", SORT_BYTES_MAX)?,
-                })
-            }
-            _ => Err(no_such_path(path).detail("a `/` within an id must be percent-encoded as %2F")),
+            (Some(collection), Some(id), Some(sort), None) => Ok(Self::Item {
+                collection: decode(collection, "collection")?,
+                id: key(id, "id", ID_BYTES_MAX)?,
+                sort: key(sort, "sort", SORT_BYTES_MAX)?,
+            }),
+            _ => Err(no_such_path(path).detail(SLASH_HINT)),
         }
     }
 
@@ -186,13 +187,25 @@ fn no_such_path(path: &str) -> Refusal {
     )
 }
 
-/// A raw `:` in the last segment sets off a custom method, and documents have none.
-fn no_colon(segment: &str, field: &'static str) -> Result<(), Refusal> {
-    if segment.contains(':') {
-        let detail = format!(
-            "a `:` within {field:?} must be percent-encoded as %3A; documents have no custom methods"
-        );
-        return Err(Refusal::new(ProblemType::BadId, detail).field(field));
+/// 404 for a path outside `/v1/`, with a suggestion if it seems to lack only the version.
+fn outside_api(path: &str) -> Refusal {
+    let refusal = no_such_path(path);
+    let (prefix, rest) =
+        path.strip_prefix("/admin/").map_or(("", path.trim_start_matches('/')), |rest| ("/admin", rest));
+    let first = rest.split(['/', ':']).next().unwrap_or_default();
+    let is_version =
+        |segment: &str| segment.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
+    if !valid_collection_name(first) && first != "partitions" || rest.split('/').any(is_version) {
+        return refusal;
+    }
+    refusal.detail(&format!("did you mean {prefix}/v1/{rest}?"))
+}
+
+/// A raw `:` after an id starts a custom method, and documents have none.
+fn no_colon(id: &str) -> Result<(), Refusal> {
+    if id.contains(':') {
+        let detail = "a `:` in an id must be percent-encoded as %3A; documents have no custom methods";
+        return Err(Refusal::new(ProblemType::BadId, detail).field("id"));
     }
     Ok(())
 }
@@ -250,9 +263,24 @@ pub fn unescape(text: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+/// The path of a document. `None` if a key is `.` or `..`, which clients would resolve to another path (RFC 3986 §5.2.4).
+pub fn document_path(collection: &str, id: &str, sort: Option<&str>) -> Option<String> {
+    let bytes = "/v1//".len() + collection.len() + id.len() + sort.map_or(0, |sort| sort.len() + 1);
+    let mut path = String::with_capacity(bytes);
+    path.extend(["/v1/", collection]);
+    for key in std::iter::once(id).chain(sort) {
+        if matches!(key, "." | "..") {
+            return None;
+        }
+        path.push('/');
+        path.push_str(&escape(key));
+    }
+    Some(path)
+}
+
 /// `text` as a path segment that [`Target::parse`] reads back.
-pub fn escape(text: &str) -> String {
-    percent_encoding::utf8_percent_encode(text, SEGMENT).to_string()
+pub fn escape(text: &str) -> Cow<'_, str> {
+    percent_encoding::utf8_percent_encode(text, SEGMENT).into()
 }
 
 /// All but RFC 3986's unreserved characters.

@@ -92,7 +92,6 @@ impl Refusal {
         Self::new(ProblemType::MethodNotAllowed, detail).header(ALLOW, HeaderValue::from_static(allowed))
     }
 
-    #[cfg(test)]
     pub fn status(&self) -> u16 {
         self.0.problem.status
     }

@@ -7,7 +7,7 @@ use borough_proto::http_api::{
     RebalancePlan,
 };
 
-use super::parameters::{OfName, OfNumber, Timeout, ValidateOnly};
+use super::parameters::{Existence, OfName, OfNumber, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 /// The status document
@@ -26,15 +26,16 @@ fn list_collections() {}
 fn get_collection() {}
 
 /// Create a collection or change its options; its order cannot be changed
-#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, Timeout),
-    request_body = CollectionOptions,
+#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, Existence, Timeout),
+    request_body(content = CollectionOptions, example = json!({"sortKey": true, "defaultTtl": "86400s", "requirePreconditions": false})),
     responses((status = 200, description = "Changed.", body = Collection), (status = 201, description = "Created.", body = Collection),
-        (status = 409, response = Problem), BodyProblems, CallProblems))]
+        (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
 fn put_collection() {}
 
 /// Delete a collection and its documents
-#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, Timeout),
-    responses((status = 204, description = "Deleted."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, Existence, Timeout),
+    responses((status = 204, description = "Deleted."), (status = 412, response = Problem),
+        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
 fn delete_collection() {}
 
 /// Spread replicas and leaders evenly over the nodes

@@ -16,18 +16,28 @@ fn list_documents() {}
 
 /// Read up to 100 documents
 #[utoipa::path(post, path = "/v1/{collection}:batchGet", operation_id = "batchGet", tag = "collections",
-    params(InCollection, View, Freshness, Session, Timeout), request_body = BatchGetRequest,
+    params(InCollection, View, Freshness, Session, Timeout),
+    request_body(content = BatchGetRequest, example = json!({"ids": ["1", "2"]})),
     responses((status = 200, description = "A status for each, in request order.", body = BatchReply), BodyProblems, ReadProblems, CallProblems))]
 fn batch_get() {}
 
 /// Up to 100 writes; not atomic: each has its own status
 #[utoipa::path(post, path = "/v1/{collection}:batchWrite", operation_id = "batchWrite", tag = "collections",
-    params(InCollection, Idempotency, Session, Timeout), request_body = BatchWriteRequest,
+    params(InCollection, Idempotency, Session, Timeout),
+    request_body(content = BatchWriteRequest, example = json!({"writes": [
+        {"put": {"id": "2", "document": {"name": "Grace"}, "ifAbsent": true}},
+        {"patch": {"id": "2", "merge": {"city": "New York"}, "ttl": "3600s"}},
+        {"delete": {"id": "2"}}
+    ]})),
     responses((status = 200, description = "A status for each, in request order.", body = BatchReply), WriteProblems, BodyProblems, CallProblems))]
 fn batch_write() {}
 
 /// Operations on the documents of one id, all or none
 #[utoipa::path(post, path = "/v1/partitions/{id}:transact", operation_id = "transact", tag = "partitions",
-    params(OfId, Idempotency, Session, Timeout), request_body = TransactRequest,
+    params(OfId, Idempotency, Session, Timeout),
+    request_body(content = TransactRequest, example = json!({"ops": [
+        {"collection": "users", "patch": {"lastOrder": "2026-01-31"}},
+        {"collection": "orders", "sort": "2026-01-31", "put": {"total": 42}, "ifAbsent": true}
+    ]})),
     responses((status = 200, description = "All were applied.", body = BatchReply), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn transact() {}

@@ -31,7 +31,8 @@ impl ToSchema for DocumentOrPage {}
 
 /// Create a document under its own id or a generated one (UUIDv7)
 #[utoipa::path(post, path = "/v1/{collection}", operation_id = "createDocument", tag = "documents",
-    params(InCollection, Ttl, Idempotency, Session, Timeout), request_body = Document,
+    params(InCollection, Ttl, Idempotency, Session, Timeout),
+    request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 201, description = "Created.", body = Document), (status = 409, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn create_document() {}
 
@@ -44,7 +45,8 @@ fn get_document() {}
 
 /// Create or replace a document
 #[utoipa::path(put, path = "/v1/{collection}/{id}", operation_id = "putDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, Ttl, Idempotency, Session, Timeout), request_body = Document,
+    params(InCollection, OfId, Conditions, Ttl, Idempotency, Session, Timeout),
+    request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 200, description = "Replaced.", body = Document), (status = 201, description = "Created.", body = Document),
         (status = 405, response = Problem), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn put_document() {}
@@ -52,7 +54,8 @@ fn put_document() {}
 /// Merge into a document (RFC 7396)
 #[utoipa::path(patch, path = "/v1/{collection}/{id}", operation_id = "patchDocument", tag = "documents",
     params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
-    request_body(content((Document = "application/merge-patch+json"), (Document = "application/json"))),
+    request_body(content((Document = "application/merge-patch+json", example = json!({"city": "London", "phone": null})),
+        (Document = "application/json", example = json!({"city": "London", "phone": null})))),
     responses((status = 200, description = "The document after the merge.", body = Document),
         (status = 405, response = Problem), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn patch_document() {}
@@ -72,7 +75,8 @@ fn get_item() {}
 
 /// Create or replace an item
 #[utoipa::path(put, path = "/v1/{collection}/{id}/{sort}", operation_id = "putItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, Ttl, Idempotency, Session, Timeout), request_body = Document,
+    params(InCollection, OfId, OfSort, Conditions, Ttl, Idempotency, Session, Timeout),
+    request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 200, description = "Replaced.", body = Document), (status = 201, description = "Created.", body = Document),
         ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn put_item() {}
@@ -80,7 +84,8 @@ fn put_item() {}
 /// Merge into an item (RFC 7396)
 #[utoipa::path(patch, path = "/v1/{collection}/{id}/{sort}", operation_id = "patchItem", tag = "documents",
     params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
-    request_body(content((Document = "application/merge-patch+json"), (Document = "application/json"))),
+    request_body(content((Document = "application/merge-patch+json", example = json!({"city": "London", "phone": null})),
+        (Document = "application/json", example = json!({"city": "London", "phone": null})))),
     responses((status = 200, description = "The item after the merge.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn patch_item() {}
 

@@ -7,27 +7,24 @@ use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::{Header, OpenApi, Ref, RefOr, Response};
 
 const ALL: &[(&str, &str)] = &[
-    ("ETag", "The document's version; never repeats for one key."),
-    ("Borough-Session", "What this answer saw."),
-    ("Borough-Expires", "When the document expires, RFC 3339."),
-    (
-        "Borough-Shard",
-        "The shard, or shards, that the answer concerns, also when it is a refusal. `none` where none is concerned: in the \
-            control plane, and where a request is refused before an id is known or has several of which none was asked for.",
-    ),
-    (
-        "Borough-Node",
-        "The node, or nodes, that answered. `none` where the router answered by itself, as it does for malformed requests, \
-            and where no node could be reached.",
-    ),
+    ("ETag", "The document's version. It never repeats for a key."),
+    ("Borough-Session", "Session token. Send it with later reads to see at least this state."),
+    ("Borough-Expires", "When the document expires (RFC 3339)."),
+    ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
+    ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
+    ("Cache-Control", "Always `private, no-cache`: revalidate before reusing a response."),
     ("Cache-Status", "`borough; hit` or `borough; fwd=miss` (RFC 9211)."),
-    ("X-Request-Id", "The caller's own, or a new one."),
-    ("Location", "Where the new document, or the page, is."),
-    ("Allow", "With 405: the methods that the resource has."),
-    ("WWW-Authenticate", "With 401 and 403: what is asked for and why (RFC 6750)."),
-    ("Retry-After", "Seconds after which a retry makes sense."),
-    ("RateLimit", "What is left of the client's limit, when there is one."),
-    ("RateLimit-Policy", "The client's limit, when there is one."),
+    ("X-Request-Id", "The id sent with the request, or a generated one."),
+    ("Location", "Path of the new resource or redirect target. Omitted for the keys `.` and `..`."),
+    ("Content-Location", "Path of the returned document. The ETag describes this body, not the one sent."),
+    ("Allow", "With 405: the supported methods."),
+    ("Accept", "With 415: the supported content types."),
+    ("Accept-Patch", "With 415: the supported patch formats."),
+    ("Accept-Encoding", "With 415 for a compressed body: `identity`."),
+    ("WWW-Authenticate", "With 401 and 403: the bearer challenge (RFC 6750)."),
+    ("Retry-After", "Seconds to wait before retrying."),
+    ("RateLimit", "The client's remaining burst, if rate limiting is on."),
+    ("RateLimit-Policy", "The client's sustained rate, if rate limiting is on."),
 ];
 
 /// Names the headers of each answer.
@@ -47,7 +44,7 @@ impl Modify for Headers {
             let of_answers =
                 ["ETag", "Borough-Session", "Borough-Shard", "Borough-Node", "Cache-Status", "Allow"];
             add(problem, &of_answers);
-            add(problem, &["WWW-Authenticate"]);
+            add(problem, &["WWW-Authenticate", "Cache-Control", "Accept", "Accept-Patch", "Accept-Encoding"]);
             add(problem, &["X-Request-Id", "Retry-After", "RateLimit", "RateLimit-Policy"]);
         }
     }
@@ -70,8 +67,8 @@ fn describe(operation: &mut Operation) {
     let id = operation.operation_id.clone().unwrap_or_default();
     for (status, response) in &mut operation.responses.responses {
         let RefOr::T(response) = response else { continue };
-        add(response, &["X-Request-Id", "Borough-Shard", "Borough-Node"]);
-        if id == "docs" {
+        add(response, &["X-Request-Id", "Borough-Shard", "Borough-Node", "Cache-Control"]);
+        if id == "docs" || status == "202" {
             add(response, &["Location"]);
         }
         if process {
@@ -87,7 +84,8 @@ fn describe(operation: &mut Operation) {
         }
         match id.as_str() {
             "getDocument" | "getItem" => add(response, &["Cache-Status"]),
-            "createDocument" => add(response, &["Location"]),
+            "createDocument" => add(response, &["Location", "Content-Location"]),
+            "putDocument" | "patchDocument" | "putItem" | "patchItem" => add(response, &["Content-Location"]),
             _ => {}
         }
     }

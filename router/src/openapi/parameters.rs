@@ -123,6 +123,18 @@ pub struct Conditions {
     if_none_match: String,
 }
 
+/// Preconditions on a collection, which has no ETag.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct Existence {
+    /// `*`: only if the collection exists. Checked just before the change, not atomically with it.
+    #[param(rename = "If-Match", required = false)]
+    if_match: String,
+    /// `*`: only if the collection does not exist. Simultaneous requests through different routers can both pass.
+    #[param(rename = "If-None-Match", required = false)]
+    if_none_match: String,
+}
+
 /// What every read takes.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]

@@ -91,6 +91,7 @@ impl World {
         for name in ["x-request-id", "borough-shard", "borough-node"] {
             assert!(!reply.header(name).is_empty(), "{method} {path}: no {name}: {reply:?}");
         }
+        assert_eq!(reply.header("cache-control"), "private, no-cache", "{method} {path}");
         if reply.status >= 400 && method != "HEAD" {
             assert_eq!(reply.header("content-type"), "application/problem+json", "{reply:?}");
             let problem = reply.json();

@@ -233,7 +233,7 @@ pub fn statuses(mut text: &str) -> Vec<u16> {
             let mut lines = head.split("\r\n").filter_map(|line| line.split_once(": "));
             lines.find(|line| line.0 == name).map(|line| line.1)
         };
-        for name in ["x-request-id", "borough-shard", "borough-node", "date"] {
+        for name in ["x-request-id", "borough-shard", "borough-node", "date", "cache-control"] {
             assert!(field(name).is_some_and(|value| !value.is_empty()), "{name}: {head}");
         }
         let length = field("content-length").map_or(0, |length| length.parse::<usize>().unwrap());

@@ -1,0 +1,79 @@
+//! `If-Match` and `If-None-Match` on resources without an `ETag`: collections, lists, status pages and POST targets.
+//!
+//! A precondition is evaluated or rejected, never ignored (RFC 9110 §13.2.1). No entity tag matches such a resource, and `*` tests
+//! whether it exists.
+
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, StatusCode};
+
+use crate::http::headers::{Conditions, Tags};
+use crate::http::refusal::Refusal;
+
+/// Rejects `If-Match` on a POST, whose target has no version.
+///
+/// # Errors
+/// 400 naming the header.
+pub fn check_post(headers: &HeaderMap) -> Result<(), Refusal> {
+    if headers.contains_key(IF_MATCH) {
+        let detail =
+            "POST does not support If-Match; to change a document conditionally, use PUT, PATCH or DELETE";
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("if-match"));
+    }
+    Ok(())
+}
+
+/// Rejects both headers on `:batchWrite` and `:transact`, which take their preconditions in the body.
+///
+/// # Errors
+/// 400 naming the header.
+pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
+    for (header, field) in [(IF_MATCH, "ifMatch"), (IF_NONE_MATCH, "ifAbsent")] {
+        if headers.contains_key(&header) {
+            let detail = format!(
+                "the {header} header is not supported here; set {field:?} on each operation in the body"
+            );
+            return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
+        }
+    }
+    Ok(())
+}
+
+/// Evaluates the preconditions of a PUT or DELETE of a collection.
+///
+/// # Errors
+/// 412 naming the header.
+pub fn check_collection(conditions: &Conditions, name: &str, exists: bool) -> Result<(), Refusal> {
+    let (header, state) = match (&conditions.if_match, &conditions.if_none_match) {
+        (Some(Tags::List(_)), _) => return Err(no_etag()),
+        (Some(Tags::Any), _) if !exists => ("if-match", "does not exist"),
+        (_, Some(Tags::Any)) if exists => ("if-none-match", "already exists"),
+        _ => return Ok(()),
+    };
+    Err(Refusal::new(ProblemType::PreconditionFailed, format!("collection {name:?} {state}")).field(header))
+}
+
+/// Evaluates the preconditions of a successful GET or HEAD, unless it returned a document.
+///
+/// # Errors
+/// 412 naming the header.
+pub fn check_read(headers: &HeaderMap, response: &mut Response) -> Result<(), Refusal> {
+    if response.headers().contains_key(ETAG) {
+        return Ok(());
+    }
+    if headers.get(IF_MATCH).is_some_and(|tags| tags != "*") {
+        return Err(no_etag());
+    }
+    if headers.get(IF_NONE_MATCH).is_some_and(|tags| tags == "*") {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        *response.body_mut() = axum::body::Body::empty();
+        response.headers_mut().remove(CONTENT_TYPE);
+    }
+    Ok(())
+}
+
+fn no_etag() -> Refusal {
+    let detail = "this resource has no ETag, so only `If-Match: *` can match it";
+    Refusal::new(ProblemType::PreconditionFailed, detail).field("if-match")
+}
