@@ -1,8 +1,9 @@
 # syntax=docker/dockerfile:1
 # From the root of the repository: docker build -f deploy/docker/Dockerfile -t borough .
+# Run CLI commands with `docker run --init`: as PID 1 they would ignore Ctrl-C.
 
-FROM rust:1.95-bookworm AS build
-# What the image brings, not what rust-toolchain.toml would fetch.
+FROM rust:1.95.0-bookworm AS build
+# Use the image's toolchain instead of downloading the one in rust-toolchain.toml. Keep it equal to the tag above.
 ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
 COPY . .

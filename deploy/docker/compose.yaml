@@ -3,21 +3,25 @@
 
 x-node: &node
   image: borough
-  build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
+  # node-1 builds the image. Several services that build one tag at once fail with the containerd image store.
+  pull_policy: never
+  # Forwards signals, which CLI commands would ignore as PID 1.
+  init: true
   restart: unless-stopped
-  # Leaderships are handed over and everything is flushed before it ends.
+  # Time to transfer leadership and flush to disk.
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # The volumes are made by root, the image's user is nobody's.
+  # New volumes belong to root, so the image's non-root user could not write to them.
   user: "0:0"
 
 services:
   node-1:
     <<: *node
+    build:
+      context: ../..
+      dockerfile: deploy/docker/Dockerfile
     command: [node, --data-dir, /data, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-1:7070", --zone, a, --join, "node-2:7070,node-3:7070"]
     volumes: ["node-1:/data"]
   node-2:
@@ -29,7 +33,7 @@ services:
     command: [node, --data-dir, /data, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-3:7070", --zone, c, --join, "node-1:7070,node-2:7070"]
     volumes: ["node-3:/data"]
 
-  # Creates the cluster, once all nodes answer. Where one of them belongs to one already nothing is changed.
+  # Creates the cluster once all nodes respond. Does nothing if it already exists.
   init:
     <<: *node
     restart: "on-failure:5"

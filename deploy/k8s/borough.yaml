@@ -1,14 +1,14 @@
 # Borough on Kubernetes: kubectl apply -f deploy/k8s/borough.yaml
 #
 # Three nodes as a StatefulSet, two routers as a Deployment, and a Job that creates the cluster once.
-# Set `image` to where you pushed the one that deploy/docker/Dockerfile builds.
+# Build deploy/docker/Dockerfile, push the image to your registry, and set `image` accordingly.
 
 apiVersion: v1
 kind: Namespace
 metadata:
   name: borough
 ---
-# Names of the nodes. Addresses are published before a node is ready: nodes find each other to become ready.
+# DNS names of the nodes. Published before a node is ready, because nodes must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,11 +30,8 @@ metadata:
 spec:
   serviceName: borough-node
   replicas: 3
-  # All at once: after a stop of all, no shard has a quorum before the second one is up.
+  # Start all pods together: after a full stop, a single node has no quorum.
   podManagementPolicy: Parallel
-  # A node that is ready has caught up. But its pod has a new address, and names may be cached for 30 s: until then routers may
-  # not find there what the next one hands over when it stops.
-  minReadySeconds: 30
   selector:
     matchLabels: {app: borough-node}
   template:
@@ -44,9 +41,9 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7071"
     spec:
-      # Its variables (BOROUGH_NODE_PORT=tcp://…) would be taken for settings, and refused.
+      # Service link variables (BOROUGH_NODE_PORT=tcp://…) would be rejected as unknown settings.
       enableServiceLinks: false
-      # Above the 20 s in which leaderships are handed over and everything is flushed.
+      # Transferring leadership and flushing to disk take up to 20 s.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -69,29 +66,38 @@ spec:
             - --listen=0.0.0.0:7070
             - --admin-listen=0.0.0.0:7071
             - --advertise=$(POD_NAME).borough-node.borough.svc:7070
-            # A node that has no cluster yet waits for one of these, or for the Job below.
+            # A new node joins through one of these, or waits for the Job below to create the cluster.
             - --join=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # One thread per requested CPU, rounded up. The default is one per CPU of the whole machine.
+            - name: BOROUGH_THREADS
+              valueFrom:
+                resourceFieldRef: {resource: requests.cpu}
           ports:
             - {name: grpc, containerPort: 7070}
             - {name: admin, containerPort: 7071}
-          # It answers once its log and its engine are open. After a disk that failed, that takes writing all of the engine again.
+          # Passes once the log and the storage engine are open. After a disk error, the engine's files are rewritten first.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
             failureThreshold: 1800
-          # Lives on without a quorum: restarting it would not bring one back.
+          # Passes without a quorum, because a restart would not restore one.
           livenessProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 10
+            timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
+            timeoutSeconds: 5
+            # A restarted pod has a new address, and DNS may cache the old one for 30 s. Wait that long before the next node
+            # may stop. Unlike minReadySeconds, this also holds back `kubectl drain`.
+            successThreshold: 15
           resources:
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 2Gi}
@@ -117,12 +123,12 @@ metadata:
   namespace: borough
 spec:
   maxUnavailable: 1
-  # One that is still catching up may be what a quorum needs: it may go while all others are ready.
+  # A node that is catching up may be needed for a quorum. Evict it only while all others are ready.
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels: {app: borough-node}
 ---
-# Creates the cluster, once all nodes answer. Where one of them belongs to one already nothing is changed, so it may run again.
+# Creates the cluster once all nodes respond. Does nothing if it already exists.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -130,7 +136,7 @@ metadata:
   namespace: borough
 spec:
   backoffLimit: 10
-  # What a Job runs cannot be changed: with the old one gone, this can be applied with another image.
+  # Jobs are immutable. Deleting the finished Job lets you apply this file again with a new image.
   ttlSecondsAfterFinished: 300
   template:
     spec:
@@ -165,7 +171,7 @@ metadata:
   name: borough-router
   namespace: borough
 spec:
-  # No number of replicas: the autoscaler below keeps it, and applying this again would undo that.
+  # `replicas` is left to the autoscaler below. Setting it here would reset it on every apply.
   selector:
     matchLabels: {app: borough-router}
   template:
@@ -189,17 +195,27 @@ spec:
             - --listen=0.0.0.0:8080
             - --nodes=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
+            # Keep serving until proxies have removed the pod. With drain-timeout (20 s), this fits in the grace period.
+            - --set=drain-delay=15s
+          env:
+            - name: BOROUGH_THREADS
+              valueFrom:
+                resourceFieldRef: {resource: requests.cpu}
           ports:
             - {name: http, containerPort: 8080}
+          # Generous, so that a router that is short of CPU is not restarted.
           livenessProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 500m, memory: 128Mi}
-            # For 128 MiB of bodies, of which there may be two copies, and 128 MiB of answers, with what they are being made of.
+            # Covers 128 MiB of request bodies, 128 MiB of responses, and working copies of both.
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
@@ -217,7 +233,7 @@ spec:
   selector:
     matchLabels: {app: borough-router}
 ---
-# Routers keep no state: more of them as load grows. Nodes are added by hand, because data moves.
+# Routers are stateless and scale with load. Add nodes manually, because that moves data.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

@@ -47,10 +47,11 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<50>))]
     pub attempt_timeout: Duration,
-    /// At stop: how long `/readyz` says no before new connections are refused, for load balancers to notice.
-    #[serde(with = "humantime_serde")]
+    /// At shutdown: how long `/readyz` fails before new connections are refused, so that load balancers notice. `None` is
+    /// written `auto`: 5 s, or 1 s on a loopback address, which no other machine's load balancer can reach.
+    #[serde(with = "duration_or_auto")]
     #[garde(skip)]
-    pub drain_delay: Duration,
+    pub drain_delay: Option<Duration>,
     /// At stop: how long requests in flight may take.
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
@@ -115,8 +116,8 @@ pub struct LimitsConfig {
     /// Connections; requests on more are refused with 503, but for probes and `/metrics`.
     #[garde(range(min = 1))]
     pub connections_max: usize,
-    /// A connection on which no whole head of a request has come for this long is closed. Longer than clients keep idle
-    /// connections, so that none is closed under a request.
+    /// Closes a connection that sends no complete request headers for this long. Must exceed the time for which load balancers
+    /// reuse idle connections (600 s on Google Cloud).
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<1000>))]
     pub connection_idle_max: Duration,
@@ -151,7 +152,7 @@ impl Default for Config {
             cpu_affinity: String::new(),
             request_timeout: Duration::from_secs(10),
             attempt_timeout: Duration::from_secs(2),
-            drain_delay: Duration::from_secs(1),
+            drain_delay: None,
             drain_timeout: Duration::from_secs(20),
             auth: AuthConfig::default(),
             rate_limit: RateLimitConfig::default(),
@@ -165,7 +166,7 @@ impl Default for LimitsConfig {
         Self {
             requests_max: 16_384,
             connections_max: 16_384,
-            connection_idle_max: Duration::from_secs(300),
+            connection_idle_max: Duration::from_secs(620),
             connection_stall_max: Duration::from_secs(300),
             body_bytes_max: 128 << 20,
             answer_bytes_max: 128 << 20,
@@ -175,7 +176,33 @@ impl Default for LimitsConfig {
     }
 }
 
+mod duration_or_auto {
+    use std::time::Duration;
+
+    use serde::de::IntoDeserializer as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+        match value {
+            Some(duration) => humantime_serde::serialize(duration, serializer),
+            None => serializer.serialize_str("auto"),
+        }
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+        match String::deserialize(deserializer)?.as_str() {
+            "auto" => Ok(None),
+            text => humantime_serde::deserialize::<Duration, _>(text.into_deserializer()).map(Some),
+        }
+    }
+}
+
 impl Config {
+    /// `drain-delay`, with `auto` resolved.
+    pub(crate) fn effective_drain_delay(&self) -> Duration {
+        self.drain_delay.unwrap_or(Duration::from_secs(if self.listen.ip().is_loopback() { 1 } else { 5 }))
+    }
+
     /// How connections to nodes are made.
     pub fn channel(&self) -> ChannelSettings {
         let local_address = outbound_address(&self.outbound_address).unwrap_or_default();
@@ -361,6 +388,20 @@ mod tests {
             assert_eq!(digest_of_hex(&format!("{}{suffix}", "ab".repeat(32))), Some([0xab; 32]));
             let empty = digest(&format!("{SHA256_OF_NOTHING}{suffix}"), &()).unwrap_err();
             assert!(empty.message().contains("empty token"), "{empty}");
+        }
+    }
+
+    #[test]
+    fn defaults_suit_load_balancers() {
+        for (text, seconds) in [
+            ("{}", 1),
+            (r#"{"listen":"0.0.0.0:80"}"#, 5),
+            (r#"{"listen":"[::]:80","drain-delay":"auto"}"#, 5),
+            (r#"{"drain-delay":"15s"}"#, 15),
+        ] {
+            let config: Config = serde_json::from_str(text).unwrap();
+            assert_eq!(config.effective_drain_delay().as_secs(), seconds, "{text}");
+            assert!(config.limits.connection_idle_max > Duration::from_secs(600));
         }
     }
 

@@ -107,7 +107,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
         shutdown.cancelled().await;
         info!(in_flight = app.in_flight(), "router drains");
         app.draining.store(true, Ordering::Relaxed);
-        tokio::time::sleep(app.config.drain_delay).await;
+        tokio::time::sleep(app.config.effective_drain_delay()).await;
         accepting.cancel();
         tokio::time::sleep(app.config.drain_timeout).await;
     };

@@ -141,7 +141,7 @@ async fn who_has_just_connected_is_answered_at_stop() {
     let config = Config {
         listen: "127.0.0.1:0".parse().unwrap(),
         nodes: vec![addr],
-        drain_delay: Duration::ZERO,
+        drain_delay: Some(Duration::ZERO),
         ..Config::default()
     };
     let (addr, run) = start(&tasks, config, &shutdown).await;
@@ -380,7 +380,7 @@ async fn a_peer_that_goes_on_sending_does_not_hold_up_the_stop() {
     let config = Config {
         listen: "127.0.0.1:0".parse().unwrap(),
         nodes: vec![addr],
-        drain_delay: Duration::ZERO,
+        drain_delay: Some(Duration::ZERO),
         ..Config::default()
     };
     let (sender, bound) = oneshot::channel();
