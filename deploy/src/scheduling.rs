@@ -11,18 +11,19 @@ pub fn batch() -> Result<(), String> {
     use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy};
 
     let batch = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
-    let now = thread_schedule_policy().map_err(|error| format!("read the policy: {error:?}"))?;
+    let now =
+        thread_schedule_policy().map_err(|error| format!("cannot read the scheduling policy: {error:?}"))?;
     if now != ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other) {
         // Somebody has chosen another one for us.
         return Ok(());
     }
     // The library sets a niceness with it: that which is so.
-    let niceness = niceness().ok_or("the niceness cannot be read")?;
+    let niceness = niceness().ok_or("cannot read the nice value")?;
     let priorities = (0..=u8::MAX).map_while(|value| ThreadPriority::try_from(value).ok());
     let same = priorities.into_iter().find(|priority| priority.to_posix(batch) == Ok(niceness));
-    let same = same.ok_or_else(|| format!("there is no priority for niceness {niceness}"))?;
+    let same = same.ok_or_else(|| format!("no thread priority matches nice value {niceness}"))?;
     set_thread_priority_and_policy(thread_native_id(), same, batch)
-        .map_err(|error| format!("set the policy: {error:?}"))
+        .map_err(|error| format!("cannot set the scheduling policy: {error:?}"))
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -43,7 +44,7 @@ pub fn affinity(text: &str) -> Result<Vec<usize>, String> {
     let given = available().map_err(|why| format!("cpu-affinity: {why}"))?;
     match named.iter().find(|processor| !given.contains(processor)) {
         Some(missing) => {
-            Err(format!("cpu-affinity: processor {missing} is not among those given here: {given:?}"))
+            Err(format!("cpu-affinity: processor {missing} is not available; this process may use {given:?}"))
         }
         None => Ok(named),
     }
@@ -75,13 +76,14 @@ pub fn available() -> Result<Vec<usize>, String> {
     use nix::sched::sched_getaffinity;
     use nix::unistd::Pid;
 
-    let set = sched_getaffinity(Pid::from_raw(0)).map_err(|error| format!("read the processors: {error}"))?;
+    let set = sched_getaffinity(Pid::from_raw(0))
+        .map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
     Ok((0..PROCESSORS_MAX).filter(|processor| set.is_set(*processor) == Ok(true)).collect())
 }
 
 #[cfg(not(target_os = "linux"))]
 pub fn available() -> Result<Vec<usize>, String> {
-    Err("only Linux keeps threads on processors".to_owned())
+    Err("CPU affinity is supported only on Linux".to_owned())
 }
 
 /// This thread, and those that it starts from now on, stay on `processors`.
@@ -97,7 +99,7 @@ pub fn stay_on(processors: &[usize]) -> Result<(), String> {
     let filled = processors.iter().try_for_each(|processor| set.set(*processor));
     filled
         .and_then(|()| sched_setaffinity(Pid::from_raw(0), &set))
-        .map_err(|error| format!("stay on the processors {processors:?}: {error}"))
+        .map_err(|error| format!("cannot set the CPU affinity to {processors:?}: {error}"))
 }
 
 #[cfg(not(target_os = "linux"))]

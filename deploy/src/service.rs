@@ -62,7 +62,7 @@ pub async fn router(config: borough_router::Config) -> Result<(), Failure> {
 fn follow(parent: Option<u32>) -> Result<(), Failure> {
     match parent {
         Some(parent) if !die_with_parent(parent) => Err(Failure::Failed(anyhow::anyhow!(
-            "the process {parent}, which was to be followed, is not the parent"
+            "--die-with-parent: process {parent} is not the parent of this process"
         ))),
         Some(_) | None => Ok(()),
     }

@@ -26,7 +26,7 @@ pub struct ClusterMap {
 pub enum MapError {
     #[error("shard ranges have a gap or overlap at {at:#018x}")]
     Ranges { at: u64 },
-    #[error("update from epoch {since} does not fit epoch {held}")]
+    #[error("map update starts at epoch {since}, but the current epoch is {held}")]
     Gap { since: u64, held: u64 },
     #[error("the map belongs to cluster {found}, not {held}")]
     OtherCluster { found: String, held: String },

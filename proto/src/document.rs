@@ -35,7 +35,7 @@ pub enum DocumentError {
     NotAnObject { found: &'static str },
     #[error("field `{field}` must be a string or an integer, not {found}")]
     BadKeyField { field: &'static str, found: String },
-    #[error("field `{field}` is {found:?} but the request names {expected:?}")]
+    #[error("field `{field}` is {found:?} but the request is for {expected:?}")]
     KeyMismatch { field: &'static str, found: String, expected: String },
 }
 
@@ -290,7 +290,7 @@ impl<'de> Visitor<'de> for Key<'_> {
         Ok(KeyField::Text(Cow::Owned(number.to_string())))
     }
     fn visit_f64<E>(self, _: f64) -> Result<Self::Value, E> {
-        Ok(KeyField::Other("a number that is no integer of 64 bits"))
+        Ok(KeyField::Other("a fraction or a number outside the 64-bit range"))
     }
     fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Self::Value, E> {
         Ok(KeyField::Text(Cow::Borrowed(text)))

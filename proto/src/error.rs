@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::wire;
 
-/// Whether a write took effect (I9).
+/// Whether a write took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -110,7 +110,7 @@ impl wire::Fault {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// A URN of [`ProblemType`].
+    /// A URN that identifies the kind of problem.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::problem_types))]
     #[serde(rename = "type")]
     pub kind: String,
@@ -120,11 +120,11 @@ pub struct Problem {
     pub detail: String,
     #[cfg_attr(feature = "openapi", schema(inline))]
     pub outcome: Outcome,
-    /// The field, header or parameter at fault, when it is one.
+    /// The field, header or parameter that caused the error, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub field: Option<String>,
-    /// The limit that was passed, when it is one.
+    /// The limit that was exceeded, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     pub limit: Option<u64>,

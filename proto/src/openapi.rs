@@ -13,9 +13,7 @@ impl PartialSchema for Document {
     fn schema() -> RefOr<Schema> {
         ObjectBuilder::new()
             .schema_type(SchemaType::Type(Type::Object))
-            .description(Some(
-                "A JSON object of at most 1 MiB. `id` (and `sort`) are added when it has none.",
-            ))
+            .description(Some("A JSON object of at most 1 MiB. `id` (and `sort`) are added if missing."))
             .additional_properties(Some(AdditionalProperties::FreeForm(true)))
             .examples([serde_json::json!({"name": "Ada"})])
             .into()

@@ -33,7 +33,7 @@ pub struct Session {
 
 /// A token that this build did not make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a session token")]
+#[error("invalid session token")]
 pub struct BadToken;
 
 impl Session {

@@ -230,10 +230,11 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
                 false if changes => write::change(call, body, &info, &id, None).await,
                 true if reads => Box::pin(list::partition(call, &info, &id)).await,
                 true if changes => Err(Refusal::method("GET, HEAD", sorted(&name))),
-                false => {
-                    Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "a document has no such method"))
-                }
-                true => Err(Refusal::method("GET, HEAD", "a partition is only read")),
+                false => Err(Refusal::method(
+                    "GET, HEAD, PUT, PATCH, DELETE",
+                    "documents do not support this method",
+                )),
+                true => Err(Refusal::method("GET, HEAD", "partitions are read-only")),
             }
         }
         Target::Item { collection: name, id, sort } => {
@@ -246,7 +247,9 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             match (reads, changes) {
                 (true, _) => document::get(call, &info, &id, Some(&sort)).await,
                 (_, true) => write::change(call, body, &info, &id, Some(&sort)).await,
-                _ => Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "an item has no such method")),
+                _ => {
+                    Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "items do not support this method"))
+                }
             }
         }
         Target::Collection { collection: name } => {
@@ -259,7 +262,7 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             } else {
                 Err(Refusal::method(
                     "GET, HEAD, POST",
-                    "a collection is listed or posted to; see /admin/v1/collections",
+                    "use GET to list documents or POST to add one; manage collections at /admin/v1/collections",
                 ))
             }
         }
@@ -324,7 +327,7 @@ fn sorted(name: &str) -> String {
 fn get_only(head: &Parts) -> Result<(), Refusal> {
     match head.method {
         Method::GET | Method::HEAD => Ok(()),
-        _ => Err(Refusal::method("GET, HEAD", "this resource is only read")),
+        _ => Err(Refusal::method("GET, HEAD", "this resource is read-only")),
     }
 }
 
@@ -332,7 +335,7 @@ fn post_only(method: &Method) -> Result<(), Refusal> {
     if *method == Method::POST {
         Ok(())
     } else {
-        Err(Refusal::method("POST", "a custom method is called with POST"))
+        Err(Refusal::method("POST", "this resource supports only POST"))
     }
 }
 

@@ -153,13 +153,13 @@ impl Auth {
         let Some(tokens) = &self.tokens else { return Ok(Caller::Anyone) };
         let denied = |reason, detail: &str| Denied { reason, detail: detail.to_owned(), needed: None };
         let token = bearer(headers).map_err(|reason| match reason {
-            Reason::Missing => denied(reason, "this needs a token: Authorization: Bearer TOKEN"),
-            _ => denied(reason, "the authorization header is not one bearer token (RFC 6750)"),
+            Reason::Missing => denied(reason, "a token is required: send Authorization: Bearer TOKEN"),
+            _ => denied(reason, "the Authorization header must contain exactly one bearer token (RFC 6750)"),
         })?;
         let digest: Digest = Sha256::digest(token).into();
         match tokens.get(&digest) {
             Some(token) => Ok(Caller::Known(token)),
-            None => Err(denied(Reason::Unknown, "the token is not known here")),
+            None => Err(denied(Reason::Unknown, "unknown token")),
         }
     }
 }
@@ -206,7 +206,7 @@ impl Caller<'_> {
         }
         match (&token.collections, collection) {
             (Some(allowed), Some(name)) if !allowed.contains(name) => {
-                let detail = format!("token {:?} is confined to other collections than {name:?}", token.name);
+                let detail = format!("token {:?} has no access to collection {name:?}", token.name);
                 denied(Reason::Collection, detail)
             }
             (Some(_) | None, _) => Ok(()),

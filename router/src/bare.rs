@@ -45,12 +45,12 @@ fn parse(answer: &[u8]) -> Option<(&str, &str)> {
 pub fn completed(written: &[u8], request_id: &str) -> Option<Bytes> {
     let (status, date) = parse(written)?;
     let (kind, detail) = match status.get(9..12)? {
-        "414" => (ProblemType::TargetTooLong, "the request's target is longer than 65534 bytes"),
+        "414" => (ProblemType::TargetTooLong, "the URL is longer than 65534 bytes"),
         "431" => (
             ProblemType::HeadTooLarge,
-            "the request's head has more than 100 fields or is larger than 400 KiB",
+            "the request has more than 100 headers, or more than 400 KiB of headers",
         ),
-        _ => (ProblemType::BadRequest, "this is no HTTP request, or its framing is at fault"),
+        _ => (ProblemType::BadRequest, "malformed HTTP request"),
     };
     // A struct of strings and numbers always serialises.
     let body = serde_json::to_string(&Problem::new(kind, detail)).unwrap_or_default();

@@ -58,7 +58,7 @@ impl Catalog {
     /// 503 when that cannot be found out within the deadline.
     pub async fn catch_up(&self, call: &Call<'_>) -> Result<(), Refusal> {
         let Ok(mut looks) = tokio::time::timeout_at(call.deadline, self.looks.lock()).await else {
-            return Err(unconfirmed("too many ask at once"));
+            return Err(unconfirmed("an earlier lookup is still in progress"));
         };
         if looks.good.is_some_and(|began| began >= call.arrived) {
             return Ok(());
@@ -87,11 +87,11 @@ impl Catalog {
         if watch.reached(epoch, deadline).await {
             return Ok(());
         }
-        Err(unconfirmed("this router's cluster map is behind"))
+        Err(unconfirmed("this router's cluster map is out of date"))
     }
 }
 
 fn unconfirmed(why: &str) -> Refusal {
-    let detail = format!("whether the collection exists could not be found out in time: {why}");
+    let detail = format!("timed out while looking up the collection: {why}");
     Refusal::new(ProblemType::Unavailable, detail).retry_after(Duration::from_secs(1))
 }

@@ -232,16 +232,16 @@ impl AuthConfig {
         let (mut names, mut digests) = (HashMap::new(), HashMap::new());
         for (number, token) in self.tokens.iter().enumerate() {
             if let Some(first) = names.insert(token.name.as_str(), number) {
-                faults.push(format!("auth.tokens[{number}].name: is that of auth.tokens[{first}] too"));
+                faults.push(format!("auth.tokens[{number}].name: duplicates auth.tokens[{first}]"));
             }
             let digest = digest_of_hex(&token.sha256);
             if let Some(first) = digest.and_then(|digest| digests.insert(digest, number)) {
-                faults.push(format!("auth.tokens[{number}].sha256: is that of auth.tokens[{first}] too"));
+                faults.push(format!("auth.tokens[{number}].sha256: duplicates auth.tokens[{first}]"));
             }
             // The control plane is one: half of it would be a promise that is not kept.
             if token.collections.is_some() && token.rights.iter().any(|right| right == Right::Admin.name()) {
                 faults.push(format!(
-                    "auth.tokens[{number}].collections: a token with the right \"admin\" cannot be confined"
+                    "auth.tokens[{number}].collections: a token with the right \"admin\" cannot be restricted to collections"
                 ));
             }
         }
@@ -281,7 +281,7 @@ fn right(text: &str, (): &()) -> garde::Result {
     let known = || Right::ALL.iter().map(|right| right.name()).collect::<Vec<_>>().join(", ");
     match Right::parse(text) {
         Some(_) => Ok(()),
-        None => Err(garde::Error::new(format!("{text:?} is no right; there are {}", known()))),
+        None => Err(garde::Error::new(format!("{text:?} is not a valid right; use {}", known()))),
     }
 }
 
@@ -289,7 +289,7 @@ fn collection(name: &str, (): &()) -> garde::Result {
     if valid_collection_name(name) {
         Ok(())
     } else {
-        Err(garde::Error::new(format!("{name:?} cannot name a collection")))
+        Err(garde::Error::new(format!("{name:?} is not a valid collection name")))
     }
 }
 

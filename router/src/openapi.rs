@@ -41,10 +41,9 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let mut response = next.run(request).await;
     if response.status() == StatusCode::METHOD_NOT_ALLOWED {
-        response = Refusal::method("GET, HEAD", "this resource is only read").into_response();
+        response = Refusal::method("GET, HEAD", "this resource is read-only").into_response();
     } else if response.status().is_client_error() || response.status().is_server_error() {
-        response =
-            Refusal::new(ProblemType::NotFound, format!("{path:?} is no page of /docs")).into_response();
+        response = Refusal::new(ProblemType::NotFound, format!("unknown page {path:?}")).into_response();
     }
     response
 }
@@ -54,18 +53,18 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
 #[openapi(
     info(
         title = "Borough",
-        description = "Sharded, replicated JSON documents with the cache inside. Reads are linearizable unless the request \
-            allows staleness. Every error is application/problem+json and says in `outcome` whether a write took effect. \
-            What answers `GET` answers `HEAD` too. What is no HTTP (400), a target longer than 64 KiB (414) and a head of more \
-            than 100 fields or about 400 KiB (431) are refused before they are read to their end: nothing was applied, the \
-            request id is a new one, and the connection is closed. Where tokens are configured, reads need one with the right `read`, writes \
-            `write`, the control plane `admin`; without `read`, the answer to a patch does not show the document.",
+        description = "A sharded, replicated JSON document store with a built-in cache. Reads are linearizable unless the \
+            request allows stale data. Errors are application/problem+json, and their `outcome` says whether a write took effect. \
+            Every `GET` route also supports `HEAD`. Only documents and items have ETags. Malformed HTTP (400), URLs over 64 KiB \
+            (414) and more than 100 headers or about 400 KiB of headers (431) are rejected with a new request id, and the \
+            connection is closed. If tokens are configured, reads need the right `read`, writes `write` and admin calls `admin`. \
+            Without `read`, a patch does not return the document. CORS is not supported.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
     tags(
         (name = "documents", description = "One document or item."),
         (name = "collections", description = "Lists and batches."),
-        (name = "partitions", description = "Everything of one id, atomically."),
+        (name = "partitions", description = "Transactions on documents that share an id."),
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),

@@ -43,9 +43,9 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    #[error("bind {addr}")]
+    #[error("cannot listen on {addr}")]
     Bind { addr: SocketAddr, source: std::io::Error },
-    #[error("requests were still in flight {after:?} after the stop")]
+    #[error("shutdown timed out after {after:?} with requests still in flight")]
     DrainTimeout { after: Duration },
     #[error("a background task of the router stopped unexpectedly; see the log for the cause")]
     TaskStopped,
@@ -75,7 +75,7 @@ pub async fn run_with(
     let forwarder = Forwarder::start(config.nodes.clone(), settings(&config), &tasks, &stop);
     let app = Arc::new(App::new(config, forwarder));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
-    info!(%bound, auth = app.auth.is_on(), nodes = ?app.config.nodes, "router listens");
+    info!(%bound, auth = app.auth.is_on(), nodes = ?app.config.nodes, "router listening");
     on_bound(bound);
     // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
     let served =
@@ -105,7 +105,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
     let server = connections::serve(listener, entry, idle_max, &accepting);
     let drain = async {
         shutdown.cancelled().await;
-        info!(in_flight = app.in_flight(), "router drains");
+        info!(in_flight = app.in_flight(), "shutting down; draining connections");
         app.draining.store(true, Ordering::Relaxed);
         tokio::time::sleep(app.config.effective_drain_delay()).await;
         accepting.cancel();
@@ -119,7 +119,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
                 // Only idle connections are left.
                 return Ok(());
             }
-            warn!(in_flight, "router stops with requests in flight");
+            warn!(in_flight, "drain timed out; exiting with requests in flight");
             Err(RunError::DrainTimeout { after: app.config.drain_timeout })
         }
     }
@@ -175,8 +175,8 @@ fn host_fault(request: &Request<Body>) -> Option<Refusal> {
     let mut values = request.headers().get_all(HOST).iter();
     let detail = match (values.next(), values.next()) {
         (None, _) if request.version() < Version::HTTP_11 => return None,
-        (None, _) => "a request names its host".to_owned(),
-        (Some(_), Some(_)) => "a request names one host, this one names more".to_owned(),
+        (None, _) => "the Host header is missing".to_owned(),
+        (Some(_), Some(_)) => "the request has more than one Host header".to_owned(),
         // Empty where the target has no authority.
         (Some(host), None) if host.is_empty() || is_host(host) => return None,
         (Some(host), None) => format!("{host:?} is not host or host:port"),

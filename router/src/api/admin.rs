@@ -54,14 +54,14 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
         }
         Method::PUT => put(call, body, name).await,
         Method::DELETE => delete(call, name).await,
-        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "a collection is read, put or deleted")),
+        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "collections do not support this method")),
     }
 }
 
 async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     if !valid_collection_name(name) {
         let detail = format!(
-            "{name:?} cannot name a collection: [a-z][a-z0-9_-]*, at most {COLLECTION_NAME_BYTES_MAX} bytes, not \"partitions\""
+            "{name:?} is not a valid collection name: use [a-z][a-z0-9_-]*, at most {COLLECTION_NAME_BYTES_MAX} bytes, not \"partitions\""
         );
         return Err(Refusal::new(ProblemType::BadId, detail).field("name").limit(COLLECTION_NAME_BYTES_MAX));
     }
@@ -124,6 +124,6 @@ pub(super) async fn reached(call: &Call<'_>, epoch: u64) -> Result<(), Refusal> 
     if call.app.forwarder.watch().reached(epoch, call.deadline).await {
         return Ok(());
     }
-    let detail = "the change was made, but this router has not heard of it within the deadline";
+    let detail = "the change was made, but this router timed out waiting for the updated cluster map";
     Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied))
 }

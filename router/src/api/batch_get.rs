@@ -148,7 +148,7 @@ pub fn check_count(field: &'static str, count: usize) -> Result<(), Refusal> {
     if (1..=BATCH_ITEMS_MAX).contains(&count) {
         return Ok(());
     }
-    let detail = format!("{field:?} has {count} items; it has 1 to {BATCH_ITEMS_MAX}");
+    let detail = format!("{field:?} has {count} items; it must have 1 to {BATCH_ITEMS_MAX}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(BATCH_ITEMS_MAX))
 }
 

@@ -211,7 +211,7 @@ pub fn shard_of(map: &ClusterMap, id: &str) -> Result<ShardId, Refusal> {
 pub fn check_sort(info: &CollectionInfo, sort: Option<&str>) -> Result<(), Refusal> {
     let detail = match (info.sort_key, sort) {
         (true, None) => format!("collection {:?} is sorted: \"sort\" is missing", info.name),
-        (false, Some(_)) => format!("collection {:?} is not sorted: it takes no \"sort\"", info.name),
+        (false, Some(_)) => format!("collection {:?} is not sorted: omit \"sort\"", info.name),
         (true, Some(_)) | (false, None) => return Ok(()),
     };
     Err(Refusal::new(ProblemType::BadRequest, detail).field("sort"))
@@ -232,7 +232,7 @@ pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> 
 
 /// What a panic is answered with: nobody knows how far the request was (I9).
 pub fn panicked() -> Refusal {
-    Refusal::new(ProblemType::Internal, "the router failed while it handled the request")
+    Refusal::new(ProblemType::Internal, "internal router error; see the router's log")
         .outcome(Outcome::Unknown)
 }
 

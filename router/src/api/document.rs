@@ -57,7 +57,7 @@ fn no_partition(info: &CollectionInfo, refusal: Refusal) -> Refusal {
     match of_lists.find(|name| refusal.is_of(name)) {
         Some(name) => {
             let detail = format!(
-                "collection {:?} is not sorted: an id is one document there, not a partition that takes {name:?}",
+                "collection {:?} is not sorted: {name:?} applies only to partitions of sorted collections",
                 info.name
             );
             Refusal::new(ProblemType::BadParameter, detail).field(name)

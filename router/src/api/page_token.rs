@@ -44,7 +44,7 @@ impl Place {
     /// 400 for any other token.
     pub fn decode(token: &str, query: u64) -> Result<Self, Refusal> {
         read(token, query).ok_or_else(|| {
-            let detail = "pageToken is not one of this listing: start again without it, or repeat the first page's parameters";
+            let detail = "pageToken does not belong to this listing: start again without it, or repeat the first page's parameters";
             Refusal::new(ProblemType::BadPageToken, detail).field("pageToken")
         })
     }

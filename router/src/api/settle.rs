@@ -42,15 +42,17 @@ pub fn settle(reply: &OpReply, named: Named<'_>) -> Result<u16, Refusal> {
         OpStatus::Deleted => Ok(204),
         OpStatus::NotFound => Err(not_found(named)),
         OpStatus::Exists if named.create => {
-            refuse(ProblemType::AlreadyExists, format!("{} exists", named.name()))
+            refuse(ProblemType::AlreadyExists, format!("{} already exists", named.name()))
         }
-        OpStatus::Exists => refuse(ProblemType::PreconditionFailed, format!("{} exists", named.name())),
+        OpStatus::Exists => {
+            refuse(ProblemType::PreconditionFailed, format!("{} already exists", named.name()))
+        }
         OpStatus::PreconditionFailed => refuse(
             ProblemType::PreconditionFailed,
-            format!("{} has another version than the condition asks for", named.name()),
+            format!("the precondition does not match the current state of {}", named.name()),
         ),
         OpStatus::KeyReused => {
-            let detail = "the Idempotency-Key was used before for another request";
+            let detail = "the Idempotency-Key was already used for a different request";
             Err(Refusal::new(ProblemType::IdempotencyKeyReused, detail).field("idempotency-key"))
         }
         OpStatus::TooLarge => {
@@ -72,7 +74,7 @@ pub fn settle(reply: &OpReply, named: Named<'_>) -> Result<u16, Refusal> {
         }
         OpStatus::Unspecified => Err(Refusal::new(
             ProblemType::Internal,
-            "a node answered with a status this router does not know",
+            "a node returned an unknown status; it may be newer than this router",
         )
         .outcome(borough_proto::error::Outcome::Unknown)),
     }

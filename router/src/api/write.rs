@@ -153,7 +153,7 @@ fn needs_both(info: &CollectionInfo) -> Refusal {
 
 /// The note of a claim holds the id that a router made.
 fn foreign_note() -> Refusal {
-    Refusal::new(ProblemType::Internal, "what is kept with the Idempotency-Key is no id")
+    Refusal::new(ProblemType::Internal, "the id stored with this Idempotency-Key is invalid")
 }
 
 async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {

@@ -149,7 +149,7 @@ pub fn hold(room: &Arc<Room>, answer: Bytes) -> Result<Bytes, Refusal> {
 }
 
 fn no_room() -> Refusal {
-    let detail = "the answers that are being put together or sent have limits.answer-bytes-max bytes";
+    let detail = "too much response data in flight (limits.answer-bytes-max)";
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
 }
 

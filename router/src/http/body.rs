@@ -52,7 +52,7 @@ fn too_large(bytes_max: usize) -> Refusal {
 }
 
 fn no_room() -> Refusal {
-    let detail = "the bodies of requests under way have limits.body-bytes-max bytes";
+    let detail = "too much request data in flight (limits.body-bytes-max)";
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
 }
 
@@ -91,7 +91,7 @@ pub async fn read(
         }
         Ok(Err(Unread::TooLarge)) => too_large(bytes_max),
         Ok(Err(Unread::NoRoom)) => no_room(),
-        Ok(Err(Unread::BrokeOff)) => return Err(incomplete("broke off")),
+        Ok(Err(Unread::BrokeOff)) => return Err(incomplete("is incomplete")),
         Err(_) => return Err(incomplete("did not arrive within the deadline")),
     };
     drain(body, deadline).await;

@@ -35,7 +35,7 @@ fn single<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a s
     if values.next().is_some() {
         return Err(bad(name, "appears twice"));
     }
-    value.to_str().map(Some).map_err(|_| bad(name, "not visible ASCII"))
+    value.to_str().map(Some).map_err(|_| bad(name, "must contain only printable ASCII"))
 }
 
 /// `If-Match` or `If-None-Match` (RFC 9110 §8.8.3, §13.1).
@@ -86,7 +86,9 @@ impl Tags {
     fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Refusal> {
         let Some(text) = joined(headers, name) else { return Ok(None) };
         let tags = Self::parse(&text);
-        tags.map(Some).ok_or_else(|| bad(name.as_str(), "neither `*` nor a list of quoted entity tags"))
+        tags.map(Some).ok_or_else(|| {
+            bad(name.as_str(), "must be `*` or a list of ETags with their quotes, such as \"1f\"")
+        })
     }
 
     /// Versions for `If-Match`: compared strongly, so weak tags match nothing. Never empty: 0 is no document's version.
@@ -269,7 +271,7 @@ pub fn timeout(headers: &HeaderMap, default: Duration) -> Result<Duration, Refus
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
     let Some(key) = single(headers, names::IDEMPOTENCY_KEY)? else { return Ok(None) };
     if key.is_empty() || key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
-        let detail = format!("has {} bytes; it has 1 to {IDEMPOTENCY_KEY_BYTES_MAX}", key.len());
+        let detail = format!("has {} bytes; it must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX}", key.len());
         return Err(bad(names::IDEMPOTENCY_KEY, detail).limit(IDEMPOTENCY_KEY_BYTES_MAX));
     }
     Ok(Some(key))

@@ -137,7 +137,7 @@ impl<'a> Target<'a> {
             "resume" => Control::Resume,
             "cancel" => Control::Cancel,
             _ => {
-                let known = "an operation has the methods pause, resume and cancel";
+                let known = "operations support :pause, :resume and :cancel";
                 return Err(no_such_path(path).detail(known));
             }
         };
@@ -150,8 +150,7 @@ impl<'a> Target<'a> {
             Some((id, "undrain")) => (id, NodeChange::Undrain),
             Some((id, "remove")) => (id, NodeChange::Remove),
             Some(_) | None => {
-                let known =
-                    "a node has the methods drain, undrain and remove; /admin/v1/cluster tells its state";
+                let known = "nodes support :drain, :undrain and :remove; /admin/v1/cluster shows their state";
                 return Err(no_such_path(path).detail(known));
             }
         };
@@ -165,7 +164,7 @@ impl<'a> Target<'a> {
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "a collection has no method {method:?}: there are batchGet and batchWrite"
+                "unknown method {method:?}: collections support :batchGet and :batchWrite"
             ))),
         }
     }
@@ -176,15 +175,13 @@ fn number(text: &str, field: &'static str) -> Result<u64, Refusal> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let id = text.parse().ok().filter(|&id: &u64| digits && id > 0);
     id.ok_or_else(|| {
-        Refusal::new(ProblemType::BadId, format!("{field:?} is a number from 1, not {text:?}")).field(field)
+        Refusal::new(ProblemType::BadId, format!("{field:?} must be a positive integer, not {text:?}"))
+            .field(field)
     })
 }
 
 fn no_such_path(path: &str) -> Refusal {
-    Refusal::new(
-        ProblemType::NotFound,
-        format!("{path:?} is no resource of this API; /openapi.json lists them"),
-    )
+    Refusal::new(ProblemType::NotFound, format!("unknown path {path:?} (see /docs or /openapi.json)"))
 }
 
 /// 404 for a path outside `/v1/`, with a suggestion if it seems to lack only the version.
@@ -225,7 +222,7 @@ pub fn check_key(text: &str, field: &'static str, bytes_max: usize) -> Result<()
     if text.is_empty() {
         return Err(Refusal::new(
             ProblemType::BadId,
-            format!("{field:?} is empty; it has 1 to {bytes_max} bytes"),
+            format!("{field:?} is empty; it must have 1 to {bytes_max} bytes"),
         )
         .field(field)
         .limit(bytes_max));
@@ -242,8 +239,8 @@ fn decode<'a>(segment: &'a str, field: &'static str) -> Result<Cow<'a, str>, Ref
         return Ok(Cow::Borrowed(segment));
     }
     let bad = |what: &str| Refusal::new(ProblemType::BadId, format!("{field:?} {what}")).field(field);
-    let bytes =
-        unescape(segment.as_bytes()).ok_or_else(|| bad("holds a `%` without two hex digits after it"))?;
+    let bytes = unescape(segment.as_bytes())
+        .ok_or_else(|| bad("has an invalid escape; write a literal `%` as %25"))?;
     String::from_utf8(bytes).map(Cow::Owned).map_err(|_| bad("is not UTF-8 once percent-decoded"))
 }
 

@@ -90,7 +90,7 @@ impl Query {
             let Some(&param) = allowed.iter().find(|param| param.name() == name) else {
                 let names: Vec<_> = allowed.iter().map(|param| param.name()).collect();
                 let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(bad(&name, format!("unknown parameter {name:?}; this call knows {known}")));
+                return Err(bad(&name, format!("unknown parameter {name:?}; supported here: {known}")));
             };
             if seen.contains(&param) {
                 return Err(bad(&name, format!("parameter {name:?} appears twice")));
@@ -110,7 +110,7 @@ impl Query {
             }
             Param::View => {
                 if value != "stored" {
-                    return Err(bad("view", format!("view is \"stored\" or absent, not {value:?}")));
+                    return Err(bad("view", format!("view must be \"stored\" or absent, not {value:?}")));
                 }
                 self.stored = true;
             }
@@ -130,7 +130,7 @@ fn boolean(name: &str, value: &str) -> Result<bool, Refusal> {
     match value {
         "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(bad(name, format!("{name} is true or false, not {value:?}"))),
+        _ => Err(bad(name, format!("{name} must be true or false, not {value:?}"))),
     }
 }
 
@@ -138,7 +138,7 @@ fn page_size(value: &str) -> Result<u32, Refusal> {
     let digits = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit());
     let size = value.parse().ok().filter(|size| digits && (1..=PAGE_SIZE_MAX).contains(size));
     size.ok_or_else(|| {
-        bad("pageSize", format!("pageSize is a number from 1 to {PAGE_SIZE_MAX}, not {value:?}"))
+        bad("pageSize", format!("pageSize must be a number from 1 to {PAGE_SIZE_MAX}, not {value:?}"))
             .limit(PAGE_SIZE_MAX as usize)
     })
 }

@@ -11,17 +11,17 @@ use super::problems::{BodyProblems, CallProblems, ConditionProblems, ReadProblem
 #[utoipa::path(get, path = "/v1/{collection}", operation_id = "listDocuments", tag = "collections",
     params(InCollection, Paging, View, Freshness, Session, Timeout),
     responses((status = 200, body = Page,
-        description = "A page. Nothing that exists throughout is missed or doubled, also while shards move."), ReadProblems, CallProblems))]
+        description = "A page. Documents that exist for the whole listing appear exactly once, even while shards move."), ReadProblems, CallProblems))]
 fn list_documents() {}
 
 /// Read up to 100 documents
 #[utoipa::path(post, path = "/v1/{collection}:batchGet", operation_id = "batchGet", tag = "collections",
     params(InCollection, View, Freshness, Session, Timeout),
     request_body(content = BatchGetRequest, example = json!({"ids": ["1", "2"]})),
-    responses((status = 200, description = "A status for each, in request order.", body = BatchReply), BodyProblems, ReadProblems, CallProblems))]
+    responses((status = 200, description = "One status per item, in request order.", body = BatchReply), BodyProblems, ReadProblems, CallProblems))]
 fn batch_get() {}
 
-/// Up to 100 writes; not atomic: each has its own status
+/// Write up to 100 documents; each write succeeds or fails on its own
 #[utoipa::path(post, path = "/v1/{collection}:batchWrite", operation_id = "batchWrite", tag = "collections",
     params(InCollection, Idempotency, Session, Timeout),
     request_body(content = BatchWriteRequest, example = json!({"writes": [
@@ -29,15 +29,15 @@ fn batch_get() {}
         {"patch": {"id": "2", "merge": {"city": "New York"}, "ttl": "3600s"}},
         {"delete": {"id": "2"}}
     ]})),
-    responses((status = 200, description = "A status for each, in request order.", body = BatchReply), WriteProblems, BodyProblems, CallProblems))]
+    responses((status = 200, description = "One status per item, in request order.", body = BatchReply), WriteProblems, BodyProblems, CallProblems))]
 fn batch_write() {}
 
-/// Operations on the documents of one id, all or none
+/// Run a transaction on documents that share an id
 #[utoipa::path(post, path = "/v1/partitions/{id}:transact", operation_id = "transact", tag = "partitions",
     params(OfId, Idempotency, Session, Timeout),
     request_body(content = TransactRequest, example = json!({"ops": [
         {"collection": "users", "patch": {"lastOrder": "2026-01-31"}},
         {"collection": "orders", "sort": "2026-01-31", "put": {"total": 42}, "ifAbsent": true}
     ]})),
-    responses((status = 200, description = "All were applied.", body = BatchReply), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+    responses((status = 200, description = "All operations were applied.", body = BatchReply), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn transact() {}

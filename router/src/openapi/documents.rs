@@ -40,7 +40,7 @@ fn create_document() {}
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
     params(InCollection, OfId, Conditions, View, SortRange, Paging, Freshness, Session, Timeout),
     responses((status = 200, description = "The document, or a page of the partition.", body = DocumentOrPage),
-        (status = 304, description = "The caller has this version."), (status = 412, response = Problem), ReadProblems, CallProblems))]
+        (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}
 
 /// Create or replace a document
@@ -70,7 +70,7 @@ fn delete_document() {}
 #[utoipa::path(get, path = "/v1/{collection}/{id}/{sort}", operation_id = "getItem", tag = "documents",
     params(InCollection, OfId, OfSort, Conditions, View, Freshness, Session, Timeout),
     responses((status = 200, description = "The item.", body = Document),
-        (status = 304, description = "The caller has this version."), (status = 412, response = Problem), ReadProblems, CallProblems))]
+        (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_item() {}
 
 /// Create or replace an item

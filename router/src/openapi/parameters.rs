@@ -30,8 +30,8 @@ pub struct OfId {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub struct OfSort {
-    /// The sort key, 1 to 1024 bytes of UTF-8, percent-encoded. Sort keys are compared byte by byte, numbers too: `10` comes
-    /// before `9`. Numbers that are to be in order need zeros in front (`0009`, `0010`).
+    /// The sort key, 1 to 1024 bytes of UTF-8, percent-encoded (`:` may stay as it is). Keys sort bytewise, so `10` comes
+    /// before `9`. Pad numbers with zeros (`0009`, `0010`).
     #[param(min_length = 1, max_length = 1024)]
     sort: String,
 }
@@ -47,7 +47,7 @@ pub struct OfName {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub struct OfNumber {
-    /// The number of the operation or the node.
+    /// The id of the operation or node.
     #[param(minimum = 1)]
     id: u64,
 }
@@ -55,7 +55,7 @@ pub struct OfNumber {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ValidateOnly {
-    /// Answer what would be done, and do nothing.
+    /// Return the plan without running it.
     #[param(rename = "validateOnly", required = false)]
     validate_only: bool,
 }
@@ -63,7 +63,7 @@ pub struct ValidateOnly {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Ttl {
-    /// Time to live; the collection's own when absent.
+    /// Time to live in seconds, such as `60s`. Default: the collection's `defaultTtl`.
     #[param(pattern = "^[0-9]+(\\.[0-9]{1,3})?s$", example = json!("3600s"), required = false)]
     ttl: String,
 }
@@ -71,7 +71,7 @@ pub struct Ttl {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct NewTtl {
-    /// Time to live from now on; when absent, the document expires as before, or not at all.
+    /// New time to live, counted from now. Default: keep the current expiry.
     #[param(pattern = "^[0-9]+(\\.[0-9]{1,3})?s$", example = json!("3600s"), required = false)]
     ttl: String,
 }
@@ -87,13 +87,13 @@ pub struct View {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 pub struct Paging {
-    /// Most items of a page.
+    /// Maximum number of items per page.
     #[param(minimum = 1, maximum = 1000, default = json!(100), required = false)]
     page_size: u32,
-    /// Items are `{"id", "sort", "document"}`: a document of a sorted collection may have an `id` and a `sort` of its own.
+    /// Return items as `{"id", "sort", "document"}`. Useful when documents have unrelated `id` or `sort` fields.
     #[param(required = false)]
     keys: bool,
-    /// `nextPageToken` of the page before.
+    /// `nextPageToken` from the previous page.
     #[param(required = false)]
     page_token: String,
 }
@@ -107,7 +107,7 @@ pub struct SortRange {
     /// Partitions: end of the sort keys, exclusive.
     #[param(max_length = 1024, required = false)]
     end: String,
-    /// Partitions: last sort key first.
+    /// Partitions: list in descending order.
     #[param(default = json!(false), required = false)]
     reverse: bool,
 }
@@ -115,7 +115,7 @@ pub struct SortRange {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct Conditions {
-    /// Only if the document has one of these versions; `*`: only if it exists.
+    /// Only if the document has one of these versions; `*`: only if it exists. Weak ETags (`W/`) never match.
     #[param(rename = "If-Match", required = false)]
     if_match: String,
     /// Only if the document has none of these versions; `*` on a write: only if it does not exist.
@@ -139,7 +139,7 @@ pub struct Existence {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct Freshness {
-    /// `max-stale=SECONDS`: any replica at most that stale may answer.
+    /// `max-stale=SECONDS`: allow a read from any replica that is at most this far behind.
     #[param(rename = "Cache-Control", required = false)]
     cache_control: String,
 }
@@ -148,10 +148,9 @@ pub struct Freshness {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct Idempotency {
-    /// A retry with the same key and body gets the first outcome again and changes nothing; the same key with another
-    /// method, query or body is 422 and changes nothing either. Where the path names what is written (a document, an item,
-    /// a partition), that is the key's scope: on another path the same key is another use. Where the body does (`POST` to a
-    /// collection, `:batchWrite`), the scope is the cluster: the first such request has the key, and every other one is 422.
+    /// A retry with the same key returns the first result and changes nothing. Reusing the key with a different method, query
+    /// or body returns 422. Keys are scoped to the path for documents, items and transactions, and to the whole cluster for
+    /// `POST` to a collection and `:batchWrite`. They are compared as sent, including any quotes.
     #[param(rename = "Idempotency-Key", min_length = 1, max_length = 256, required = false)]
     idempotency_key: String,
 }
@@ -160,7 +159,7 @@ pub struct Idempotency {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct Session {
-    /// A token of an earlier answer: the read sees at least what that answer saw.
+    /// Session token from an earlier response. The read sees that state or a newer one.
     #[param(rename = "Borough-Session", required = false)]
     session: String,
 }
@@ -169,7 +168,7 @@ pub struct Session {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct Timeout {
-    /// The deadline, in milliseconds.
+    /// Request timeout in milliseconds.
     #[param(rename = "Borough-Timeout-Ms", minimum = 1, maximum = 60000, required = false)]
     timeout: u32,
 }

@@ -5,8 +5,8 @@
 use borough_proto::error;
 use utoipa::{IntoResponses, ToResponse};
 
-/// A problem (RFC 9457). `type` tells which, `outcome` whether a write took effect, `field` what is at fault and `limit`
-/// the bound that was passed, where there is one. Batches have at most 100 items.
+/// An error (RFC 9457). `type` identifies it, and `outcome` says whether a write took effect. If present, `field` names the
+/// invalid input and `limit` the exceeded limit. Batches have at most 100 items.
 #[derive(ToResponse)]
 #[response(content_type = "application/problem+json")]
 pub struct Problem(error::Problem);
