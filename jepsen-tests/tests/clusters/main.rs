@@ -13,6 +13,7 @@ mod growth;
 mod identity;
 mod moves;
 mod node_kills;
+mod operating_system;
 mod preload;
 mod readiness;
 mod real_input;
