@@ -157,19 +157,20 @@ async fn default_ttl(http: &Http) -> anyhow::Result<()> {
 async fn max_stale(http: &Http) -> anyhow::Result<()> {
     let path = "/v1/users/stale-1";
     let mut acknowledged = Instant::now();
+    let mut created = None;
     for version in 0..10 {
         let put = http.put(path, &json!({"v": version})).send().await?;
         ensure!(matches!(put.status, 200 | 201), "{put}");
         acknowledged = Instant::now();
         let strict = http.get(path).expect(200).await?;
         check_eq!(strict.json()?["v"], json!(version), "a plain read after the write");
-        for seconds in ["0", "1", "60"] {
+        let created = *created.get_or_insert(acknowledged);
+        for seconds in [0, 1, 60] {
             let header = format!("max-stale={seconds}");
-            http.get(path).header("cache-control", &header).send().await.and_then(|answer| {
-                // Right after the first write the document may not be there yet for a stale reader.
-                ensure!(answer.status == 200 || version == 0 && answer.status == 404, "{header}: {answer}");
-                Ok(())
-            })?;
+            // A replica may lack the document until its creation is older than the bound.
+            let may_be_missing = created.elapsed() < Duration::from_secs(seconds);
+            let answer = http.get(path).header("cache-control", &header).send().await?;
+            ensure!(answer.status == 200 || may_be_missing && answer.status == 404, "{header}: {answer}");
         }
     }
     until(Duration::from_secs(20), "the last write to be older than the bound", || async {
