@@ -489,7 +489,8 @@ async fn a_connection_speaks_http_1_names_one_host_and_is_not_waited_for_without
 
     // Silent from the beginning, in the middle of a head, and after a request.
     for (sent, answered) in [("", 0), ("GET /livez HTTP/1.1\r\nhost: ", 0), (good, 1)] {
-        let (mut stream, begun) = (TcpStream::connect(addr).await.unwrap(), std::time::Instant::now());
+        let begun = std::time::Instant::now();
+        let mut stream = TcpStream::connect(addr).await.unwrap();
         stream.write_all(sent.as_bytes()).await.unwrap();
         let mut text = String::new();
         let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut text)).await;
