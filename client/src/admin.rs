@@ -8,7 +8,7 @@ use borough_proto::http_api::{
     RebalancePlan,
 };
 use bytes::Bytes;
-use reqwest::Method;
+use http::Method;
 use serde::de::DeserializeOwned;
 
 use crate::client::Core;
@@ -58,7 +58,7 @@ impl Admin {
         let out = Outgoing::read(Method::GET, collection_target(&operation, name)?);
         match self.typed(operation, out, Outcome::NotApplied).await {
             Ok(collection) => Ok(Some(collection)),
-            Err(Error::CollectionNotFound(_) | Error::NotFound(_)) => Ok(None),
+            Err(Error::CollectionNotFound(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -83,7 +83,7 @@ impl Admin {
         let out = Outgoing::write(Method::DELETE, collection_target(&operation, name)?).repeatable();
         match self.send(operation, out).await {
             Ok(_) => Ok(true),
-            Err(Error::CollectionNotFound(_) | Error::NotFound(_)) => Ok(false),
+            Err(Error::CollectionNotFound(_)) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -1,5 +1,6 @@
 //! How a [`Client`] is set up: where the cluster is, and what holds for every call unless it says otherwise.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,11 +8,12 @@ use std::time::Duration;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::valid_bearer_token;
 use borough_proto::limits;
-use reqwest::header::HeaderValue;
+use http::header::HeaderValue;
 
 use crate::client::{Client, Inner};
+use crate::tls;
 use crate::transport::Transport;
-use crate::transport::rest::{CONNECT_MAX, Endpoints, Rest};
+use crate::transport::rest::{Endpoint, Endpoints, Pool, Rest};
 
 /// A call's time unless the builder or the call says otherwise.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
@@ -52,6 +54,7 @@ pub struct ClientBuilder {
     deadline: Duration,
     keys: Option<bool>,
     token: Option<Secret>,
+    ca_file: Option<PathBuf>,
 }
 
 /// Text that no output shows.
@@ -75,6 +78,7 @@ impl Default for ClientBuilder {
             deadline: DEADLINE_DEFAULT,
             keys: None,
             token: None,
+            ca_file: None,
         }
     }
 }
@@ -136,6 +140,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Verifies `https://` routers against the certificates in this PEM file instead of the system's roots.
+    /// [`build`](Self::build) reads the file if any router uses `https://`.
+    pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.ca_file = Some(path.into());
+        self
+    }
+
     /// The client. Nothing is sent yet; routers and nodes may come up later.
     ///
     /// # Errors
@@ -163,7 +174,10 @@ impl ClientBuilder {
     }
 
     fn rest(&self) -> Result<Rest, BuildError> {
-        let bases = self.routers.iter().map(|url| base(url)).collect::<Result<Vec<_>, _>>()?;
+        let parse = |url: &String| {
+            Endpoint::parse(url).map_err(|reason| BuildError::BadRouter { url: url.clone(), reason })
+        };
+        let endpoints = self.routers.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let authorization = self
             .token
             .as_ref()
@@ -175,29 +189,15 @@ impl ClientBuilder {
                 Ok(header)
             })
             .transpose()?;
-        // No proxy from the environment: a database is asked directly, or through what the URL names.
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_MAX)
-            .redirect(reqwest::redirect::Policy::none())
-            .build()
-            .map_err(|source| BuildError::Http { source: Box::new(source) })?;
-        Ok(Rest { http, endpoints: Endpoints::new(bases), authorization })
+        // Loading the system's roots is slow, so plain HTTP clients skip it.
+        let tls = if endpoints.iter().any(|endpoint| endpoint.base.starts_with("https:")) {
+            tls::tls_config(self.ca_file.as_deref())
+        } else {
+            tls::trusting(rustls::RootCertStore::empty())
+        };
+        let http = Pool::new(tls.map_err(|source| BuildError::Http { source })?);
+        Ok(Rest { http, endpoints: Endpoints::new(endpoints), authorization })
     }
-}
-
-/// The URL without the slash at its end.
-fn base(url: &str) -> Result<String, BuildError> {
-    let bad = |reason: String| BuildError::BadRouter { url: url.to_owned(), reason };
-    let parsed = reqwest::Url::parse(url).map_err(|error| bad(error.to_string()))?;
-    if !matches!(parsed.scheme(), "http" | "https") {
-        return Err(bad(format!("the scheme is {:?}", parsed.scheme())));
-    }
-    if parsed.query().is_some() || parsed.fragment().is_some() {
-        return Err(bad("it has a query or a fragment".to_owned()));
-    }
-    Ok(parsed.as_str().trim_end_matches('/').to_owned())
 }
 
 #[cfg(test)]
@@ -221,7 +221,5 @@ mod tests {
             assert!(matches!(router().bearer_token(token).build(), Err(BuildError::BadToken)), "{token:?}");
         }
         assert!(!format!("{:?}", router().bearer_token("s3cret")).contains("s3cret"));
-        assert_eq!(base("http://a:1/").unwrap(), "http://a:1");
-        assert_eq!(base("http://a/prefix/").unwrap(), "http://a/prefix");
     }
 }

@@ -145,6 +145,15 @@ pub enum Error {
     /// The call needs a router and the client was built for direct access only. Nothing was sent.
     #[error("{operation}: needs a router, and none is configured")]
     NeedsRouter { operation: String },
+    /// Something other than a router responded: the address is wrong, or a proxy is misconfigured.
+    /// The status says nothing about the data, and the message names the address.
+    #[error("{0}")]
+    NotBorough(Box<Refusal>),
+}
+
+/// Whether the problem has one of Borough's types, including those of newer versions.
+pub(crate) fn is_from_borough(problem: &Problem) -> bool {
+    problem.kind.starts_with("urn:borough:problem:")
 }
 
 impl Error {
@@ -236,6 +245,7 @@ impl Error {
             | Self::Unavailable { .. }
             | Self::Unknown(_)
             | Self::DeadlineExceeded { .. }
+            | Self::NotBorough(_)
             | Self::Transport { .. } => true,
             Self::NotFound(_)
             | Self::CollectionNotFound(_)
@@ -277,6 +287,7 @@ impl Error {
             | Self::Forbidden(refusal)
             | Self::RateLimited { refusal, .. }
             | Self::Unavailable { refusal, .. }
+            | Self::NotBorough(refusal)
             | Self::Unknown(refusal) => Some(refusal),
             Self::DeadlineExceeded { .. }
             | Self::Transport { .. }
@@ -311,7 +322,12 @@ impl Error {
             Self::RateLimited { refusal, .. }
             | Self::Unavailable { refusal, .. }
             | Self::Unauthorized(refusal)
+            | Self::NotBorough(refusal)
             | Self::Forbidden(refusal) => {
+                refusal.problem.outcome = Outcome::Unknown;
+            }
+            // Rejected by a proxy, or sent to an unknown path.
+            Self::Invalid(refusal) if !is_from_borough(&refusal.problem) || refusal.problem.status == 404 => {
                 refusal.problem.outcome = Outcome::Unknown;
             }
             Self::Transport { outcome, .. } | Self::DeadlineExceeded { outcome, .. } => {

@@ -48,6 +48,7 @@ mod listing;
 mod partition;
 mod request;
 mod session;
+mod tls;
 mod transport;
 
 pub use admin::Admin;
@@ -63,6 +64,9 @@ pub use error::{Cause, Error, Refusal, Result};
 pub use listing::{Keyed, Listing, Page};
 pub use partition::{Partition, Target, Transact};
 pub use request::{Create, Delete, Get, Patch, Put};
+// For `borough bench`, which opens its own connections. Not part of the stable API.
+#[doc(hidden)]
+pub use tls::tls_config;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

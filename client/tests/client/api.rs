@@ -397,10 +397,20 @@ async fn collections_are_administered() {
 }
 
 #[tokio::test]
-async fn an_answer_of_something_else_is_no_answer_of_boroughs() {
-    let router = Scripted::start([with(404, &[], "<html>nginx</html>"), with(200, &[], "hello")]).await;
+async fn a_malformed_page_is_a_decode_error() {
+    let router = Scripted::start([with(200, &[], "hello")]).await;
     let users = router.client().collection::<Json>("users");
-    let error = users.list().page().await.unwrap_err();
-    assert!(error.to_string().contains("nginx"), "{error}");
     assert!(matches!(users.list().page().await, Err(Error::Decode { .. })));
+}
+
+#[tokio::test]
+async fn credentials_in_the_url_are_sent_as_basic_auth_and_not_shown() {
+    let router = Scripted::start([]).await;
+    let client =
+        Client::builder().router(format!("http://ann:s3cret%21@{}/db/", router.addr)).build().unwrap();
+    let error = client.raw("users").get("1").await.unwrap_err();
+    assert!(!format!("{client:?} {error:?}").contains("s3cret"));
+    let request = router.only();
+    assert_eq!(request.header("authorization"), Some("Basic YW5uOnMzY3JldCE="));
+    assert_eq!(request.target, "/db/v1/users/1");
 }

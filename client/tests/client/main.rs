@@ -13,3 +13,7 @@ mod node;
 mod retry;
 #[cfg(test)]
 mod support;
+#[cfg(test)]
+mod tls;
+#[cfg(test)]
+mod wrong_server;

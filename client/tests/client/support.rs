@@ -122,7 +122,13 @@ pub fn ok(status: u16, etag: &str, body: &str) -> Step {
     with(status, &[("etag", etag)], body)
 }
 
+/// A router's response.
 pub fn with(status: u16, headers: &[(&str, &str)], body: &str) -> Step {
+    foreign(status, &[headers, &[("borough-node", "1")]].concat(), body)
+}
+
+/// Another server's response.
+pub fn foreign(status: u16, headers: &[(&str, &str)], body: &str) -> Step {
     let mut response = Response::builder().status(status);
     for (name, value) in headers {
         response = response.header(*name, *value);

@@ -8,61 +8,34 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits;
-use bytes::{Bytes, BytesMut};
-use reqwest::Method;
-use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use bytes::Bytes;
+use http::Request;
+use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use tokio::time::Instant;
 
+use super::connection::{Answer, Mismatch, Pool};
 use super::endpoints::{Endpoint, Endpoints};
-use crate::document::Etag;
-use crate::error::{Error, Refusal, Result};
+use super::{Outgoing, reply};
+use crate::error::{Error, Result};
 use crate::transport::Call;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// With another router to turn to, one attempt gets half of the time left, but not less than this.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// Longest a connection may take to open: a machine that is gone answers nothing at all.
-pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Attempts per router that may reach the wrong kind of server before the call fails.
+const WRONG_SERVER_ATTEMPTS: usize = 3;
 
 /// The routers and the connections to them.
 #[derive(Debug)]
 pub(crate) struct Rest {
-    pub http: reqwest::Client,
+    pub http: Pool,
     pub endpoints: Endpoints,
     /// `Authorization`, marked sensitive.
     pub authorization: Option<HeaderValue>,
-}
-
-/// A request, whichever router it goes to.
-#[derive(Debug)]
-pub(crate) struct Outgoing {
-    pub method: Method,
-    /// Path and query.
-    pub target: String,
-    pub headers: Vec<(HeaderName, HeaderValue)>,
-    pub body: Option<Bytes>,
-    /// It changes something, so its failures have an outcome.
-    pub write: bool,
-    /// Sending it twice comes to the same as sending it once, even without a key.
-    pub resend: bool,
-}
-
-/// A success.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub status: u16,
-    headers: HeaderMap,
-    pub body: Bytes,
-}
-
-impl Answer {
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name)?.to_str().ok()
-    }
 }
 
 /// What to do after a failed attempt.
@@ -81,6 +54,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
     match error {
         Error::Transport { outcome: Outcome::NotApplied, .. } => Next::Elsewhere,
         Error::Transport { .. } if repeatable => Next::Elsewhere,
+        Error::NotBorough(_) if error.outcome() == Outcome::NotApplied || repeatable => Next::Elsewhere,
         Error::RateLimited { .. } => Next::After(pause),
         Error::Unavailable { .. } if error.outcome() == Outcome::NotApplied || repeatable => {
             Next::After(pause)
@@ -99,6 +73,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::Forbidden(_)
         | Error::Unavailable { .. }
         | Error::Unknown(_)
+        | Error::NotBorough(_)
         | Error::DeadlineExceeded { .. }
         | Error::Transport { .. }
         | Error::Decode { .. }
@@ -121,6 +96,7 @@ impl Rest {
         let mut attempts = 0_u32;
         let mut untried = self.endpoints.len();
         let mut unknown = false;
+        let mut wrong_servers = 0;
         let mut last = None;
         loop {
             let left = until.saturating_duration_since(Instant::now());
@@ -140,6 +116,10 @@ impl Rest {
             if matches!(error, Error::Transport { .. }) && Instant::now() >= until {
                 return Err(exceeded(call, attempts, unknown, Some(error)));
             }
+            wrong_servers += usize::from(is_wrong_server(&error));
+            if wrong_servers >= WRONG_SERVER_ATTEMPTS * self.endpoints.len() {
+                return Err(error);
+            }
             let pause = match next(&error, out.write, repeatable) {
                 Next::Stop => return Err(error),
                 Next::Elsewhere if untried > 0 => Duration::ZERO,
@@ -149,7 +129,7 @@ impl Rest {
             if pause >= until.saturating_duration_since(Instant::now()) {
                 return Err(error);
             }
-            tracing::debug!(operation = %call.operation, attempts, ?pause, %error, "sending again");
+            tracing::debug!(operation = %call.operation, attempts, ?pause, %error, "retrying");
             last = Some(error);
             tokio::time::sleep(pause).await;
         }
@@ -164,14 +144,7 @@ impl Rest {
         let request = self.request(call, out, endpoint, budget)?;
         // A write handed to the network may arrive whatever happens to the answer (I9).
         let sent = if out.write { Outcome::Unknown } else { Outcome::NotApplied };
-        let received = match request.send().await {
-            Ok(response) => {
-                self.endpoints.welcome(endpoint);
-                receive(response).await
-            }
-            Err(error) => Err(error.into()),
-        };
-        let (status, headers, body) = received.map_err(|broken| {
+        let answer = self.http.send(request, budget).await.map_err(|broken| {
             self.endpoints.shun(endpoint);
             Error::Transport {
                 operation: call.operation.clone(),
@@ -181,14 +154,15 @@ impl Rest {
                 source: broken.source,
             }
         })?;
-        let answer = Answer { status, headers, body };
         if let (Some(session), Some(token)) = (&call.session, answer.header(headers::SESSION)) {
             session.absorb(token);
         }
-        if (200..300).contains(&answer.status) {
-            return Ok(answer);
+        let result = reply::classify(call, out, endpoint, answer);
+        match result {
+            Err(Error::NotBorough(_)) => self.endpoints.shun(endpoint),
+            _ => self.endpoints.welcome(endpoint),
         }
-        Err(refusal(call, out, &answer))
+        result
     }
 
     fn request(
@@ -197,9 +171,17 @@ impl Rest {
         out: &Outgoing,
         endpoint: &Endpoint,
         budget: Duration,
-    ) -> Result<reqwest::RequestBuilder> {
-        let url = format!("{}{}", endpoint.base, out.target);
-        let mut request = self.http.request(out.method.clone(), url).timeout(budget);
+    ) -> Result<Request<Bytes>> {
+        let invalid = |error: &dyn std::fmt::Display| {
+            Error::refused(
+                &call.operation,
+                ProblemType::BadRequest,
+                format!("cannot build the request: {error}"),
+            )
+        };
+        let url =
+            url::Url::parse(&format!("{}{}", endpoint.base, out.target)).map_err(|error| invalid(&error))?;
+        let mut request = Request::builder().method(&out.method).uri(String::from(url)).header(ACCEPT, "*/*");
         // The router gets a little less, so that its own, more telling answer is here in time.
         let told = budget - (budget / 20).min(Duration::from_millis(50));
         request =
@@ -207,8 +189,8 @@ impl Rest {
         for (name, value) in &out.headers {
             request = request.header(name, value);
         }
-        if let Some(authorization) = &self.authorization {
-            request = request.header(reqwest::header::AUTHORIZATION, authorization);
+        for authorization in endpoint.basic_auth.iter().chain(&self.authorization) {
+            request = request.header(AUTHORIZATION, authorization);
         }
         if let (true, Some(key)) = (out.write, &call.idempotency_key) {
             request = request.header(headers::IDEMPOTENCY_KEY, super::header(call, "Idempotency-Key", key)?);
@@ -216,67 +198,14 @@ impl Rest {
         if let Some(token) = call.session.as_ref().and_then(|session| session.token()) {
             request = request.header(headers::SESSION, token);
         }
-        Ok(match &out.body {
-            Some(body) => request.body(body.clone()),
-            None => request,
-        })
+        request.body(out.body.clone().unwrap_or_default()).map_err(|error| invalid(&error))
     }
 }
 
-/// No whole answer came back.
-struct Broken {
-    before_sending: bool,
-    source: crate::error::Cause,
-}
-
-impl From<reqwest::Error> for Broken {
-    fn from(error: reqwest::Error) -> Self {
-        // The target is in the operation's name already, and it may be long.
-        let error = error.without_url();
-        Self { before_sending: error.is_connect() || error.is_builder(), source: Box::new(error) }
-    }
-}
-
-/// Reads the whole answer, up to the largest that Borough sends.
-async fn receive(mut response: reqwest::Response) -> Result<(u16, HeaderMap, Bytes), Broken> {
-    let mut body = BytesMut::new();
-    while let Some(chunk) = response.chunk().await? {
-        if body.len() + chunk.len() > limits::ANSWER_BYTES_MAX {
-            let source = format!("an answer of more than {} bytes", limits::ANSWER_BYTES_MAX).into();
-            return Err(Broken { before_sending: false, source });
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok((response.status().as_u16(), std::mem::take(response.headers_mut()), body.freeze()))
-}
-
-/// The error that an answer is.
-fn refusal(call: &Call, out: &Outgoing, answer: &Answer) -> Error {
-    let mut problem = serde_json::from_slice(&answer.body).unwrap_or_else(|_| foreign_problem(answer));
-    if !out.write && problem.outcome != Outcome::NotApplied {
-        problem.outcome = Outcome::NotApplied;
-    }
-    let seconds = answer.header("retry-after").and_then(|text| text.trim().parse().ok());
-    Error::from_refusal(Refusal {
-        request_id: answer.header(headers::REQUEST_ID).map(str::to_owned),
-        idempotency_key: call.idempotency_key.clone().filter(|_| out.write),
-        retry_after: seconds.map(Duration::from_secs),
-        current: answer.header("etag").map(Etag::from),
-        ..Refusal::new(&call.operation, problem)
-    })
-}
-
-/// An answer that is no problem document comes from something in front of the routers:
-/// whether the request got through from there is not known, unless it was the request's own fault.
-fn foreign_problem(answer: &Answer) -> Problem {
-    let text: String = String::from_utf8_lossy(&answer.body).chars().take(200).collect();
-    let client_fault = (400..500).contains(&answer.status);
-    Problem {
-        kind: "about:blank".to_owned(),
-        title: "Not an answer of Borough's".to_owned(),
-        status: answer.status,
-        outcome: if client_fault { Outcome::NotApplied } else { Outcome::Unknown },
-        ..Problem::new(ProblemType::Internal, text)
+fn is_wrong_server(error: &Error) -> bool {
+    match error {
+        Error::Transport { source, .. } => source.is::<Mismatch>(),
+        other => matches!(other, Error::NotBorough(_)),
     }
 }
 
@@ -293,7 +222,10 @@ fn exceeded(call: &Call, attempts: u32, unknown: bool, last: Option<Error>) -> E
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::error::Problem;
+
     use super::*;
+    use crate::error::Refusal;
 
     fn refused(kind: ProblemType, outcome: Outcome) -> Error {
         // An answer that names no time to wait.

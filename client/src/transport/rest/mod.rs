@@ -1,8 +1,10 @@
-//! Through routers: what each call looks like in HTTP (the contract is API.md), and how its answer is read.
+//! Through routers: what each call looks like in HTTP, and how its answer is read.
 //! Attempts, retries and deadlines are [`exchange`]'s.
 
+mod connection;
 mod endpoints;
 mod exchange;
+mod reply;
 
 use std::time::Duration;
 
@@ -13,14 +15,15 @@ use borough_proto::http_api::{
     format_ttl, headers,
 };
 use bytes::Bytes;
+use http::Method;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use reqwest::Method;
-use reqwest::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use endpoints::Endpoints;
-pub(crate) use exchange::{Answer, CONNECT_MAX, Outgoing, Rest};
+pub(crate) use connection::{Answer, Pool};
+pub(crate) use endpoints::{Endpoint, Endpoints};
+pub(crate) use exchange::Rest;
 
 use super::{Action, Call, Condition, Key, ListQuery, RawWritten, WriteRule};
 use crate::document::{Etag, RawDoc, parse_time};
@@ -227,6 +230,20 @@ fn id_of_body(body: &[u8]) -> Option<String> {
         KeyField::Text(id) => Some(id.into_owned()),
         KeyField::Absent | KeyField::Other(_) => None,
     }
+}
+
+/// A request, whichever router it goes to.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub method: Method,
+    /// Path and query.
+    pub target: String,
+    pub headers: Vec<(HeaderName, HeaderValue)>,
+    pub body: Option<Bytes>,
+    /// It changes something, so its failures have an outcome.
+    pub write: bool,
+    /// Sending it twice comes to the same as sending it once, even without a key.
+    pub resend: bool,
 }
 
 impl Outgoing {

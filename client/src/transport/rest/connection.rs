@@ -1,0 +1,152 @@
+//! Pooled HTTP/1.1 connections, plain or TLS. Proxy variables are ignored and redirects are not followed.
+
+use std::error::Error as StdError;
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use borough_proto::limits;
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use http::{HeaderMap, Request, Uri};
+use http_body_util::{BodyExt as _, Full};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio::time::timeout;
+use tower::Service;
+
+use crate::error::Cause;
+
+/// Time limit for name resolution, connecting and the TLS handshake together.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Idle connections are closed after this long, well before a router closes them.
+const IDLE_MAX: Duration = Duration::from_secs(90);
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// A complete response.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub status: u16,
+    headers: HeaderMap,
+    pub body: Bytes,
+}
+
+impl Answer {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+}
+
+/// No complete response was received.
+pub(super) struct Broken {
+    pub before_sending: bool,
+    pub source: Cause,
+}
+
+/// The server is reachable but cannot be spoken to. Waiting is unlikely to help.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Mismatch {
+    #[error("the server does not speak HTTP/1.1 (is this a node's gRPC port, or an https:// port?)")]
+    NotHttp,
+    #[error("the server does not speak TLS (should the address start with http://?)")]
+    NotTls,
+    #[error("TLS failed")]
+    Tls(#[source] rustls::Error),
+}
+
+impl Mismatch {
+    fn find(error: &(dyn StdError + 'static)) -> Option<Self> {
+        match error.downcast_ref() {
+            Some(rustls::Error::InvalidMessage(_)) => return Some(Self::NotTls),
+            Some(tls) => return Some(Self::Tls(tls.clone())),
+            None => {}
+        }
+        // An HTTP/2 server speaks first. hyper has no predicate for bytes that arrive before the request.
+        if let Some(http) = error.downcast_ref::<hyper::Error>()
+            && (http.is_parse() || http.to_string().contains("unexpected message"))
+        {
+            return Some(Self::NotHttp);
+        }
+        // `io::Error::source` skips the wrapped error.
+        match error.downcast_ref::<io::Error>() {
+            Some(wrapper) => Self::find(wrapper.get_ref()?),
+            None => Self::find(error.source()?),
+        }
+    }
+}
+
+impl Broken {
+    fn after_sending(source: impl Into<Cause>) -> Self {
+        Self { before_sending: false, source: source.into() }
+    }
+}
+
+impl From<legacy::Error> for Broken {
+    fn from(error: legacy::Error) -> Self {
+        let before_sending = error.is_connect();
+        Self { before_sending, source: Mismatch::find(&error).map_or_else(|| error.into(), Cause::from) }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Pool(Box<Client<Connector, Full<Bytes>>>);
+
+impl Pool {
+    pub fn new(tls: rustls::ClientConfig) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        // Divided among a host's addresses, so that a dead one leaves time for the next.
+        tcp.set_connect_timeout(Some(CONNECT_MAX));
+        tcp.set_keepalive(Some(KEEPALIVE));
+        tcp.set_keepalive_interval(Some(KEEPALIVE));
+        tcp.set_keepalive_retries(Some(3));
+        #[cfg(target_os = "linux")]
+        tcp.set_tcp_user_timeout(Some(2 * KEEPALIVE));
+        let mut client = Client::builder(TokioExecutor::new());
+        client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
+        Self(Box::new(client.build(Connector((tcp, tls).into()))))
+    }
+
+    /// Sends the request and reads the whole response within `limit`.
+    pub(super) async fn send(&self, request: Request<Bytes>, limit: Duration) -> Result<Answer, Broken> {
+        let response = self.0.request(request.map(Full::new));
+        let timed_out = |elapsed| Broken::after_sending(io::Error::from(elapsed));
+        timeout(limit, receive(response)).await.map_err(timed_out)?
+    }
+}
+
+async fn receive(response: legacy::ResponseFuture) -> Result<Answer, Broken> {
+    let (head, mut frames) = response.await?.into_parts();
+    let mut body = BytesMut::new();
+    while let Some(frame) = frames.frame().await {
+        let Ok(chunk) = frame.map_err(Broken::after_sending)?.into_data() else { continue };
+        if body.len() + chunk.len() > limits::ANSWER_BYTES_MAX {
+            let reason = format!("the response exceeds {} bytes", limits::ANSWER_BYTES_MAX);
+            return Err(Broken::after_sending(reason));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(Answer { status: head.status.as_u16(), headers: head.headers, body: body.freeze() })
+}
+
+/// Opens a connection within [`CONNECT_MAX`].
+#[derive(Clone)]
+struct Connector(HttpsConnector<HttpConnector>);
+
+impl Service<Uri> for Connector {
+    type Response = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
+    type Error = Cause;
+    type Future = BoxFuture<'static, Result<Self::Response, Cause>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cause>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = self.0.call(uri);
+        Box::pin(async move { timeout(CONNECT_MAX, connecting).await.map_err(io::Error::from)? })
+    }
+}
