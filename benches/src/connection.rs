@@ -1,16 +1,21 @@
 //! One HTTP/1.1 connection to a server that is kept open, and opened again after a failure. gRPC calls go their own way.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::Authority;
+use http::uri::{Authority, Scheme};
 use http::{Request, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::grpc::Channel;
 
@@ -21,6 +26,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     Connect,
+    Tls,
     Broken,
     TimedOut,
 }
@@ -30,6 +36,7 @@ impl Failure {
     pub fn name(self) -> &'static str {
         match self {
             Self::Connect => "connection refused",
+            Self::Tls => "TLS handshake failed",
             Self::Broken => "connection broken",
             Self::TimedOut => "timed out",
         }
@@ -39,23 +46,52 @@ impl Failure {
 /// Where a server listens.
 #[derive(Debug, Clone)]
 pub struct Target {
+    pub(crate) scheme: Scheme,
     authority: Authority,
+    /// Required for `https`.
+    pub(crate) tls: Option<Arc<ClientConfig>>,
     /// Shared by all who make gRPC calls there.
     channel: Channel,
 }
 
 impl Target {
-    /// Parses `http://host:port`.
+    /// Parses `http://host[:port]` or `https://host[:port]`.
     ///
     /// # Errors
-    /// When it is something else.
+    /// When the URL has any other form.
     pub fn parse(url: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|error| format!("{url:?}: {error}"))?;
-        let authority = uri.authority().ok_or(format!("{url:?} names no host"))?;
-        if uri.scheme_str() != Some("http") || uri.path() != "/" {
-            return Err(format!("{url:?} is not http://host:port"));
+        let (scheme, authority) = match (uri.scheme_str(), uri.authority(), uri.path()) {
+            (Some("http"), Some(authority), "/") => (Scheme::HTTP, authority.clone()),
+            (Some("https"), Some(authority), "/") => (Scheme::HTTPS, authority.clone()),
+            _ => return Err(format!("{url:?} must have the form http://host:port or https://host:port")),
+        };
+        Ok(Self { scheme, authority, tls: None, channel: Channel::default() })
+    }
+
+    /// Opens a connection. With TLS, `protocol` is offered through ALPN.
+    pub(crate) async fn connect(&self, protocol: &[u8]) -> Result<Box<dyn Stream>, Failure> {
+        let stream = Box::pin(self.open(protocol)).await;
+        if stream.is_err() {
+            tokio::time::sleep(REFUSED_PAUSE).await;
         }
-        Ok(Self { authority: authority.clone(), channel: Channel::default() })
+        stream
+    }
+
+    async fn open(&self, protocol: &[u8]) -> Result<Box<dyn Stream>, Failure> {
+        let secure = self.scheme == Scheme::HTTPS;
+        let host = self.authority.host().trim_matches(['[', ']']);
+        let port = self.authority.port_u16().unwrap_or(if secure { 443 } else { 80 });
+        let stream = TcpStream::connect((host, port)).await.map_err(|_| Failure::Connect)?;
+        stream.set_nodelay(true).map_err(|_| Failure::Connect)?;
+        if !secure {
+            return Ok(Box::new(stream));
+        }
+        let mut config = self.tls.as_deref().ok_or(Failure::Tls)?.clone();
+        config.alpn_protocols = vec![protocol.to_vec()];
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| Failure::Tls)?;
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+        Ok(Box::new(stream.map_err(|_| Failure::Tls)?))
     }
 
     /// For the `Host` header.
@@ -68,6 +104,8 @@ impl Target {
 #[derive(Debug)]
 pub struct Answer {
     pub status: StatusCode,
+    /// Whether it has the header that Borough routers add to every response.
+    pub from_router: bool,
     /// What a gRPC call was refused with.
     pub refusal: Option<String>,
     /// Empty when nobody wants it.
@@ -121,7 +159,7 @@ impl Connection {
     ) -> Result<Answer, Failure> {
         let (request, end) = (request.map(Full::new), Instant::now() + timeout);
         if request.version() == Version::HTTP_2 {
-            let call = self.target.channel.call(&self.target.authority, request, wanted);
+            let call = self.target.channel.call(&self.target, request, wanted);
             return timeout_at(end, call).await.unwrap_or(Err(Failure::TimedOut));
         }
         let answer = timeout_at(end, self.exchange(request, wanted)).await;
@@ -141,6 +179,7 @@ impl Connection {
         sender.ready().await.map_err(|_| Failure::Broken)?;
         let answer = sender.send_request(request).await.map_err(|_| Failure::Broken)?;
         let status = answer.status();
+        let from_router = answer.headers().contains_key("borough-node");
         let mut frames = answer.into_body();
         let mut body = Vec::new();
         while let Some(frame) = frames.frame().await {
@@ -150,12 +189,12 @@ impl Connection {
             }
         }
         self.sender = Some(sender);
-        Ok(Answer { status, refusal: None, body })
+        Ok(Answer { status, from_router, refusal: None, body })
     }
 
     async fn open(&mut self) -> Result<SendRequest<Full<Bytes>>, Failure> {
         while self.driver.try_join_next().is_some() {}
-        let stream = connect(&self.target.authority).await?;
+        let stream = self.target.connect(b"http/1.1").await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|_| Failure::Broken)?;
         self.driver.spawn(async move {
             // Its failure is told to the request under way.
@@ -165,21 +204,10 @@ impl Connection {
     }
 }
 
-/// A socket to `authority`.
-///
-/// # Errors
-/// [`Failure::Connect`], after a pause.
-pub(crate) async fn connect(authority: &Authority) -> Result<TcpStream, Failure> {
-    let stream = match TcpStream::connect(authority.as_str()).await {
-        Ok(stream) => stream,
-        Err(_) => {
-            tokio::time::sleep(REFUSED_PAUSE).await;
-            return Err(Failure::Connect);
-        }
-    };
-    stream.set_nodelay(true).map_err(|_| Failure::Connect)?;
-    Ok(stream)
-}
+/// A TCP or TLS stream.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 #[cfg(test)]
 mod tests {
@@ -189,7 +217,7 @@ mod tests {
     fn only_plain_urls_of_a_host_are_taken() {
         assert_eq!(Target::parse("http://localhost:8080").unwrap().authority().as_str(), "localhost:8080");
         assert!(Target::parse("http://[::1]:80/").is_ok());
-        for url in ["localhost", "https://a:1", "http://a:1/v1", "", "/v1"] {
+        for url in ["localhost", "ftp://a:1", "http://a:1/v1", "", "/v1"] {
             assert!(Target::parse(url).is_err(), "{url}");
         }
     }

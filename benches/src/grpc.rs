@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::HeaderMap;
-use http::uri::Authority;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -13,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::connection::{Answer, Failure, connect};
+use crate::connection::{Answer, Failure, Target};
 
 /// In trailers, or in headers where there is nothing but a refusal.
 const STATUS: &str = "grpc-status";
@@ -39,22 +38,22 @@ impl Channel {
     /// [`Failure`]; whether the server acted on the call is then unknown.
     pub async fn call(
         &self,
-        authority: &Authority,
+        target: &Target,
         request: Request<Full<Bytes>>,
         wanted: bool,
     ) -> Result<Answer, Failure> {
-        let mut sender = self.sender(authority).await?;
+        let mut sender = self.sender(target).await?;
         sender.ready().await.map_err(|_| Failure::Broken)?;
         read(sender.send_request(request).await.map_err(|_| Failure::Broken)?, wanted).await
     }
 
-    async fn sender(&self, authority: &Authority) -> Result<SendRequest<Full<Bytes>>, Failure> {
+    async fn sender(&self, target: &Target) -> Result<SendRequest<Full<Bytes>>, Failure> {
         let mut open = self.open.lock().await;
         if let Some(sender) = open.sender.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
         while open.driver.try_join_next().is_some() {}
-        let io = TokioIo::new(connect(authority).await?);
+        let io = TokioIo::new(target.connect(b"h2").await?);
         let (sender, connection) = handshake(TokioExecutor::new(), io).await.map_err(|_| Failure::Broken)?;
         open.driver.spawn(async move {
             // Its failure is told to the calls under way.
@@ -73,5 +72,5 @@ async fn read(answer: Response<Incoming>, wanted: bool) -> Result<Answer, Failur
     let code = whole.trailers().and_then(told).or(refused);
     let body = if wanted { whole.to_bytes().into() } else { Vec::new() };
     let refusal = Some(code.unwrap_or_else(|| "missing".to_owned())).filter(|code| code != GOOD);
-    Ok(Answer { status, refusal, body })
+    Ok(Answer { status, from_router: false, refusal, body })
 }

@@ -265,6 +265,11 @@ impl Worker {
         let answer = self.connection.send(request, expect.is_some(), patience).await;
         let latency = since.elapsed();
         let fault = match answer {
+            Ok(Answer { status, from_router: false, .. })
+                if plan.service.is_borough && (status.is_success() || status == StatusCode::NOT_FOUND) =>
+            {
+                Some(format!(": {} is not a Borough router", self.connection.target().authority()))
+            }
             Ok(Answer { status: StatusCode::NOT_FOUND, .. }) if plan.may_be_absent && kind != Kind::Put => {
                 if measured {
                     self.record.absent();

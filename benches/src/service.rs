@@ -1,12 +1,14 @@
 //! What a load is put on: where it listens, how its requests look, and who asks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::uri::Scheme;
 use http::{HeaderValue, Request, Uri, Version, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
+use tokio_rustls::rustls::ClientConfig;
 
 use crate::connection::Target;
 use crate::mix::{Kind, Mix};
@@ -20,13 +22,15 @@ pub struct Service {
     requests: BTreeMap<Kind, Template>,
     /// Marked as sensitive, so that no output shows it.
     authorization: Option<HeaderValue>,
+    /// Whether responses must come from a Borough router.
+    pub(crate) is_borough: bool,
 }
 
 impl Service {
     /// Borough's REST API behind the routers `urls`, with documents of `collection`.
     ///
     /// # Errors
-    /// When there is no URL, or one is not `http://host:port`.
+    /// When there is no URL, or one is not `http[s]://host:port`.
     pub fn borough(urls: &[impl AsRef<str>], collection: &str) -> Result<Self, String> {
         let path = format!("/v1/{}", utf8_percent_encode(collection, NON_ALPHANUMERIC));
         let content = |name: &str| json!({"Content-Type": name});
@@ -40,13 +44,13 @@ impl Service {
             "batchGet": {"method": "POST", "path": format!("{path}:batchGet"),
                 "headers": content("application/json"), "body": "{\"ids\":[{keys}]}", "expect": "\"status\":200"},
         });
-        Self::described(urls, &requests.to_string())
+        Ok(Self { is_borough: true, ..Self::described(urls, &requests.to_string())? })
     }
 
     /// The service behind `urls` whose requests are described in `text`: an object with a [`Description`] by kind.
     ///
     /// # Errors
-    /// When there is no URL, one is not `http://host:port`, or the description has a fault, which is named.
+    /// When there is no URL, one is not `http[s]://host:port`, or the description has a fault, which is named.
     pub fn described(urls: &[impl AsRef<str>], text: &str) -> Result<Self, String> {
         let targets = urls.iter().map(|url| Target::parse(url.as_ref())).collect::<Result<Vec<_>, _>>()?;
         if targets.is_empty() {
@@ -63,7 +67,21 @@ impl Service {
                 Template::new(description).map_err(|fault| format!("requests: {name}: {fault}"))?;
             requests.insert(kind, template);
         }
-        Ok(Self { targets, requests, authorization: None })
+        Ok(Self { targets, requests, authorization: None, is_borough: false })
+    }
+
+    /// Sets up TLS. `config` is called only if a target uses `https`.
+    ///
+    /// # Errors
+    /// Those of `config`.
+    pub fn with_tls<E>(mut self, config: impl FnOnce() -> Result<ClientConfig, E>) -> Result<Self, E> {
+        if self.targets.iter().any(|target| target.scheme == Scheme::HTTPS) {
+            let config = Arc::new(config()?);
+            for target in &mut self.targets {
+                target.tls = Some(Arc::clone(&config));
+            }
+        }
+        Ok(self)
     }
 
     /// Sends `token` with every request.
@@ -116,7 +134,7 @@ impl Service {
         let mut request = template.request(fill)?;
         if request.version() == Version::HTTP_2 {
             let mut parts = std::mem::take(request.uri_mut()).into_parts();
-            (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Some(target.authority().clone()));
+            (parts.scheme, parts.authority) = (Some(target.scheme.clone()), Some(target.authority().clone()));
             *request.uri_mut() = Uri::from_parts(parts)?;
         } else {
             let host = HeaderValue::try_from(target.authority().as_str())?;

@@ -23,7 +23,7 @@ where
     let url = format!("http://{}", listener.local_addr().unwrap());
     let handler = move |Path(key): Path<String>, request: Incoming| {
         let answer = answer.clone();
-        async move { answer(request.method().clone(), key).await }
+        async move { (answer(request.method().clone(), key).await, [("borough-node", "1")]) }
     };
     let app = Router::new().route("/v1/users/{key}", axum::routing::any(handler));
     tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
@@ -185,7 +185,7 @@ async fn an_answer_that_lacks_a_document_is_a_failure_and_what_is_done_is_counte
     let mut tasks = JoinSet::new();
     // The second document of two is never found.
     let answer = r#"{"items":[{"status":200},{"status":404}]}"#;
-    let app = Router::new().fallback(move || async move { answer });
+    let app = Router::new().fallback(move || async move { ([("borough-node", "1")], answer) });
     tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
     let options = Options { mix: Mix::only(Kind::BatchGet), batch: 1, ..short() };
     let good = load(&url, &options);
@@ -237,4 +237,16 @@ async fn grpc_calls_share_a_connection_and_their_status_decides() {
     );
     assert_eq!(report.errors.keys().collect::<Vec<_>>(), ["put answered gRPC status 14"]);
     assert_eq!(accepted.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn another_servers_404_is_a_failure() {
+    let mut tasks = JoinSet::new();
+    let url = serve(&mut tasks, |_, _| async { StatusCode::OK }).await;
+    // The web framework itself responds for this collection.
+    let service = Service::borough(&[&url], "unrouted").unwrap();
+    let options = Options { no_preload: true, rate: Some(10.0), warm_up: 0.0, ..short() };
+    let report = Load::new(service, options).unwrap().measure().await.unwrap();
+    let cause = format!("get: {} is not a Borough router", url.trim_start_matches("http://"));
+    assert!(report.all.requests == 0 && report.errors.contains_key(&cause), "{report}");
 }
