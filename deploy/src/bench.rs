@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::cli::BenchArgs;
 use crate::documents::client;
 use crate::exit::{Failure, print};
+use crate::text;
 
 /// A collection that was just created is known to every router after this.
 const CREATED_MAX: Duration = Duration::from_secs(5);
@@ -54,19 +55,17 @@ fn service(args: &BenchArgs) -> Result<Service, Failure> {
     let service = match &args.requests {
         None => Service::borough(&args.router, &args.collection).map_err(|fault| usage("--router", fault))?,
         Some(path) => {
-            let text = read(path)?;
+            let text = text::read_file(path)?;
             Service::described(&args.router, &text).map_err(|fault| usage("--router or --requests", fault))?
         }
     };
-    // A variable that is set to nothing is how a shell leaves one out.
+    // An empty variable counts as unset.
+    let ca = args.ca.as_ref().filter(|path| !path.is_empty()).map(Path::new);
+    let service = service.with_tls(|| borough_client::tls_config(ca)).map_err(|error| anyhow!(error))?;
     match args.token.as_ref().filter(|token| !token.reveal().is_empty()) {
         Some(token) => service.with_token(token.reveal()).map_err(|fault| usage("--token", fault)),
         None => Ok(service),
     }
-}
-
-fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
 /// Makes the collection where it is missing, and waits until every router knows it.
@@ -83,7 +82,7 @@ async fn prepare(args: &BenchArgs) -> Result<()> {
             first.admin().put_collection(name, &CollectionOptions::default()).await?;
         }
         // Then it must be there.
-        Err(Error::Forbidden(_)) if knows(first, name).await => {}
+        Err(Error::Forbidden(_)) if knows(first, name).await? => {}
         Err(Error::Forbidden(_)) => {
             bail!("no such collection: {name}, and the token lacks the right `admin`, which creates one")
         }
@@ -91,7 +90,7 @@ async fn prepare(args: &BenchArgs) -> Result<()> {
     }
     let patience = Instant::now() + CREATED_MAX;
     for client in &clients {
-        while !knows(client, name).await {
+        while !knows(client, name).await? {
             if Instant::now() > patience {
                 bail!("a router does not know the collection {name} {CREATED_MAX:?} after it was made");
             }
@@ -101,16 +100,18 @@ async fn prepare(args: &BenchArgs) -> Result<()> {
     Ok(())
 }
 
-/// Any other failure is the load's to tell.
-async fn knows(client: &Client, collection: &str) -> bool {
-    let page = client.raw(collection).list().page_size(1).page().await;
-    !matches!(page, Err(Error::CollectionNotFound(_)))
+/// Whether the router knows the collection. Other errors are left for the benchmark's report.
+async fn knows(client: &Client, collection: &str) -> Result<bool> {
+    match client.raw(collection).list().page_size(1).page().await {
+        Err(error @ Error::NotBorough(_)) => Err(error.into()),
+        page => Ok(!matches!(page, Err(Error::CollectionNotFound(_)))),
+    }
 }
 
 /// Runs the load, with progress on a terminal.
 async fn watched(load: &Load, args: &BenchArgs) -> Result<Report> {
     if args.load.preload() {
-        let bar = bar("{bar:30} {human_pos}/{human_len} documents written {eta}", args.load.keys);
+        let bar = bar("{wide_bar} {human_pos}/{human_len} documents written, {eta} left", args.load.keys);
         let draw = |progress: &Progress| bar.set_position(progress.answered());
         let written = watch(load.preload(), || draw(load.progress())).await;
         bar.finish_and_clear();
@@ -118,7 +119,7 @@ async fn watched(load: &Load, args: &BenchArgs) -> Result<Report> {
     }
     let millis = (args.load.warm_up + args.load.seconds) * 1000.0;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a day at most, from 0")]
-    let bar = bar("{bar:30} {msg} {eta}", millis as u64);
+    let bar = bar("{bar:20} {eta} left, {wide_msg}", millis as u64);
     let (start, before) = (Instant::now(), load.progress().answered());
     let draw = || {
         let (elapsed, progress) = (start.elapsed(), load.progress());
@@ -179,7 +180,7 @@ mod tests {
         let requests = format!("--router http://a:1 --requests {}", file.display());
         for (line, named) in [
             ("--router localhost:8080", "--router: \"localhost:8080\""),
-            ("--router http://a:1,https://b:1", "--router: \"https://b:1\""),
+            ("--router http://a:1,ftp://b:1", "--router: \"ftp://b:1\""),
             (&requests, "requests: get: path: {kee}"),
         ] {
             let failure = service(&args(line)).unwrap_err();

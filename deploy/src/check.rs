@@ -1,8 +1,7 @@
-//! `borough cluster check`: whether the replicas of each shard hold the same.
+//! `borough cluster check`: verifies that the replicas of each shard hold the same data.
 //!
-//! Replicas that have applied the same log entries hold the same records, so hashes are compared at equal applied index
-//! alone. Which index that is cannot be chosen: as long as a shard is written, its replicas are asked again until they
-//! are met at the same one, or the time is over.
+//! Hashes are comparable only at the same applied index, which the caller cannot choose. Every shard is hashed
+//! once. Those that could not be compared are then retried in turn until one shared deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +10,13 @@ use anyhow::{Context, Result, bail, ensure};
 use borough_proto::http_api::{ClusterStatus, NodeStatus};
 use borough_proto::replicas::{ContentHash, ReplicaList, Role};
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::CheckArgs;
-use crate::cluster::new_table;
 use crate::documents::client;
 use crate::exit::print;
+use crate::plain_http::Http;
+use crate::terminal::{self, new_table};
 
 /// For a node to tell where its replicas stand.
 const LIST_LIMIT: Duration = Duration::from_secs(5);
@@ -24,6 +24,11 @@ const LIST_LIMIT: Duration = Duration::from_secs(5);
 const HASH_LIMIT: Duration = Duration::from_secs(600);
 /// Between two questions about a replica that stood elsewhere than its peers, or a node that was busy.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// Interval between liveness probes while a node is hashing.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+
+/// The voters of each shard; `None` is the catalog.
+type Shards = BTreeMap<Option<u32>, Vec<Replica>>;
 
 /// A replica that is to be compared.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,23 +62,28 @@ enum Verdict {
 /// # Errors
 /// When replicas differ, or some could not be compared.
 pub async fn check(args: CheckArgs) -> Result<()> {
-    let json = client(&args.target)?.admin().get("cluster").await?;
-    let status: ClusterStatus = serde_json::from_slice(&json).context("read the status document")?;
-    let http = reqwest::Client::builder().no_proxy().build().context("build the HTTP client")?;
-    let (shards, silent) = replicas(&http, &status).await?;
-    let mut found = Vec::new();
-    for (shard, replicas) in shards {
-        found.push(compare(&http, shard, &replicas, args.wait_seconds).await);
-    }
+    let (found, silent) = survey(&args).await?;
     print(&table(&found))?;
     conclude(&found, &silent)
 }
 
+/// Returns the verdict for each shard, and the errors of nodes that could not be checked.
+async fn survey(args: &CheckArgs) -> Result<(Vec<Found>, Vec<String>)> {
+    let status = client(&args.target)?.admin().status().await?;
+    let http = Http::new();
+    let (shards, silent) = replicas(&http, &status).await?;
+    let mut hasher = Hasher { http, unresponsive: BTreeMap::new() };
+    let mut found = Vec::new();
+    for (&shard, replicas) in &shards {
+        found.push(hasher.compare(shard, replicas).await);
+    }
+    // At the deadline, each shard keeps its last verdict.
+    let _expired = timeout(Duration::from_secs(args.wait_seconds), hasher.retry(&shards, &mut found)).await;
+    Ok((found, silent))
+}
+
 /// The voters of each shard, and what was said of nodes that did not answer.
-async fn replicas(
-    http: &reqwest::Client,
-    status: &ClusterStatus,
-) -> Result<(BTreeMap<Option<u32>, Vec<Replica>>, Vec<String>)> {
+async fn replicas(http: &Http, status: &ClusterStatus) -> Result<(Shards, Vec<String>)> {
     let nodes = status.nodes.iter().filter(|node| node.state != "removed");
     let asked = join_all(nodes.map(|node| async move { (node.id, list(http, node).await) })).await;
     // Shards that no node told of must not pass for checked.
@@ -96,9 +106,11 @@ async fn replicas(
     Ok((shards, silent))
 }
 
-async fn list(http: &reqwest::Client, node: &NodeStatus) -> Result<(String, ReplicaList)> {
+async fn list(http: &Http, node: &NodeStatus) -> Result<(String, ReplicaList)> {
     let admin = admin_address(node)?;
-    let list = ask(http, &format!("http://{admin}/debug/replicas"), LIST_LIMIT).await?;
+    let list = ask(http, &admin, "", LIST_LIMIT).await?;
+    // Nodes on different machines may all report the same loopback address.
+    ensure!(list.node == node.id, "{admin} leads to node {}; check admin-listen", list.node);
     Ok((admin, list))
 }
 
@@ -112,49 +124,80 @@ fn admin_address(node: &NodeStatus) -> Result<String> {
     Ok(format!("{host}:{port}"))
 }
 
-async fn ask(http: &reqwest::Client, url: &str, limit: Duration) -> Result<ReplicaList> {
-    let response = http.get(url).timeout(limit).send().await.with_context(|| format!("ask {url}"))?;
-    let status = response.status();
-    let body = response.bytes().await.with_context(|| format!("ask {url}"))?;
-    if !status.is_success() {
-        bail!("{url} answered {status}: {}", String::from_utf8_lossy(&body).trim());
-    }
-    serde_json::from_slice(&body).with_context(|| format!("read the answer of {url}"))
+async fn ask(http: &Http, admin: &str, query: &str, limit: Duration) -> Result<ReplicaList> {
+    let body = http.get(&format!("http://{admin}/debug/replicas{query}"), limit).await?;
+    serde_json::from_slice(&body).with_context(|| format!("{admin} is not a node's admin address"))
 }
 
-/// Asks the replicas of a shard until all are met at the same index.
-async fn compare(
-    http: &reqwest::Client,
-    shard: Option<u32>,
-    replicas: &[Replica],
-    wait_seconds: u64,
-) -> Found {
-    let end = Instant::now() + Duration::from_secs(wait_seconds);
-    let mut hashes = BTreeMap::new();
-    loop {
+/// Collects hashes from the nodes.
+struct Hasher {
+    http: Http,
+    /// Nodes that stopped responding, with the error. They are skipped for the rest of a pass.
+    unresponsive: BTreeMap<u64, Unresponsive>,
+}
+
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+struct Unresponsive(String);
+
+impl Hasher {
+    /// Repeats inconclusive comparisons until none is left.
+    async fn retry(&mut self, shards: &Shards, found: &mut [Found]) {
+        loop {
+            let mut pending: Vec<_> = found.iter_mut().zip(shards.values()).collect();
+            pending.retain(|(one, replicas)| {
+                matches!(one.verdict, Verdict::NotCompared(_)) && !replicas.is_empty()
+            });
+            if pending.is_empty() {
+                return;
+            }
+            sleep(ASK_AGAIN).await;
+            self.unresponsive.clear();
+            for (one, replicas) in pending {
+                *one = self.compare(one.shard, replicas).await;
+            }
+        }
+    }
+
+    async fn compare(&mut self, shard: Option<u32>, replicas: &[Replica]) -> Found {
+        let mut hashes = BTreeMap::new();
         let verdict = match replicas {
             [] => Verdict::NotCompared("no node told of a voter".to_owned()),
             [_] => Verdict::Alone,
             [..] => {
-                let asked =
-                    replicas.iter().map(|replica| async move { (replica.node, hash(http, replica).await) });
-                let answers = join_all(asked).await;
+                let answers = join_all(replicas.iter().map(|replica| self.hash(replica))).await;
+                let answers: Vec<_> = replicas.iter().map(|replica| replica.node).zip(answers).collect();
+                self.unresponsive.extend(answers.iter().filter_map(|(node, answer)| {
+                    Some((*node, answer.as_ref().err()?.downcast_ref::<Unresponsive>()?.clone()))
+                }));
                 judge(answers, &mut hashes)
             }
         };
-        let again = matches!(verdict, Verdict::NotCompared(_)) && !replicas.is_empty();
-        if !again || Instant::now() >= end {
-            return Found { shard, verdict, hashes };
-        }
-        tokio::time::sleep(ASK_AGAIN).await;
+        Found { shard, verdict, hashes }
     }
-}
 
-async fn hash(http: &reqwest::Client, replica: &Replica) -> Result<ContentHash> {
-    let url = format!("http://{}/debug/replicas?hash=true&replica={}", replica.admin, replica.id);
-    let list = ask(http, &url, HASH_LIMIT).await?;
-    let content = list.replicas.into_iter().find_map(|found| found.content);
-    content.with_context(|| format!("{url} answered no hash"))
+    /// Hashing a large replica takes minutes, so the node is probed meanwhile to tell slow from hung.
+    async fn hash(&self, replica: &Replica) -> Result<ContentHash> {
+        let Replica { node, id, admin } = replica;
+        if let Some(error) = self.unresponsive.get(node) {
+            return Err(error.clone().into());
+        }
+        let probe = async {
+            loop {
+                sleep(PROBE_EVERY).await;
+                if let Err(error) = ask(&self.http, admin, "", LIST_LIMIT).await {
+                    return Unresponsive(format!("{error:#}"));
+                }
+            }
+        };
+        let query = format!("?hash=true&replica={id}");
+        let list = tokio::select! {
+            list = ask(&self.http, admin, &query, HASH_LIMIT) => list?,
+            error = probe => return Err(error.into()),
+        };
+        let content = list.replicas.into_iter().find_map(|found| found.content);
+        content.with_context(|| format!("{admin} returned no hash for replica {id}"))
+    }
 }
 
 fn judge(answers: Vec<(u64, Result<ContentHash>)>, hashes: &mut BTreeMap<u64, ContentHash>) -> Verdict {
@@ -205,6 +248,7 @@ fn told(hashes: &BTreeMap<u64, ContentHash>) -> Vec<(String, &ContentHash)> {
 }
 
 fn table(found: &[Found]) -> String {
+    let window = terminal::size();
     let mut table = new_table(&["shard", "nodes", "index", "records", "hash", "found"], 2..4);
     for one in found {
         let verdict = match &one.verdict {
@@ -227,10 +271,14 @@ fn table(found: &[Found]) -> String {
         for (nodes, hash) in rows {
             let index = format!("{}.{}", hash.applied_term, hash.applied_index);
             let records = hash.records.to_string();
-            table.add_row(vec![name(one.shard), nodes, index, records, hash.hash.clone(), verdict.clone()]);
+            let digits = if window.is_some() { format!("{:.12}", hash.hash) } else { hash.hash.clone() };
+            table.add_row(vec![name(one.shard), nodes, index, records, digits, verdict.clone()]);
         }
     }
-    format!("{table}\n")
+    match window {
+        Some(size) => terminal::fit(table, size.columns),
+        None => format!("{table}\n"),
+    }
 }
 
 /// Fails unless everything was found the same.

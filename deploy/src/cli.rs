@@ -1,5 +1,7 @@
 //! The command line: names, options, help. It decides nothing; the modules beside it do.
 
+use std::ffi::OsString;
+
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 mod bench;
@@ -58,6 +60,9 @@ pub struct Target {
     /// Where the cluster asks for one; best left in the environment, as everybody on this machine sees arguments
     #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub token: Option<Secret>,
+    /// PEM file of CA certificates for https:// (default: system roots)
+    #[arg(long, env = "BOROUGH_CA", value_name = "FILE")]
+    pub ca: Option<OsString>,
 }
 
 /// Text that no output shows.
@@ -246,6 +251,9 @@ pub struct StatusArgs {
     /// Again every second, until interrupted
     #[arg(long)]
     pub watch: bool,
+    /// List healthy shards too (piped output always does)
+    #[arg(long)]
+    pub shards: bool,
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use anyhow::{Result, bail, ensure};
 use borough_proto::http_api::{Collection, CollectionOptions, parse_ttl};
 use serde::Serialize;
 
-use crate::cli::{CollectionCommand, CreateArgs};
+use crate::cli::{CollectionCommand, CreateArgs, Target};
 use crate::documents::client;
 use crate::exit::print;
+use crate::terminal;
 
 /// Runs one of them; collections are printed as JSON, one a line.
 ///
@@ -25,14 +26,19 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
             Some(collection) => line(&collection),
             None => bail!("no such collection: {name}"),
         },
-        CollectionCommand::Delete { name, target } => {
-            if client(&target)?.admin().delete_collection(&name).await? {
-                Ok(())
-            } else {
-                bail!("no such collection: {name}")
-            }
-        }
+        CollectionCommand::Delete { name, yes, target } => delete(&name, yes, &target).await,
     }
+}
+
+async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {
+    let admin = client(target)?.admin();
+    if !yes && terminal::is_interactive() {
+        ensure!(admin.collection(name).await?.is_some(), "no such collection: {name}");
+        let question = format!("Permanently delete collection {name} and all its documents?");
+        ensure!(terminal::confirm(&question)?, "cancelled; nothing was deleted");
+    }
+    ensure!(admin.delete_collection(name).await?, "no such collection: {name}");
+    Ok(())
 }
 
 /// The collection, made if there is none. One that exists is never put: that would set all its options, and a setup script that
@@ -123,6 +129,7 @@ mod tests {
     async fn a_create_that_is_repeated_changes_no_options() {
         let app = Router::new()
             .route("/admin/v1/collections/{name}", get(show).put(put))
+            .layer(axum::middleware::map_response(crate::testing::as_router))
             .with_state(Kept::default().0);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

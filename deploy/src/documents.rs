@@ -1,17 +1,19 @@
 //! `borough get`, `put`, `patch`, `delete`, `list`: documents, one at a time or listed.
 //! Results go to stdout as JSON, exactly as the cluster gives them.
 
-use std::io::Read;
 use std::ops::Bound;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use borough_client::{Client, ClientBuilder, Error, Json, Listing, Written};
+use borough_proto::document::{DocumentError, inspect_unbounded};
 use futures::TryStreamExt;
 
 use crate::cli::{DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target};
 use crate::exit::print;
 use crate::export::one_line;
+use crate::text;
 
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -28,8 +30,11 @@ pub fn client(target: &Target) -> Result<Client> {
 
 /// The router that the command line names, and the token.
 pub fn builder(target: &Target) -> ClientBuilder {
-    let builder = Client::builder().router(&target.router);
-    // A variable that is set to nothing is how a shell leaves one out.
+    let mut builder = Client::builder().router(&target.router);
+    // An empty variable counts as unset.
+    if let Some(path) = target.ca.as_ref().filter(|path| !path.is_empty()) {
+        builder = builder.ca_file(path);
+    }
     match target.token.as_ref().filter(|token| !token.reveal().is_empty()) {
         Some(token) => builder.bearer_token(token.reveal()),
         None => builder,
@@ -203,15 +208,18 @@ fn ttl(text: Option<&str>) -> Result<Option<Duration>> {
 /// JSON from the argument itself, from `@FILE`, or from stdin (`-`).
 fn json(argument: &str) -> Result<Json> {
     let text = if argument == "-" {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text).context("read stdin")?;
-        text
+        text::read(std::io::stdin()).context("cannot read standard input")?
     } else if let Some(path) = argument.strip_prefix('@') {
-        std::fs::read_to_string(path).with_context(|| format!("read {path}"))?
+        text::read_file(Path::new(path))?
     } else {
-        argument.to_owned()
+        argument.trim_start_matches('\u{feff}').to_owned()
     };
-    serde_json::from_str(&text).context("the document is not JSON")
+    serde_json::from_str(&text).map_err(|error| match inspect_unbounded(text.as_bytes()) {
+        _ if Path::new(argument).is_file() => anyhow!("{argument} is a file; pass @{argument} to read it"),
+        // The router's parser is more specific, for example about trailing commas.
+        Err(error @ DocumentError::Malformed { .. }) => error.into(),
+        _ => anyhow!("malformed JSON: {error}"),
+    })
 }
 
 #[cfg(test)]
@@ -227,7 +235,9 @@ mod tests {
     #[tokio::test]
     async fn an_id_alone_is_no_item_of_a_sorted_collection() {
         // Without an ETag, as pages are.
-        let app = Router::new().route("/v1/posts/1", on_get(|| async { r#"{"items":[]}"# }));
+        let app = Router::new()
+            .route("/v1/posts/1", on_get(|| async { r#"{"items":[]}"# }))
+            .layer(axum::middleware::map_response(crate::testing::as_router));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let tasks = TaskTracker::new();
@@ -249,5 +259,7 @@ mod tests {
             "{\"a\": 12345678901234567890123}"
         );
         assert!(json("{a}").is_err());
+        assert!(json(r#"{"a":1,}"#).unwrap_err().to_string().contains("trailing comma"));
+        assert!(json(path.to_str().unwrap()).unwrap_err().to_string().contains("pass @"));
     }
 }

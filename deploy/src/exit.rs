@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use borough_client::Error as ClientError;
 
+use crate::hints::explain;
 use crate::settings::ConfigError;
 
 /// The operation failed.
@@ -25,7 +26,7 @@ pub enum Failure {
     Config(#[from] ConfigError),
     #[error("borough: {0}")]
     DataDir(String),
-    #[error("borough: {0:#}")]
+    #[error("borough: {}", explain(.0))]
     Failed(#[from] anyhow::Error),
 }
 

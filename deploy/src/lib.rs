@@ -18,16 +18,24 @@ mod dev;
 mod documents;
 pub mod exit;
 mod export;
+mod hints;
 mod import;
 pub mod local_cluster;
 mod logging;
 mod open_files;
 mod operations;
+mod pid1;
+mod plain_http;
 pub mod process;
 mod scheduling;
 mod service;
 pub mod settings;
 mod shutdown;
+mod status;
+mod terminal;
+#[cfg(test)]
+mod testing;
+mod text;
 
 use cli::{Cli, ClusterCommand, Command};
 use exit::Failure;
@@ -46,6 +54,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
     let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_));
     logging::init(&cli.log, if is_service { logging::SERVICE } else { logging::COMMAND })?;
     open_files::raise_limit();
+    let handles_signals = is_service || matches!(cli.command, Command::Dev(_) | Command::Import(_));
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
@@ -59,7 +68,10 @@ fn start(cli: Cli) -> Result<(), Failure> {
     }
     let runtime = runtime.enable_all().build();
     let runtime = runtime.map_err(|error| anyhow::Error::new(error).context("start the runtime"))?;
-    let done = runtime.block_on(work);
+    let done = runtime.block_on(async {
+        let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };
+        work.await
+    });
     // Services have ended in order by now; a thread that still reads stdin would be waited for in vain.
     runtime.shutdown_background();
     done
@@ -104,7 +116,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         }
         Command::Dev(args) => Ok(Plan::new(dev::run(args).boxed_local())),
         Command::Cluster(ClusterCommand::Init(args)) => failing(cluster::init(args)),
-        Command::Cluster(ClusterCommand::Status(args)) => failing(cluster::status(args)),
+        Command::Cluster(ClusterCommand::Status(args)) => failing(status::run(args)),
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),
         Command::Cluster(ClusterCommand::Rebalance(args)) => failing(operations::rebalance(args)),
         Command::Cluster(ClusterCommand::Pause(args)) => failing(operations::pause(args)),

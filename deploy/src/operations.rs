@@ -1,6 +1,6 @@
 //! `borough cluster rebalance|pause|resume|cancel|drain|undrain|remove`: where replicas are, and the work that moves them.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -10,9 +10,9 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::cli::{DrainArgs, NodeArg, OperationArgs, RebalanceArgs, Target};
-use crate::cluster::new_table;
 use crate::documents::client;
 use crate::exit::{print, say};
+use crate::terminal::{confirm, new_table};
 
 /// Between two looks at an operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -57,12 +57,7 @@ fn agreed() -> Result<bool> {
     if !std::io::stdin().is_terminal() {
         bail!("nobody can be asked here: --yes starts the rebalance, --plan only shows it");
     }
-    let mut stderr = std::io::stderr();
-    write!(stderr, "move these replicas? [y/N] ")?;
-    stderr.flush()?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    Ok(confirm("Move these replicas?")?)
 }
 
 /// Pauses an operation.
@@ -147,7 +142,7 @@ fn told(operation: &OperationStatus) -> Result<()> {
 async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
     let id = operation.id.clone();
     let target = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-    let template = "{bar:30} {pos}/{len} moves {msg} {elapsed}";
+    let template = "{wide_bar} {pos}/{len} moves, {elapsed} elapsed, {prefix}\n{wide_msg}";
     let bar = target.with_style(ProgressStyle::with_template(template)?);
     let began = Instant::now();
     let mut answered = Instant::now();
@@ -160,7 +155,8 @@ async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
         bar.set_length(operation.moves_total);
         bar.set_position(operation.moves_done);
         let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
-        bar.set_message(format!("{done} of {total}, {}/s{waits}", HumanBytes(rate)));
+        bar.set_prefix(format!("{done} of {total}, {}/s", HumanBytes(rate)));
+        bar.set_message(operation.waits.as_ref().map(|why| format!("waiting: {why}")).unwrap_or_default());
         let now = format!("{} of {} moves{waits}", operation.moves_done, operation.moves_total);
         if bar.is_hidden() && now != line {
             say(&format!("operation {id}: {now}"));

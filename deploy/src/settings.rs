@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use figment::error::Kind;
@@ -14,7 +15,7 @@ use figment::value::{Dict, Tag, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::scheduling;
+use crate::{scheduling, text};
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ const ENV_PREFIX: &str = "BOROUGH_";
 
 /// Variables with the prefix that are no settings of a service but options of the command line.
 const ENV_RESERVED: &[&str] =
-    &["BOROUGH_ROUTER", "BOROUGH_TOKEN", "BOROUGH_CONFIG", "BOROUGH_LOG", "BOROUGH_LOG_FORMAT"];
+    &["BOROUGH_ROUTER", "BOROUGH_TOKEN", "BOROUGH_CA", "BOROUGH_CONFIG", "BOROUGH_LOG", "BOROUGH_LOG_FORMAT"];
 
 /// A service's configuration type.
 pub trait Settings: Serialize + DeserializeOwned + Default + garde::Validate<Context = ()> {
@@ -189,7 +190,7 @@ fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
     let mut faults = Vec::new();
     if let Err(report) = settings.validate() {
         for (path, error) in report.iter() {
-            faults.push((path.to_string().replace('_', "-"), error.to_string()));
+            faults.push((path.to_string().replace('_', "-"), reword(error.message())));
         }
     }
     for fault in settings.cross_field_faults() {
@@ -197,6 +198,20 @@ fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
         faults.push((key.to_owned(), what.to_owned()));
     }
     faults
+}
+
+/// Rewords the validation library's messages as requirements.
+fn reword(message: &str) -> String {
+    if message == "length is lower than 1" {
+        return "must be set".to_owned();
+    }
+    let phrases = [
+        ("length is greater than", "length must be at most"),
+        ("greater than", "must be at most"),
+        ("lower than", "must be at least"),
+    ];
+    let reworded = phrases.iter().find_map(|(old, new)| Some(format!("{new}{}", message.strip_prefix(old)?)));
+    reworded.unwrap_or_else(|| message.to_owned())
 }
 
 /// Where a key's value came from; elements of a list (`join[0]`) come from where the list came from.
@@ -213,9 +228,9 @@ fn env_name(key: &str) -> String {
 fn read_file(path: &Path, defaults: &Dict, leaves: &mut Vec<Leaf>, faults: &mut Vec<Fault>) {
     let origin = path.display().to_string();
     let mut refuse = |what: String| faults.push(Fault { key: String::new(), what, origin: origin.clone() });
-    let text = match std::fs::read_to_string(path) {
+    let text = match text::read_file(path) {
         Ok(text) => text,
-        Err(error) => return refuse(format!("the file cannot be read: {error}")),
+        Err(error) => return refuse(format!("{error:#}")),
     };
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
@@ -282,6 +297,11 @@ fn readings(text: &str, default: Option<&Value>) -> Vec<Value> {
 
 /// The first reading that the type takes, tried alone on the defaults.
 fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
+    let default = find(defaults, &leaf.key).and_then(Value::as_str);
+    if default.is_some_and(|text| text.parse::<SocketAddr>().is_ok()) {
+        let text = leaf.readings.iter().find_map(Value::as_str).unwrap_or_default();
+        return resolve(text).map(|addr| addr.to_string().into());
+    }
     let mut fault = None;
     for reading in &leaf.readings {
         let mut tree = defaults.clone();
@@ -294,6 +314,15 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
         }
     }
     Err(fault.unwrap_or_else(|| "no value".to_owned()))
+}
+
+/// Resolves a listen address. IPv4 is preferred, so that `localhost` is where clients look by default.
+fn resolve(text: &str) -> Result<SocketAddr, String> {
+    if !text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
+        return Err("expected HOST:PORT, such as localhost:7070, 0.0.0.0:7070 or [::]:7070".to_owned());
+    }
+    let addrs = text.to_socket_addrs().map_err(|error| format!("cannot resolve {text:?}: {error}"))?;
+    addrs.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("{text:?} resolves to no address"))
 }
 
 fn describe(kind: &Kind) -> String {

@@ -1,3 +1,4 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use axum::extract::State;
@@ -52,7 +53,7 @@ fn a_node_that_listens_everywhere_is_asked_where_it_is() {
 /// What a node answers, one after the other; the last again and again.
 type Script = Arc<Mutex<Vec<ContentHash>>>;
 
-async fn replicas_page(State(script): State<Script>) -> Json<ReplicaList> {
+async fn replicas_page(State((node, script)): State<(u64, Script)>) -> Json<ReplicaList> {
     let mut script = script.lock().unwrap();
     let content = if script.len() > 1 { script.remove(0) } else { script[0].clone() };
     let report = ReplicaReport {
@@ -61,7 +62,7 @@ async fn replicas_page(State(script): State<Script>) -> Json<ReplicaList> {
         content: Some(content),
         ..ReplicaReport::default()
     };
-    Json(ReplicaList { node: 0, replicas: vec![report] })
+    Json(ReplicaList { node, replicas: vec![report] })
 }
 
 async fn serve(app: Router, tasks: &TaskTracker) -> String {
@@ -80,7 +81,7 @@ async fn checked(scripts: Vec<Vec<ContentHash>>, wait_seconds: u64) -> Result<()
     };
     for (number, script) in (1..).zip(scripts) {
         let state: Script = Arc::new(Mutex::new(script));
-        let node = Router::new().route("/debug/replicas", get(replicas_page)).with_state(state);
+        let node = Router::new().route("/debug/replicas", get(replicas_page)).with_state((number, state));
         let admin_addr = serve(node, &tasks).await;
         status.nodes.push(NodeStatus {
             id: number,
@@ -89,9 +90,17 @@ async fn checked(scripts: Vec<Vec<ContentHash>>, wait_seconds: u64) -> Result<()
             ..NodeStatus::default()
         });
     }
-    let router = Router::new().route("/admin/v1/cluster", get(move || async move { Json(status) }));
-    let target = Target { router: format!("http://{}", serve(router, &tasks).await), token: None };
-    check(CheckArgs { target, wait_seconds }).await
+    check_cluster(status, wait_seconds).await
+}
+
+async fn check_cluster(status: ClusterStatus, wait_seconds: u64) -> Result<()> {
+    let tasks = TaskTracker::new();
+    let router = Router::new()
+        .route("/admin/v1/cluster", get(move || async move { Json(status) }))
+        .layer(axum::middleware::map_response(crate::testing::as_router));
+    let target = Target { router: format!("http://{}", serve(router, &tasks).await), token: None, ca: None };
+    let (found, silent) = survey(&CheckArgs { target, wait_seconds }).await?;
+    conclude(&found, &silent)
 }
 
 #[tokio::test]
@@ -109,4 +118,40 @@ async fn a_difference_and_a_replica_that_never_gets_there_fail_the_command() {
     assert!(error.to_string().contains("not compared: 4"), "{error}");
     let error = checked(vec![], 0).await.unwrap_err();
     assert!(error.to_string().contains("not compared: 4"), "{error}");
+}
+
+/// A node with 100 shards, all at applied index `id`, that hangs after `responses` requests.
+async fn node_with_many_shards(id: u64, responses: usize) -> NodeStatus {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let page = move || async move {
+        if requests.fetch_add(1, Ordering::Relaxed) >= responses {
+            std::future::pending::<()>().await;
+        }
+        let voter =
+            ReplicaReport { role: Role::Voter, content: Some(hash(id, "a")), ..ReplicaReport::default() };
+        let replicas = (0..100).map(|shard| ReplicaReport { shard: Some(shard), ..voter.clone() }).collect();
+        Json(ReplicaList { node: id, replicas })
+    };
+    let admin_addr = serve(Router::new().route("/debug/replicas", get(page)), &TaskTracker::new()).await;
+    NodeStatus { id, admin_addr, ..NodeStatus::default() }
+}
+
+#[tokio::test]
+async fn a_lagging_or_hung_node_is_not_awaited_once_per_shard() {
+    for responses in [usize::MAX, 1] {
+        let nodes =
+            vec![node_with_many_shards(1, usize::MAX).await, node_with_many_shards(2, responses).await];
+        let check = check_cluster(ClusterStatus { nodes, ..ClusterStatus::default() }, 1);
+        // One second for each shard would exceed this.
+        let error = timeout(Duration::from_secs(99), check).await.unwrap().unwrap_err();
+        assert!(error.to_string().contains("not compared: 0, 1, 2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_is_not_compared_with_itself() {
+    let first = node_with_many_shards(1, usize::MAX).await;
+    let nodes = vec![NodeStatus { id: 2, ..first.clone() }, first];
+    let error = check_cluster(ClusterStatus { nodes, ..ClusterStatus::default() }, 0).await.unwrap_err();
+    assert!(error.to_string().contains("leads to node 1"), "{error}");
 }

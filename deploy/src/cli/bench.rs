@@ -1,5 +1,6 @@
 //! Options of `borough bench`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use borough_benches::options::Options;
@@ -33,6 +34,9 @@ pub struct BenchArgs {
     /// Where the cluster asks for one; best left in the environment, as everybody on this machine sees arguments
     #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub token: Option<Secret>,
+    /// PEM file of CA certificates for https:// (default: system roots)
+    #[arg(long, env = "BOROUGH_CA", value_name = "FILE")]
+    pub ca: Option<OsString>,
     /// Threads that send; more than one takes processor time from servers on this machine
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=THREADS_MAX))]
     pub threads: usize,
@@ -44,6 +48,10 @@ pub struct BenchArgs {
 impl BenchArgs {
     /// Each of the routers, as other commands know one.
     pub fn targets(&self) -> impl Iterator<Item = Target> {
-        self.router.iter().map(|router| Target { router: router.clone(), token: self.token.clone() })
+        self.router.iter().map(|router| Target {
+            router: router.clone(),
+            token: self.token.clone(),
+            ca: self.ca.clone(),
+        })
     }
 }

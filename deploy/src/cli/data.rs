@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use borough_proto::http_api::{format_ttl, parse_ttl};
+use borough_proto::limits::TTL_MAX;
 use clap::{Args, Subcommand};
 
 use super::Target;
@@ -32,6 +34,9 @@ pub enum CollectionCommand {
     #[command(after_help = "Example:\n  borough collection delete posts")]
     Delete {
         name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -200,8 +205,16 @@ pub struct ExportArgs {
     pub target: Target,
 }
 
+/// Converts `60`, `60s`, `10m`, `1.5h` or `7d` to the API's form, which is in seconds.
 fn ttl(text: &str) -> Result<String, String> {
-    borough_proto::http_api::parse_ttl(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+    let with_unit = units.into_iter().find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, seconds)));
+    let (number, seconds) = with_unit.unwrap_or((text, 1));
+    let converted = parse_ttl(&format!("{number}s")).map(|millis| format_ttl(millis.saturating_mul(seconds)));
+    converted.ok().filter(|ttl| parse_ttl(ttl).is_ok()).ok_or_else(|| {
+        let days = TTL_MAX.as_secs() / 86_400;
+        format!("expected a duration such as 60, 60s, 10m, 1.5h or 7d, above 0 and at most {days}d")
+    })
 }
 
 /// Quotes are part of an entity tag, and shells take them off: both forms are understood.
@@ -210,5 +223,22 @@ fn etag(text: &str) -> Result<String, String> {
     match borough_proto::document::parse_etag(&quoted) {
         Some(_) => Ok(quoted),
         None => Err("not an entity tag, such as \"1a2b\"".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ttl_takes_units_and_defaults_to_seconds() {
+        for (text, seconds) in
+            [("60", "60s"), ("0.5s", "0.500s"), ("10m", "600s"), ("1.5h", "5400s"), ("7d", "604800s")]
+        {
+            assert_eq!(ttl(text).unwrap(), seconds);
+        }
+        for text in ["", "0", "-1", "h", "500ms", "1M", "36501d", "1766620800000"] {
+            assert!(ttl(text).unwrap_err().contains("such as 60"), "{text}");
+        }
     }
 }

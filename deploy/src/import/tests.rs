@@ -267,6 +267,7 @@ async fn serve(script: Scripted) -> (Arc<Mutex<Scripted>>, String, TaskTracker) 
         .route("/admin/v1/cluster", get(|| async { Body(ClusterStatus::default()) }))
         .route("/admin/v1/collections/{name}", get(get_collection).put(put_collection))
         .route("/v1/{call}", post(batch_write).get(list))
+        .layer(axum::middleware::map_response(crate::testing::as_router))
         .with_state(Arc::clone(&script));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -285,7 +286,7 @@ fn arguments(url: &str, file: PathBuf) -> ImportArgs {
         concurrency: 4,
         create: false,
         no_create: false,
-        target: crate::cli::Target { router: url.to_owned(), token: None },
+        target: crate::cli::Target { router: url.to_owned(), token: None, ca: None },
     }
 }
 

@@ -97,6 +97,7 @@ fn variables_of_the_command_line_and_of_other_services_are_no_settings() {
         environment: environment(&[
             ("BOROUGH_ROUTER", "http://127.0.0.1:8080"),
             ("BOROUGH_TOKEN", "t"),
+            ("BOROUGH_CA", "ca.pem"),
             ("BOROUGH_LOG", "debug"),
             ("BOROUGH_LOG_FORMAT", "json"),
             ("BOROUGH_REQUEST_TIMEOUT", "1s"),
@@ -154,6 +155,32 @@ fn a_file_that_cannot_be_read_is_a_fault_like_any_other() {
         assert_eq!(faults.len(), 2, "{faults:#?}");
         assert!(faults.iter().any(|fault| fault.contains(&path.display().to_string())), "{faults:#?}");
     }
+}
+
+#[test]
+fn listen_addresses_may_be_host_names() {
+    let (_dir, path) = file("data-dir = \"/d\"\nadmin-listen = \"localhost:2\"\n");
+    let with = |listen| Sources {
+        file: Some(path.clone()),
+        flags: vec![flag("listen", listen)],
+        ..Sources::default()
+    };
+    for (text, resolved) in [("localhost:1", "127.0.0.1:1"), ("[::1]:1", "[::1]:1")] {
+        let config: Config = load(&with(text)).unwrap();
+        assert_eq!(config.listen.to_string(), resolved);
+        assert_eq!(config.admin_listen.to_string(), "127.0.0.1:2");
+    }
+    for text in ["7070", ":7070", "localhost", "localhost:70700"] {
+        assert!(faults(&with(text))[0].starts_with("listen: expected HOST:PORT, such as"), "{text}");
+    }
+}
+
+#[test]
+fn a_router_without_nodes_is_told_to_set_them() {
+    let sources =
+        Sources { environment: environment(&[("BOROUGH_LISTEN", "localhost:1")]), ..Sources::default() };
+    let error = load::<borough_router::Config>(&sources).unwrap_err();
+    assert!(error.faults.len() == 1 && error.to_string().contains("nodes: must be set"), "{error}");
 }
 
 #[test]

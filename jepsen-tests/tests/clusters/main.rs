@@ -6,6 +6,7 @@ mod auth;
 mod bounded_disk;
 mod chaos;
 mod cli;
+mod cli_usage;
 mod client;
 mod defects;
 mod elastic;
