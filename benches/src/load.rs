@@ -127,7 +127,7 @@ impl Load {
         let schedule = rate.map(|rate| Arc::new(Schedule::new(rate, warm_up, measured)));
         ensure!(
             schedule.as_ref().is_none_or(|schedule| schedule.is_measured()),
-            "--rate and --seconds: no request is due in that time"
+            "--rate is too low to send any request within --seconds"
         );
         let mut workers = JoinSet::new();
         for number in 0..connections {
@@ -153,7 +153,7 @@ impl Load {
     }
 
     fn worker(&self, number: usize) -> Result<Worker> {
-        let target = self.plan.service.target(number).context("no server to put the load on")?;
+        let target = self.plan.service.target(number).context("no server to benchmark")?;
         let seed = self.options.seed.wrapping_mul(0x9e37_79b9).wrapping_add(number as u64);
         Ok(Worker {
             plan: Arc::clone(&self.plan),
@@ -184,7 +184,7 @@ fn seconds(what: &str, value: f64) -> Result<Duration> {
 async fn join(mut workers: JoinSet<Result<Record>>) -> Result<Record> {
     let mut all = Record::default();
     while let Some(record) = workers.join_next().await {
-        all.merge(record.context("a connection's task")??);
+        all.merge(record.context("a connection task failed")??);
     }
     Ok(all)
 }
@@ -259,7 +259,7 @@ impl Worker {
         let template = plan.service.template(kind).context("no such request")?;
         let fill = Fill { keys, value_bytes: plan.value_bytes, random: self.rng.random() };
         let target = self.connection.target();
-        let request = plan.service.request(template, target, &fill).context("make a request")?;
+        let request = plan.service.request(template, target, &fill).context("cannot build a request")?;
         let expect = template.expect().filter(|_| !plan.may_be_absent);
         let patience = plan.timeout.min(give_up.saturating_duration_since(Instant::now()));
         let answer = self.connection.send(request, expect.is_some(), patience).await;

@@ -37,7 +37,7 @@ impl FromStr for Kind {
     fn from_str(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|kind| kind.name() == name).ok_or_else(|| {
             let known = Self::ALL.map(Self::name).join(", ");
-            format!("{name:?} is none of {known}")
+            format!("{name:?} is not one of {known}")
         })
     }
 }
@@ -137,7 +137,7 @@ mod tests {
         for (text, reason) in [
             ("", "not kind=weight"),
             ("get", "not kind=weight"),
-            ("get=1,read=1", "none of get"),
+            ("get=1,read=1", "not one of get"),
             ("get=-1", "whole number"),
             ("get=1,get=2", "twice"),
             ("get=0", "all weights are 0"),

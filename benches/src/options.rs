@@ -24,40 +24,40 @@ pub struct Options {
     /// How long to measure, in seconds
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS", value_parser = duration)]
     pub seconds: f64,
-    /// Load that is not measured before that, in seconds
+    /// Warm-up time before measuring, in seconds
     #[arg(long, default_value_t = 2.0, value_name = "SECONDS", value_parser = pause)]
     pub warm_up: f64,
-    /// Connections kept open
+    /// Number of connections
     #[arg(long, default_value_t = 64, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONNECTIONS_MAX))]
     pub connections: usize,
-    /// Open loop: requests due a second, over all connections. Without it the loop is closed: each connection sends when it has its answer
+    /// Total requests per second (open loop). By default, each connection sends as fast as it gets responses
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub rate: Option<f64>,
     /// Weights of get, put, patch, delete and batchGet
     #[arg(long, default_value = "get=95,put=5", value_name = "KIND=WEIGHT,…")]
     pub mix: Mix,
-    /// Documents asked for by one batchGet
+    /// Documents per batchGet
     #[arg(long, default_value_t = 20, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=BATCH_MAX))]
     pub batch: usize,
-    /// Bytes of a document
+    /// Document size in bytes
     #[arg(long, default_value_t = 300, value_name = "BYTES", value_parser = RangedU64ValueParser::<usize>::new().range(1..=VALUE_BYTES_MAX))]
     pub value_bytes: usize,
-    /// Documents: `load-0`, `load-1`, …
+    /// Number of documents, named `load-0`, `load-1`, …
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = RangedU64ValueParser::<u64>::new().range(1..=KEYS_MAX))]
     pub keys: u64,
-    /// Skew of their popularity: 0 is uniform, 0.99 what YCSB uses
+    /// Key popularity skew: 0 is uniform, YCSB uses 0.99
     #[arg(long, default_value_t = 0.0, value_name = "THETA", value_parser = zipf)]
     pub zipf: f64,
-    /// Do not write the documents first; answers 404 are then expected
+    /// Do not write the documents first, and accept 404 responses
     #[arg(long, conflicts_with = "preloaded")]
     pub no_preload: bool,
-    /// The documents are there from an earlier run: they are not written again, and none may be missing (unless the mix deletes)
+    /// Reuse the documents of an earlier run. A missing one is a failure unless the mix deletes
     #[arg(long)]
     pub preloaded: bool,
-    /// Longest wait for an answer, in seconds
+    /// Request timeout, in seconds
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS", value_parser = duration)]
     pub timeout: f64,
-    /// Seed of the random numbers
+    /// Random seed
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub seed: u64,
 }
@@ -107,7 +107,7 @@ fn pause(text: &str) -> Result<f64, String> {
 fn rate(text: &str) -> Result<f64, String> {
     match number(text)? {
         rate if rate > 0.0 && rate <= RATE_MAX => Ok(rate),
-        _ => Err(format!("must be above 0 and at most {RATE_MAX} requests a second")),
+        _ => Err(format!("must be above 0 and at most {RATE_MAX} requests per second")),
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
             ("--keys 0", "--keys", "1..=1000000000"),
             ("--batch 101", "--batch", "1..=100"),
             ("--zipf 11", "--zipf", "between 0 (uniform) and 10"),
-            ("--mix get=1,read=2", "--mix", "none of get, put, patch, delete, batchGet"),
+            ("--mix get=1,read=2", "--mix", "not one of get, put, patch, delete, batchGet"),
         ] {
             // With `=`, or a negative number would be read as a flag.
             let error = parse(&line.replacen(' ', "=", 1)).unwrap_err();

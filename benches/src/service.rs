@@ -90,7 +90,7 @@ impl Service {
     /// When it cannot be in a header.
     pub fn with_token(mut self, token: &str) -> Result<Self, String> {
         let value = HeaderValue::try_from(format!("Bearer {token}"));
-        let mut value = value.map_err(|_| "the token holds what no header can".to_owned())?;
+        let mut value = value.map_err(|_| "the token contains invalid characters".to_owned())?;
         value.set_sensitive(true);
         self.authorization = Some(value);
         Ok(self)
@@ -103,9 +103,9 @@ impl Service {
     pub fn covers(&self, mix: &Mix, preload: bool) -> Result<(), String> {
         let missing = |kind: &Kind| !self.requests.contains_key(kind);
         match Kind::ALL.into_iter().filter(|kind| mix.has(*kind)).find(missing) {
-            Some(kind) => Err(format!("the mix has {0}, and no request is described for {0}", kind.name())),
+            Some(kind) => Err(format!("--mix includes {0}, but --requests does not define {0}", kind.name())),
             None if preload && missing(&Kind::Put) => {
-                Err("documents are written first, and no request is described for put".to_owned())
+                Err("preloading needs put; define it in --requests or pass --no-preload".to_owned())
             }
             None => Ok(()),
         }
@@ -189,7 +189,7 @@ mod tests {
     fn faults_of_a_description_are_named() {
         let fault = |text: &str| Service::described(&URL, text).unwrap_err();
         assert!(fault("[]").contains("requests: "), "{}", fault("[]"));
-        assert!(fault(r#"{"read":{"method":"GET","path":"/"}}"#).contains("none of get"));
+        assert!(fault(r#"{"read":{"method":"GET","path":"/"}}"#).contains("not one of get"));
         let number = fault(r#"{"put":{"method":"POST","path":"/","message":{"1":5}}}"#);
         assert!(number.contains("requests: put.message.1: invalid type: integer `5`"), "{number}");
         assert!(fault("{} {}").contains("requests: trailing characters"), "{}", fault("{} {}"));

@@ -85,7 +85,7 @@ impl Text {
             }
             if let Some(name) = place_like(from) {
                 let known: Vec<_> = PLACES.iter().map(|(name, _)| *name).collect();
-                return Err(format!("{{{name}}} is none of {}", known.join(", ")));
+                return Err(format!("{{{name}}} is not one of {}", known.join(", ")));
             }
             plain.push('{');
             rest = from.strip_prefix('{').unwrap_or_default();
@@ -235,9 +235,9 @@ impl Template {
         };
         let mut headers = headers.iter().map(header).collect::<Result<Vec<_>, _>>()?;
         let (version, body) = match message {
-            Some(_) if !body.is_null() => return Err(of("message", &"there is a body, too")),
+            Some(_) if !body.is_null() => return Err(of("message", &"cannot be combined with body")),
             Some(_) if method != "POST" => {
-                return Err(of("method", &"a gRPC call, as it has a message, is a POST"));
+                return Err(of("method", &"a gRPC call (a request with a message) must use POST"));
             }
             Some(message) => {
                 headers.push((CONTENT_TYPE, HeaderValue::from_static("application/grpc")));
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn misspelt_places_are_refused() {
         for text in ["{kee}", "/a/{KEY}", r#"{"k":{value65}}"#] {
-            assert!(Text::parse(text).unwrap_err().contains("is none of {key}, "), "{text}");
+            assert!(Text::parse(text).unwrap_err().contains("is not one of {key}, "), "{text}");
         }
     }
 

@@ -38,10 +38,10 @@ impl Admin {
         self
     }
 
-    /// Makes a collection, or changes the options of one.
+    /// Creates a collection, or replaces its options.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the change is not possible: a sort key is for ever.
+    /// [`Error::Conflict`] when the change would add or remove the sort key.
     pub async fn put_collection(&self, name: &str, options: &CollectionOptions) -> Result<Collection> {
         let operation = format!("put collection {name}");
         let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
@@ -52,7 +52,7 @@ impl Admin {
     /// The collection, or `None`.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn collection(&self, name: &str) -> Result<Option<Collection>> {
         let operation = format!("get collection {name}");
         let out = Outgoing::read(Method::GET, collection_target(&operation, name)?);
@@ -66,7 +66,7 @@ impl Admin {
     /// All collections.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn collections(&self) -> Result<Vec<Collection>> {
         let out = Outgoing::read(Method::GET, "/admin/v1/collections".to_owned());
         let list: CollectionList =
@@ -74,7 +74,7 @@ impl Admin {
         Ok(list.items)
     }
 
-    /// Removes a collection and everything in it; answers whether there was one.
+    /// Deletes a collection and its documents. Returns whether it existed.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the cluster refuses.
@@ -91,7 +91,7 @@ impl Admin {
     /// The status document: nodes and shards.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn status(&self) -> Result<ClusterStatus> {
         let out = Outgoing::read(Method::GET, "/admin/v1/cluster".to_owned());
         self.typed("get cluster status".to_owned(), out, Outcome::NotApplied).await
@@ -100,7 +100,7 @@ impl Admin {
     /// What a rebalance would do now.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn rebalance_plan(&self) -> Result<RebalancePlan> {
         let path = "/admin/v1/rebalances?validateOnly=true".to_owned();
         let out = Outgoing::write(Method::POST, path).repeatable();
@@ -115,10 +115,10 @@ impl Admin {
         self.order("rebalance".to_owned(), "rebalances").await
     }
 
-    /// Operations under way, and the last that have ended; the newest first.
+    /// Active and recently finished operations, newest first.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn operations(&self) -> Result<Vec<OperationStatus>> {
         let out = Outgoing::read(Method::GET, "/admin/v1/operations".to_owned());
         let list: OperationList = self.typed("list operations".to_owned(), out, Outcome::NotApplied).await?;
@@ -128,14 +128,14 @@ impl Admin {
     /// An operation with its moves.
     ///
     /// # Errors
-    /// [`Error::NotFound`], and those of a read.
+    /// [`Error::NotFound`], or when the request fails or times out.
     pub async fn operation(&self, id: &str) -> Result<OperationStatus> {
         let operation = format!("get operation {id}");
         let out = Outgoing::read(Method::GET, format!("/admin/v1/operations/{}", number(&operation, id)?));
         self.typed(operation, out, Outcome::NotApplied).await
     }
 
-    /// Begins no more moves of an operation; those that have begun are finished.
+    /// Pauses an operation. Moves in progress finish; no new ones start.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Conflict`] when it has ended.
@@ -143,7 +143,7 @@ impl Admin {
         self.control(id, "pause").await
     }
 
-    /// Goes on with a paused operation.
+    /// Resumes a paused operation.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Conflict`] when it has ended.
@@ -151,7 +151,7 @@ impl Admin {
         self.control(id, "resume").await
     }
 
-    /// Ends an operation before its time: what is done stays, moves that have begun are taken back.
+    /// Cancels an operation. Completed moves stay; moves in progress are rolled back.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Conflict`] when it has ended or is a repair.
@@ -162,12 +162,12 @@ impl Admin {
     /// Moves everything off a node.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] when that could not end, with the reason.
+    /// [`Error::NotFound`]; [`Error::Conflict`] when the other nodes cannot take its replicas.
     pub async fn drain(&self, node: u64) -> Result<OperationStatus> {
         self.order(format!("drain node {node}"), &format!("nodes/{node}:drain")).await
     }
 
-    /// Makes a draining or drained node a member again; the drain that is being cancelled, if there was one.
+    /// Returns a draining or drained node to service. Returns the cancelled drain, if any.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Conflict`] when the node was removed.
@@ -175,10 +175,10 @@ impl Admin {
         self.order_or_done(format!("undrain node {node}"), &format!("nodes/{node}:undrain")).await
     }
 
-    /// Takes a node out of the cluster for good; the drain before that, or `None` when the node had nothing.
+    /// Removes a node permanently. Returns the drain that empties it first, or `None` if it is already empty.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] when that could not end, with the reason.
+    /// [`Error::NotFound`]; [`Error::Conflict`] when the other nodes cannot take its replicas.
     pub async fn remove(&self, node: u64) -> Result<Option<OperationStatus>> {
         self.order_or_done(format!("remove node {node}"), &format!("nodes/{node}:remove")).await
     }
@@ -206,10 +206,10 @@ impl Admin {
             .map_err(|source| Error::decode::<OperationStatus>(&operation, Outcome::Applied, source))
     }
 
-    /// A `GET` under `/admin/v1`, for example `cluster`; the body as answered.
+    /// A `GET` under `/admin/v1`, for example `cluster`; returns the raw body.
     ///
     /// # Errors
-    /// Those of a read.
+    /// When the request fails or times out.
     pub async fn get(&self, path: &str) -> Result<Bytes> {
         self.send(format!("get {path}"), Outgoing::read(Method::GET, format!("/admin/v1/{path}"))).await
     }
@@ -243,6 +243,6 @@ fn collection_target(operation: &str, name: &str) -> Result<String> {
 
 /// The id of an operation is a number, and what else goes into a path would be another call.
 fn number(operation: &str, id: &str) -> Result<u64> {
-    let detail = || format!("{id:?} is no operation's id, which is a number");
+    let detail = || format!("{id:?} is not an operation id; expected a number");
     id.parse().map_err(|_| Error::refused(operation, ProblemType::BadId, detail()))
 }

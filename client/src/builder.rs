@@ -23,22 +23,22 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 #[non_exhaustive]
 pub enum BuildError {
     /// Neither `router` nor `direct` was called.
-    #[error("no router is named; for example .router(\"http://127.0.0.1:8080\")")]
+    #[error("no router is configured; add one, for example .router(\"http://127.0.0.1:8080\")")]
     NowhereToGo,
     /// Not a URL of a router.
-    #[error("{url:?} is not an http URL of a router such as \"http://127.0.0.1:8080\": {reason}")]
+    #[error("{url:?} is not a router URL such as \"http://127.0.0.1:8080\": {reason}")]
     BadRouter { url: String, reason: String },
     /// Not an address of a node.
-    #[error("{addr:?} is not the address of a node such as \"127.0.0.1:7070\": {reason}")]
+    #[error("{addr:?} is not a node address such as \"127.0.0.1:7070\": {reason}")]
     BadNode { addr: String, reason: String },
-    /// A deadline that no call could keep or no router would accept.
-    #[error("a deadline of {deadline:?} is not more than 0 and at most {:?}", limits::DEADLINE_MAX)]
+    /// The deadline is zero or longer than routers accept.
+    #[error("the deadline must be above 0 and at most {:?}, not {deadline:?}", limits::DEADLINE_MAX)]
     BadDeadline { deadline: Duration },
-    /// Not a bearer token of RFC 6750: letters, digits and `-._~+/`, then perhaps `=`. The error does not show it.
-    #[error("the bearer token is empty, too long, or has characters that no token has")]
+    /// The token is not valid under RFC 6750: letters, digits and `-._~+/`, optionally followed by `=`.
+    #[error("the bearer token is empty, too long, or contains invalid characters")]
     BadToken,
-    /// The HTTP client could not be set up.
-    #[error("set up the HTTP client")]
+    /// The HTTP client could not be set up, for example because the CA file is unusable.
+    #[error("cannot set up the HTTP client")]
     Http { source: crate::error::Cause },
 }
 
@@ -84,7 +84,8 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds a router. Calls go round all routers; one that doesn't answer is left out for a while.
+    /// Adds a router by its `http://` or `https://` URL. Calls rotate over the routers and skip an
+    /// unresponsive one for a while.
     pub fn router(mut self, url: impl Into<String>) -> Self {
         self.routers.push(url.into());
         self
@@ -96,10 +97,10 @@ impl ClientBuilder {
         self
     }
 
-    /// Goes straight to the shards' leaders, which are found through any of these nodes.
+    /// Sends data calls straight to the shard leaders, which are discovered through these nodes.
     ///
-    /// Nodes trust whoever reaches their gRPC port: they ask for no token and know no rights. Use this only inside that
-    /// boundary; callers who are not to be trusted with all data go through a router.
+    /// Nodes do not authenticate callers on their gRPC port. Callers that must not have access to all data
+    /// should use a router.
     #[cfg(feature = "direct")]
     pub fn direct<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = A>) -> Self {
         self.nodes.get_or_insert_default().extend(nodes.into_iter().map(Into::into));
@@ -113,28 +114,28 @@ impl ClientBuilder {
         self
     }
 
-    /// Time for each call, all its attempts included; 5 s unless set. A call can set its own.
+    /// The default deadline for a call, including retries: 5 s unless set.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// Whether writes get an idempotency key of their own. Through routers they do unless this says no;
-    /// direct clients resend safely without, and make them only when this says so.
+    /// Whether to generate an idempotency key for each write. On by default through routers; off in direct
+    /// mode, which retries safely without keys.
     ///
-    /// The cluster remembers each key for a day. Without keys a bulk load leaves no such records, and a write
-    /// through a router whose connection breaks ends with an unknown outcome where it would have been resent.
+    /// The cluster stores each key for a day. Turning keys off saves that space in a bulk load, but a write
+    /// whose router connection breaks then fails with an unknown outcome instead of being retried.
     pub fn idempotency_keys(mut self, keys: bool) -> Self {
         self.keys = Some(keys);
         self
     }
 
-    /// The bearer token for routers where auth is on. Each request carries it and no output shows it; over plain `http`
-    /// whoever can read the network reads it too.
+    /// The bearer token to send with every request. It never appears in errors or debug output. Over
+    /// `http://` it travels unencrypted.
     ///
-    /// What the token lacks the right for fails with [`Error::Forbidden`](crate::Error::Forbidden). A patch sent with a
-    /// token that may not read is applied, but answers no document: it ends with
-    /// [`Error::Decode`](crate::Error::Decode), outcome applied.
+    /// Calls that the token does not permit fail with [`Error::Forbidden`](crate::Error::Forbidden). With a
+    /// write-only token, a patch is applied but returns no document, so it fails with
+    /// [`Error::Decode`](crate::Error::Decode) and the outcome "applied".
     pub fn bearer_token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(Secret(token.into()));
         self
@@ -147,7 +148,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The client. Nothing is sent yet; routers and nodes may come up later.
+    /// Builds the client. It connects on first use, so the cluster need not be running yet.
     ///
     /// # Errors
     /// [`BuildError`], naming the setting.

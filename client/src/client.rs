@@ -94,7 +94,7 @@ impl Client {
         Collection::new(self.core.clone(), name.into())
     }
 
-    /// A collection whose documents are passed on as they are.
+    /// A collection of raw JSON documents.
     pub fn raw(&self, name: impl Into<String>) -> Collection<Json> {
         self.collection(name)
     }
@@ -104,7 +104,7 @@ impl Client {
         Sorted::new(self.core.clone(), name.into())
     }
 
-    /// Everything of one id, in all collections: what [`Partition::transact`] changes at once.
+    /// The documents with this id in all collections, which [`Partition::transact`] can change atomically.
     pub fn partition(&self, id: impl Into<String>) -> Partition {
         Partition::new(self.core.clone(), id.into())
     }
@@ -117,7 +117,7 @@ impl Client {
     /// Continues a session from its [`Session::token`], for example in another process.
     ///
     /// # Errors
-    /// [`BadToken`] when it is none.
+    /// [`BadToken`] when the token is malformed.
     pub fn resume(&self, token: &str) -> Result<Session, BadToken> {
         Ok(self.with_seen(Some(Seen::decode(token)?)))
     }
@@ -133,7 +133,7 @@ impl Client {
     }
 }
 
-/// A [`Client`] that remembers what it saw. Clones share one memory.
+/// A [`Client`] that reads its own writes and never goes back in time. Clones share the session.
 ///
 /// ```no_run
 /// # async fn run(client: borough_client::Client) -> Result<(), borough_client::Error> {
@@ -168,7 +168,7 @@ impl Session {
         self.client.partition(id)
     }
 
-    /// What was seen so far, to be handed to [`Client::resume`]; `None` before the first answer.
+    /// The session's position, for [`Client::resume`]. `None` before the first response.
     pub fn token(&self) -> Option<String> {
         self.client.core.session.as_ref().and_then(|session| session.token())
     }

@@ -20,7 +20,7 @@ pub struct Collection<T> {
 }
 
 /// A sorted collection of `T`, keyed by id and sort; made by [`Client::sorted`](crate::Client::sorted).
-/// The items of one id lie together, in the order of their sort keys.
+/// The items of one id are stored together, in the order of their sort keys.
 pub struct Sorted<T> {
     core: Core,
     name: String,
@@ -46,7 +46,7 @@ macro_rules! handle {
                 Self { core, name, kind: PhantomData }
             }
 
-            /// What it is called.
+            /// The collection's name.
             pub fn name(&self) -> &str {
                 &self.name
             }
@@ -78,7 +78,7 @@ impl<T> Collection<T> {
         Get::new(self.core.clone(), self.key(id))
     }
 
-    /// Replaces a document, or makes it when there is none.
+    /// Creates or replaces a document.
     pub fn put(&self, id: impl Into<String>, value: &T) -> Put
     where
         T: Serialize,
@@ -86,8 +86,8 @@ impl<T> Collection<T> {
         Put::new(self.core.clone(), self.key(id), value)
     }
 
-    /// Makes a document that must not exist yet, under the `id` it has, the one that
-    /// [`Create::id`] names, or a new one.
+    /// Creates a document that must not exist yet. Its id comes from [`Create::id`] or its `id` field, or is
+    /// generated.
     pub fn create(&self, value: &T) -> Create
     where
         T: Serialize,
@@ -100,7 +100,7 @@ impl<T> Collection<T> {
         Patch::new(self.core.clone(), self.key(id), merge)
     }
 
-    /// Removes a document; answers whether there was one.
+    /// Removes a document; returns whether it existed.
     pub fn delete(&self, id: impl Into<String>) -> Delete {
         Delete::new(self.core.clone(), self.key(id))
     }
@@ -122,7 +122,7 @@ impl<T> Sorted<T> {
         Get::new(self.core.clone(), self.key(id, sort))
     }
 
-    /// Replaces an item, or makes it when there is none.
+    /// Creates or replaces an item.
     pub fn put(&self, id: impl Into<String>, sort: impl Into<String>, value: &T) -> Put
     where
         T: Serialize,
@@ -140,7 +140,7 @@ impl<T> Sorted<T> {
         Patch::new(self.core.clone(), self.key(id, sort), merge)
     }
 
-    /// Removes an item; answers whether there was one.
+    /// Removes an item; returns whether it existed.
     pub fn delete(&self, id: impl Into<String>, sort: impl Into<String>) -> Delete {
         Delete::new(self.core.clone(), self.key(id, sort))
     }

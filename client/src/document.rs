@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result};
 
-/// A JSON document exactly as it travels. `client.collection::<Json>("users")` reads and writes
+/// A raw JSON document. `client.collection::<Json>("users")` reads and writes
 /// documents without knowing their type, and without changing a byte inside them.
 pub type Json = Box<serde_json::value::RawValue>;
 
@@ -21,7 +21,7 @@ pub type Json = Box<serde_json::value::RawValue>;
 pub struct Etag(String);
 
 impl Etag {
-    /// The tag as it travels, quotes included.
+    /// The header value, including quotes.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -81,11 +81,11 @@ pub struct Doc<T> {
     pub id: String,
     /// Set in sorted collections.
     pub sort: Option<String>,
-    /// Hand it to `if_match` to write only when nobody else has in between.
+    /// The version. Pass it to `if_match` for compare-and-set.
     pub etag: Etag,
-    /// When the document vanishes; `None`: never, or not told (batches don't).
+    /// When the document expires. `None` if it never does, and in batch results.
     pub expires: Option<SystemTime>,
-    /// Whether a node's cache answered; `None` where it isn't told (writes, batches).
+    /// Whether the read was served from a node's cache. `None` for writes and batches.
     pub cache_hit: Option<bool>,
 }
 
@@ -114,7 +114,7 @@ impl<T> DerefMut for Doc<T> {
     }
 }
 
-/// Receipt of a write: it is on a quorum's disks (I1).
+/// The result of a write that is durable on a quorum of replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
@@ -123,7 +123,7 @@ pub struct Written {
     pub sort: Option<String>,
     /// The new version.
     pub etag: Etag,
-    /// When the document vanishes; `None`: never, or not told (batches don't).
+    /// When the document expires. `None` if it never does, and in batch results.
     pub expires: Option<SystemTime>,
     /// Whether there was no document before.
     pub created: bool,

@@ -17,21 +17,21 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The cause below a [`Error::Transport`].
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// What the cluster answered when it did not do what was asked.
+/// An error response.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Refusal {
     /// What was called, for example `put users/1`.
     pub operation: String,
-    /// The problem as answered (RFC 9457).
+    /// The problem details (RFC 9457).
     pub problem: Problem,
     /// `X-Request-Id` of the answer.
     pub request_id: Option<String>,
-    /// The key under which a write was sent: send it again under this key to learn its outcome.
+    /// The write's idempotency key. Repeat the write with this key to learn its outcome.
     pub idempotency_key: Option<String>,
     /// How long the cluster asked to wait.
     pub retry_after: Option<Duration>,
-    /// The standing document's version, when the answer named it.
+    /// The document's current version, if the response included it.
     pub current: Option<Etag>,
 }
 
@@ -48,8 +48,7 @@ impl fmt::Display for Refusal {
 
 /// Why a call did not succeed.
 ///
-/// A document that does not exist is an error only where one is needed: `get` answers `None` and
-/// `delete` answers `false`.
+/// A missing document is not an error for `get`, which returns `None`, or `delete`, which returns `false`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -62,46 +61,46 @@ pub enum Error {
     /// The document is not at the version that was asked for.
     #[error("{refusal}")]
     PreconditionFailed {
-        /// Version of the standing document, when the answer named it.
+        /// The document's current version, if the response included it.
         current: Option<Etag>,
         /// `transact`: position of the operation that failed, from 0.
         op: Option<u32>,
         refusal: Box<Refusal>,
     },
-    /// A `create` or a write with `if_absent` met a document.
+    /// A `create` or a write with `if_absent` found an existing document.
     #[error("{refusal}")]
     AlreadyExists {
-        /// Version of the standing document, when the answer named it.
+        /// The document's current version, if the response included it.
         current: Option<Etag>,
         refusal: Box<Refusal>,
     },
     /// The request cannot be done in the present state, for example while the collection is in use.
     #[error("{0}")]
     Conflict(Box<Refusal>),
-    /// The request breaks the contract; the same request gets the same answer.
+    /// The request is invalid, or its path does not exist. Retrying will not help.
     #[error("{0}")]
     Invalid(Box<Refusal>),
     /// The idempotency key was used before for another request.
     #[error("{0}")]
     IdempotencyKeyReused(Box<Refusal>),
-    /// The cluster asks for a bearer token, and it is missing or not known there.
+    /// The bearer token is missing or unknown.
     #[error("{0}")]
     Unauthorized(Box<Refusal>),
     /// The token lacks the right, or is confined to other collections.
     #[error("{0}")]
     Forbidden(Box<Refusal>),
-    /// More requests than this client may send.
+    /// The client exceeded its rate limit.
     #[error("{refusal}")]
     RateLimited { retry_after: Option<Duration>, refusal: Box<Refusal> },
-    /// No leader in time, or refused for load.
+    /// The shard has no leader, or the cluster is overloaded.
     #[error("{refusal}")]
     Unavailable { retry_after: Option<Duration>, refusal: Box<Refusal> },
-    /// The cluster cannot tell whether the write took effect: send it again under
-    /// [`Error::idempotency_key`] to find out. Reads end here when the cluster failed.
+    /// A server error or timeout. A write may have been applied: repeat it with [`Error::idempotency_key`] to
+    /// find out.
     #[error("{0}")]
     Unknown(Box<Refusal>),
     /// The call's own deadline passed without an answer.
-    #[error("{operation}: no answer within {deadline:?} ({attempts} attempts)")]
+    #[error("{operation}: no response within {deadline:?} ({attempts} attempts)")]
     DeadlineExceeded {
         operation: String,
         deadline: Duration,
@@ -109,12 +108,12 @@ pub enum Error {
         /// Whether a write took effect.
         outcome: Outcome,
         idempotency_key: Option<String>,
-        /// What the last attempt before ended with.
+        /// The error of the last attempt.
         #[source]
         last: Option<Box<Error>>,
     },
-    /// No answer was received: nobody listens, or the connection broke.
-    #[error("{operation}: no answer from {peer}")]
+    /// No response was received: connecting or the TLS handshake failed, or the connection broke.
+    #[error("{operation}: no response from {peer}")]
     Transport {
         operation: String,
         /// The router or node that was asked.
@@ -125,8 +124,8 @@ pub enum Error {
         #[source]
         source: Cause,
     },
-    /// The answer is not what the contract or the caller's type says.
-    #[error("{operation}: the answer cannot be read as {expected}")]
+    /// The response does not match the API or the caller's type.
+    #[error("{operation}: cannot decode the response as {expected}")]
     Decode {
         operation: String,
         expected: &'static str,
@@ -136,7 +135,7 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// The caller's value cannot be written as JSON. Nothing was sent.
-    #[error("{operation}: the value cannot be written as JSON")]
+    #[error("{operation}: cannot encode the value as JSON")]
     Encode {
         operation: String,
         #[source]
@@ -262,18 +261,17 @@ impl Error {
         }
     }
 
-    /// The HTTP status of the answer; in direct mode the one a router would have answered.
-    /// `None` when there was no answer.
+    /// The HTTP status, or its equivalent in direct mode. `None` if there was no response.
     pub fn status(&self) -> Option<u16> {
         self.problem().map(|problem| problem.status)
     }
 
-    /// The problem as answered.
+    /// The problem details (RFC 9457).
     pub fn problem(&self) -> Option<&Problem> {
         self.refusal().map(|refusal| &refusal.problem)
     }
 
-    /// The whole refusal, when there was an answer.
+    /// The error response, if there was one.
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
             Self::NotFound(refusal)

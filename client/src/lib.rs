@@ -23,19 +23,18 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What it does for you
+//! # Features
 //!
-//! - **One deadline per call**, all attempts included; routers and nodes are told what is left of it (I8).
-//! - **Retries that cannot apply twice.** Each logical write has an idempotency key, and every attempt carries it.
-//!   Reads are retried always; writes when nothing was applied, or under that key.
-//! - **Outcomes.** [`Error::outcome`] says whether a write was applied, was not, or that nobody knows yet (I9);
-//!   [`Error::idempotency_key`] is what finds out.
-//! - **Several routers**, in turn, those that don't answer left out for a while.
-//! - **Sessions** that read their own writes from any replica, and reads of bounded staleness.
-//! - **Bearer tokens** where routers ask for them ([`ClientBuilder::bearer_token`]); [`Error::Unauthorized`] and
-//!   [`Error::Forbidden`] when they do not do.
-//! - With the feature `direct`, the same API **straight to the shards' leaders**: inside the cluster's own network, where
-//!   nobody is asked for a token.
+//! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
+//! - **Safe retries.** Every attempt of a write carries the same idempotency key, so it applies at most once.
+//! - **Write outcomes.** [`Error::outcome`] is applied, not applied or unknown. To resolve an unknown
+//!   outcome, repeat the write with [`Error::idempotency_key`].
+//! - **Failover.** Calls rotate over the routers and skip unresponsive ones for a while.
+//! - **Checked responses.** Another server's 404 is [`Error::NotBorough`], never a missing document.
+//! - **Sessions** that read their own writes from any replica, and reads with bounded staleness.
+//! - **Bearer tokens** ([`ClientBuilder::bearer_token`]) and **TLS** ([`ClientBuilder::ca_file`]).
+//! - **Direct mode** (feature `direct`): the same API, sent straight to the shard leaders. Nodes do not
+//!   authenticate callers, so use it only on the cluster's private network.
 
 mod admin;
 mod batch;

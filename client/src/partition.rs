@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::request::{call_options, write_options};
 use crate::transport::{Call, check_collection};
 
-/// Everything of one id; made by [`Client::partition`](crate::Client::partition).
+/// The documents that share an id; created by [`Client::partition`](crate::Client::partition).
 #[derive(Debug, Clone)]
 pub struct Partition {
     core: Core,
@@ -87,7 +87,7 @@ impl Transact {
     call_options!();
     write_options!();
 
-    /// Replaces a document, or makes it.
+    /// Creates or replaces a document.
     pub fn put<T: Serialize + ?Sized>(self, target: impl Into<Target>, value: &T) -> Self {
         let json = raw(&self.call, value);
         self.add(target.into(), json, |op, json| op.put = Some(json))
@@ -126,7 +126,7 @@ impl Transact {
         match self.ops.last_mut() {
             Some(op) => set(op),
             None => {
-                let detail = format!("{option} follows an operation");
+                let detail = format!("{option} must follow an operation");
                 let error = Error::refused(&self.call.operation, ProblemType::BadRequest, detail);
                 self.fault = self.fault.or(Some(error));
             }
@@ -144,7 +144,7 @@ impl Transact {
         self.last("if_absent", |op| op.if_absent = true)
     }
 
-    /// What is written vanishes after this long.
+    /// Sets the document's time to live.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.last("ttl", |op| op.ttl = Some(ttl_text(ttl)))
     }
@@ -170,7 +170,8 @@ impl Transact {
 
 /// A transaction that succeeded has no failed operations.
 fn contradiction(call: &Call, error: &Error) -> Error {
-    let source =
-        serde::de::Error::custom(format_args!("a committed transaction with a failed operation: {error}"));
+    let source = serde::de::Error::custom(format_args!(
+        "a committed transaction reported a failed operation: {error}"
+    ));
     Error::decode::<Json>(&call.operation, Outcome::Unknown, source)
 }

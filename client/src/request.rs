@@ -24,7 +24,7 @@ pub(crate) fn encode<B: Serialize + ?Sized>(operation: &str, value: &B) -> Resul
 /// Options of every call.
 macro_rules! call_options {
     () => {
-        /// Time for this call, all attempts included.
+        /// The deadline for this call, including retries.
         pub fn deadline(mut self, deadline: std::time::Duration) -> Self {
             self.call.deadline = deadline;
             self
@@ -35,7 +35,7 @@ macro_rules! call_options {
 /// Options of every read.
 macro_rules! read_options {
     () => {
-        /// Lets any replica answer that was complete at most this long ago. Reads are linearizable otherwise.
+        /// Allows a read from any replica that is at most this stale. Reads are linearizable by default.
         pub fn max_stale(mut self, age: std::time::Duration) -> Self {
             self.call.max_stale = Some(age);
             self
@@ -46,8 +46,8 @@ macro_rules! read_options {
 /// Options of every write.
 macro_rules! write_options {
     () => {
-        /// Sends the write under this key instead of one of its own: a later call with the same key and the
-        /// same content gets the first outcome again and changes nothing.
+        /// Sets the idempotency key. Repeating the same write with this key returns the first result and
+        /// changes nothing.
         pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
             self.call.idempotency_key = Some(key.into());
             self
@@ -75,8 +75,8 @@ macro_rules! conditions {
 /// Time to live of what is written.
 macro_rules! ttl {
     () => {
-        /// The document vanishes after this long. A put without it stays for ever, or for the collection's default;
-        /// a patch without it changes nothing about that.
+        /// Sets the time to live. Without it, a put uses the collection's default, if any, and a patch keeps
+        /// the current expiry.
         pub fn ttl(mut self, ttl: Duration) -> Self {
             self.rule.ttl = Some(ttl);
             self
@@ -119,7 +119,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Get<T> {
     }
 }
 
-/// Replaces a document, or makes it when there is none.
+/// Creates or replaces a document.
 #[derive(Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Put {
@@ -166,7 +166,7 @@ impl IntoFuture for Put {
     }
 }
 
-/// Makes a document that must not exist yet.
+/// Creates a document that must not exist yet.
 #[derive(Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Create {
@@ -187,7 +187,7 @@ impl Create {
     call_options!();
     write_options!();
 
-    /// Makes it under this id. Without, the document's own `id` counts, and one without any gets a new one.
+    /// Sets the id. By default, the document's `id` field is used, or an id is generated.
     pub fn id(self, id: impl Into<String>) -> Put {
         let key = Key { collection: self.collection, id: id.into(), sort: None };
         let call = Call { operation: named("create", &key), ..self.call };
@@ -195,7 +195,7 @@ impl Create {
         Put { core: self.core, call, key, body: self.body, rule }
     }
 
-    /// The document vanishes after this long.
+    /// Sets the time to live.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -217,7 +217,7 @@ impl IntoFuture for Create {
     }
 }
 
-/// Changes parts of a document by a merge patch (RFC 7396); answers the whole.
+/// Changes parts of a document by a merge patch (RFC 7396); returns the updated document.
 #[derive(Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Patch<T> {
@@ -261,7 +261,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Patch<T> {
     }
 }
 
-/// Removes a document; answers whether there was one.
+/// Removes a document; returns whether it existed.
 #[derive(Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Delete {

@@ -36,7 +36,7 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
     }
     let report = watched(&load, &args).await?;
     if args.json {
-        print(&format!("{}\n", serde_json::to_string(&report).context("print the report")?))?;
+        print(&format!("{}\n", serde_json::to_string(&report).context("cannot encode the report")?))?;
     } else {
         print(&report.to_string())?;
     }
@@ -75,7 +75,7 @@ async fn prepare(args: &BenchArgs) -> Result<()> {
     let first = clients.first().context("no router")?;
     match first.admin().collection(name).await {
         Ok(Some(found)) if found.sort_key => {
-            bail!("{name} has a sort key: name a collection without one with --collection")
+            bail!("{name} has a sort key; choose an unsorted collection with --collection")
         }
         Ok(Some(_)) => {}
         Ok(None) => {
@@ -84,15 +84,15 @@ async fn prepare(args: &BenchArgs) -> Result<()> {
         // Then it must be there.
         Err(Error::Forbidden(_)) if knows(first, name).await? => {}
         Err(Error::Forbidden(_)) => {
-            bail!("no such collection: {name}, and the token lacks the right `admin`, which creates one")
+            bail!("no such collection: {name}; creating it needs a token with the `admin` right")
         }
-        Err(error) => return Err(error).context("ask the router for the collection"),
+        Err(error) => return Err(error).context("cannot look up the collection"),
     }
     let patience = Instant::now() + CREATED_MAX;
     for client in &clients {
         while !knows(client, name).await? {
             if Instant::now() > patience {
-                bail!("a router does not know the collection {name} {CREATED_MAX:?} after it was made");
+                bail!("collection {name} did not appear on every router within {CREATED_MAX:?}");
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }

@@ -102,7 +102,7 @@ async fn replicas(http: &Http, status: &ClusterStatus) -> Result<(Shards, Vec<St
             Err(error) => silent.push(format!("node {node}: {error:#}")),
         }
     }
-    ensure!(!shards.is_empty(), "no node told of a replica: {}", silent.join("; "));
+    ensure!(!shards.is_empty(), "no node reported any replicas: {}", silent.join("; "));
     Ok((shards, silent))
 }
 
@@ -120,7 +120,8 @@ fn admin_address(node: &NodeStatus) -> Result<String> {
     if !matches!(host, "0.0.0.0" | "[::]") {
         return Ok(node.admin_addr.clone());
     }
-    let (host, _) = node.addr.rsplit_once(':').with_context(|| format!("{} is no address", node.addr))?;
+    let (host, _) =
+        node.addr.rsplit_once(':').with_context(|| format!("{} is not a valid address", node.addr))?;
     Ok(format!("{host}:{port}"))
 }
 
@@ -288,14 +289,14 @@ fn conclude(found: &[Found], silent: &[String]) -> Result<()> {
     };
     let different = of(|verdict| *verdict == Verdict::Different);
     if !different.is_empty() {
-        bail!("replicas differ that should be the same: {}", different.join(", "));
+        bail!("replicas differ in shards: {}", different.join(", "));
     }
     let unknown = of(|verdict| matches!(verdict, Verdict::NotCompared(_)));
     if !unknown.is_empty() {
-        bail!("not compared: {}", unknown.join(", "));
+        bail!("shards not compared: {}", unknown.join(", "));
     }
     if !silent.is_empty() {
-        bail!("not asked: {}", silent.join("; "));
+        bail!("nodes not checked: {}", silent.join("; "));
     }
     Ok(())
 }

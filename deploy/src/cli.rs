@@ -15,7 +15,7 @@ pub use data::{
 };
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 
-/// A sharded, Raft-replicated store for user data with its cache inside.
+/// A sharded, Raft-replicated JSON store with a built-in cache.
 #[derive(Debug, Parser)]
 #[command(
     name = "borough",
@@ -23,8 +23,10 @@ pub use service::{DevArgs, NodeArgs, RouterArgs};
     propagate_version = true,
     disable_help_subcommand = true,
     after_help = "Example:\n  borough dev",
-    after_long_help = "Settings: defaults < TOML file < BOROUGH_* environment < flags.\n\
-        Exit codes: 0 done; 1 failed; 2 usage; 74 data directory cannot be used; 78 bad configuration.\n\n\
+    after_long_help = "Flags override BOROUGH_* environment variables, which override the TOML file.\n\n\
+        Logs go to stderr; BOROUGH_LOG and BOROUGH_LOG_FORMAT set the logging options. \
+        The default filter for nodes and routers is `info,openraft=error`.\n\n\
+        Exit codes: 0 success, 1 failure, 2 usage error, 74 unusable data directory, 78 invalid configuration.\n\n\
         Example:\n  borough dev"
 )]
 pub struct Cli {
@@ -37,11 +39,13 @@ pub struct Cli {
 /// What every command takes.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
-    /// How logs are written to stderr
+    /// Log format: text (default) or json
     #[arg(long, global = true, env = "BOROUGH_LOG_FORMAT", default_value = "text", value_name = "FORMAT")]
+    #[arg(help_heading = "Logging", hide_env = true, hide_default_value = true, hide_possible_values = true)]
     pub log_format: LogFormat,
-    /// What is logged, for example `info,borough_node=debug` [default of services: info,openraft=error]
+    /// Log filter, such as `info,borough_node=debug`
     #[arg(long, global = true, env = "BOROUGH_LOG", value_name = "FILTER")]
+    #[arg(help_heading = "Logging", hide_env = true)]
     pub log: Option<String>,
 }
 
@@ -54,10 +58,11 @@ pub enum LogFormat {
 /// Which router a command talks to.
 #[derive(Debug, Clone, Args)]
 pub struct Target {
-    /// The router
+    /// Router URL, http:// or https://
     #[arg(long, env = "BOROUGH_ROUTER", default_value = "http://127.0.0.1:8080", value_name = "URL")]
     pub router: String,
-    /// Where the cluster asks for one; best left in the environment, as everybody on this machine sees arguments
+    /// Bearer token, if the cluster requires one. Prefer BOROUGH_TOKEN: other users can see command-line
+    /// arguments
     #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub token: Option<Secret>,
     /// PEM file of CA certificates for https:// (default: system roots)
@@ -89,27 +94,27 @@ impl std::fmt::Debug for Secret {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Nodes and a router on this machine, as real processes
+    /// Run a local development cluster
     Dev(DevArgs),
-    /// Run a node
+    /// Run a storage node
     Node(NodeArgs),
-    /// Run a router
+    /// Run a router, which serves the HTTP API
     Router(RouterArgs),
-    /// Create the cluster, look at it, move its replicas
+    /// Create, inspect and rebalance the cluster
     #[command(subcommand, after_help = "Example:\n  borough cluster status --watch")]
     Cluster(ClusterCommand),
-    /// Create, look at and delete collections
+    /// Create, inspect and delete collections
     #[command(subcommand, after_help = "Example:\n  borough collection create posts --sort-key")]
     Collection(CollectionCommand),
     /// Read a document
     Get(GetArgs),
-    /// Write a document
+    /// Create or replace a document
     Put(PutArgs),
-    /// Merge a patch into a document
+    /// Update a document with a JSON merge patch
     Patch(PatchArgs),
     /// Delete a document
     Delete(DeleteArgs),
-    /// List documents, one a line
+    /// List documents, one per line
     List(ListArgs),
     /// Write the documents of an NDJSON file, in parallel and resumable
     #[command(long_about = "Write the documents of an NDJSON file, in parallel and resumable\n\n\
@@ -126,49 +131,51 @@ pub enum Command {
         `sort`; --id and --sort name others.\n\n\
         When documents expire is not in it: imported again, they get the collection's default time to live, or stay for good.")]
     Export(ExportArgs),
-    /// Put a load on the cluster: requests a second, latencies, failures
-    #[command(long_about = "Put a load on the cluster: requests a second, latencies, failures\n\n\
-        All documents are written once, then the load runs for --warm-up and --seconds, and only the latter is counted. In a closed loop \
-        each connection sends when it has its answer: that finds the most a cluster does. With --rate requests are due at fixed times, \
-        and latency counts from when a request was due. The exit code is 1 when a request was not answered as it should. \
-        The documents stay: `borough collection delete bench`.")]
+    /// Measure throughput, latency and failures under load
+    ///
+    /// Writes every document once, warms up, then measures for --seconds. By default each connection waits
+    /// for a response before its next request, which finds the maximum throughput. With --rate, requests follow
+    /// a fixed schedule and latency counts from the scheduled time.
+    ///
+    /// Exits with 1 if any request failed. Remove the documents with `borough collection delete bench`.
     Bench(BenchArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Create the cluster, once, ever; a second time is refused
-    #[command(long_about = "Create the cluster, once, ever; a second time is refused\n\n\
-        What is to run more than once, such as a job in a manifest, says --if-absent: then a cluster that the node belongs to is left as \
-        it is, and the exit code is 0. Settings that are not given agree with those of any cluster. When others do not, it is 1. None \
-        is created before all nodes that this one is to join have said that they belong to none: they may only be starting.")]
+    /// Create a new cluster
+    ///
+    /// Fails if the node already belongs to a cluster. Scripts that may run again should pass --if-absent, which
+    /// leaves an existing cluster unchanged and fails only if it differs from the settings you give. With
+    /// --if-absent, a cluster is created only after all of the node's --join peers confirm that they have none.
     Init(InitArgs),
-    /// Nodes, shards and operations
+    /// Show nodes, shards and operations
     Status(StatusArgs),
-    /// Compare what the replicas of each shard hold
-    #[command(long_about = "Compare what the replicas of each shard hold\n\n\
-        Every node hashes its replicas, one at a time, and hashes of the same log position are compared. A shard that is being written \
-        is asked again until its replicas are met at the same position. The nodes' admin addresses must be reachable from here. \
-        The exit code is 1 when replicas differ or some could not be compared.")]
+    /// Verify that the replicas of each shard hold the same data
+    ///
+    /// Each node hashes its replicas one at a time, and hashes taken at the same log index are compared. Shards
+    /// with writes in progress are retried. The nodes' admin addresses must be reachable from this machine.
+    ///
+    /// Exits with 1 if replicas differ or could not be compared.
     Check(CheckArgs),
     /// Spread replicas and leaders evenly over the nodes
     Rebalance(RebalanceArgs),
-    /// Begin no more moves of an operation; those that have begun are finished
+    /// Pause an operation. Moves in progress finish; no new ones start
     #[command(after_help = "Example:\n  borough cluster pause 7")]
     Pause(OperationArgs),
-    /// Go on with a paused operation
+    /// Resume a paused operation
     #[command(after_help = "Example:\n  borough cluster resume 7")]
     Resume(OperationArgs),
-    /// End an operation before its time: what is done stays, moves that have begun are taken back
+    /// Cancel an operation. Completed moves stay; moves in progress are rolled back
     #[command(after_help = "Example:\n  borough cluster cancel 7")]
     Cancel(OperationArgs),
-    /// Move everything off a node; refused at once when that could not end
+    /// Move all replicas off a node. Fails immediately if the other nodes cannot take them
     #[command(after_help = "Example:\n  borough cluster drain 4 --wait")]
     Drain(DrainArgs),
-    /// Make a draining or drained node a member again
+    /// Return a draining or drained node to service
     #[command(after_help = "Example:\n  borough cluster undrain 4")]
     Undrain(NodeArg),
-    /// Take a node out of the cluster for good; what it holds is moved off it first
+    /// Drain a node and remove it from the cluster permanently
     #[command(after_help = "Example:\n  borough cluster remove 4 --wait")]
     Remove(DrainArgs),
 }
@@ -178,7 +185,7 @@ pub enum ClusterCommand {
 pub struct CheckArgs {
     #[command(flatten)]
     pub target: Target,
-    /// For how long the replicas of a shard are asked again when they stand at different positions
+    /// Total time for retrying shards that the first pass could not compare
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     pub wait_seconds: u64,
 }
@@ -188,17 +195,17 @@ pub struct CheckArgs {
 pub struct RebalanceArgs {
     #[command(flatten)]
     pub target: Target,
-    /// Only show the moves, the bytes, and what each node holds before and after
+    /// Show the plan without moving anything
     #[arg(long)]
     pub plan: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, conflicts_with = "plan")]
     pub yes: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct OperationArgs {
-    /// Its id, as `cluster status` shows it
+    /// Operation id, as shown by `cluster status`
     pub operation: String,
     #[command(flatten)]
     pub target: Target,
@@ -206,7 +213,7 @@ pub struct OperationArgs {
 
 #[derive(Debug, Args)]
 pub struct NodeArg {
-    /// Its id, as `cluster status` shows it
+    /// Node id, as shown by `cluster status`
     pub node: u64,
     #[command(flatten)]
     pub target: Target,
@@ -214,11 +221,11 @@ pub struct NodeArg {
 
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Its id, as `cluster status` shows it
+    /// Node id, as shown by `cluster status`
     pub node: u64,
     #[command(flatten)]
     pub target: Target,
-    /// Wait until it is done, with a progress bar on a terminal
+    /// Wait for completion and show progress
     #[arg(long)]
     pub wait: bool,
 }
@@ -226,16 +233,16 @@ pub struct DrainArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough cluster init --node 10.0.0.1:7070 --shards 64")]
 pub struct InitArgs {
-    /// gRPC address of a node without data
+    /// gRPC address of an empty node
     #[arg(long, value_name = "ADDR")]
     pub node: String,
-    /// Into how many shards the hash space is cut [default: 32]
+    /// Number of shards [default: 32]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
-    /// How many replicas a shard gets once there are nodes enough [default: 3]
+    /// Replicas per shard, once there are enough nodes [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::REPLICAS_MAX)))]
     pub replicas: Option<u32>,
-    /// Succeed where there is a cluster with the given settings already
+    /// Succeed if a cluster with these settings already exists
     #[arg(long)]
     pub if_absent: bool,
 }
@@ -245,10 +252,10 @@ pub struct InitArgs {
 pub struct StatusArgs {
     #[command(flatten)]
     pub target: Target,
-    /// The status document as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Again every second, until interrupted
+    /// Refresh every second until interrupted
     #[arg(long)]
     pub watch: bool,
     /// List healthy shards too (piped output always does)
@@ -308,6 +315,31 @@ mod tests {
                 panic!("{example}: {error}");
             }
         });
+    }
+
+    #[test]
+    fn every_argument_is_described() {
+        each(&Cli::command(), &mut |command| {
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{} {}", command.get_name(), argument.get_id());
+            }
+        });
+    }
+
+    #[test]
+    fn the_example_for_set_is_valid_for_nodes_and_routers() {
+        for (name, required) in [("node", "--data-dir=d"), ("router", "--nodes=a:1")] {
+            let root = Cli::command();
+            let set = root.find_subcommand(name).unwrap().get_arguments().find(|arg| arg.get_id() == "set");
+            let help = set.unwrap().get_help().unwrap().to_string();
+            let line = ["borough", name, required, "--set", help.split('`').nth(1).unwrap()];
+            let error = match Cli::try_parse_from(line).unwrap().command {
+                Command::Node(args) => crate::service::node_config(&args).err(),
+                Command::Router(args) => crate::service::router_config(&args).err(),
+                other => panic!("{other:?}"),
+            };
+            assert!(error.is_none(), "{error:?}");
+        }
     }
 
     #[test]

@@ -38,14 +38,15 @@ async fn create(args: &InitArgs) -> Result<String> {
     };
     let call = async {
         let mut node =
-            ClusterClient::connect(url).await.with_context(|| format!("connect to {}", args.node))?;
+            ClusterClient::connect(url).await.with_context(|| format!("cannot connect to {}", args.node))?;
         match node.init(request).await {
             Ok(reply) => Ok(reply.into_inner().cluster_id),
             Err(status) if args.if_absent && status.code() == Code::AlreadyExists => {
-                let map =
-                    map(&mut node).await.with_context(|| format!("ask {} for its cluster", args.node))?;
+                let map = map(&mut node)
+                    .await
+                    .with_context(|| format!("cannot get the cluster map from {}", args.node))?;
                 check_agreement(args, &map)?;
-                say(&format!("cluster {} exists already: nothing was changed", map.cluster_id));
+                say(&format!("cluster {} already exists; nothing was changed", map.cluster_id));
                 Ok(map.cluster_id)
             }
             Err(status) if status.source().is_some() || status.code() == Code::Unimplemented => {
@@ -59,14 +60,14 @@ async fn create(args: &InitArgs) -> Result<String> {
         }
     };
     let created = tokio::time::timeout(INIT_TIMEOUT, call);
-    created.await.with_context(|| format!("no answer from {} within {INIT_TIMEOUT:?}", args.node))?
+    created.await.with_context(|| format!("no response from {} within {INIT_TIMEOUT:?}", args.node))?
 }
 
 /// The map of the cluster that the node belongs to, or is about to join: then it has none yet.
 async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
     let mut updates = node.watch(wire::WatchRequest::default()).await?.into_inner();
     loop {
-        let update = updates.message().await?.context("it stopped")?;
+        let update = updates.message().await?.context("the node closed the stream")?;
         if let Some(map) = update.full {
             return Ok(map);
         }
@@ -83,7 +84,7 @@ fn check_agreement(args: &InitArgs, map: &wire::ClusterMap) -> Result<()> {
     let differ: Vec<String> = differ.collect();
     ensure!(
         differ.is_empty(),
-        "cluster {} exists with other settings: {}; nothing was changed",
+        "cluster {} exists with different settings: {}; nothing was changed",
         map.cluster_id,
         differ.join(", ")
     );

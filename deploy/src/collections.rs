@@ -60,7 +60,7 @@ async fn create(args: &CreateArgs) -> Result<Collection> {
 /// Whether the collection is what was asked for. An option that was not given asks for nothing.
 fn check_agreement(args: &CreateArgs, found: &Collection) -> Result<()> {
     let name = &args.name;
-    ensure!(found.sort_key || !args.sort_key, "{name} exists without a sort key, and cannot get one");
+    ensure!(found.sort_key || !args.sort_key, "{name} exists without a sort key, and one cannot be added");
     let millis = |ttl: &Option<String>| ttl.as_deref().and_then(|ttl| parse_ttl(ttl).ok());
     let mut own = Vec::new();
     if args.default_ttl.is_some() && millis(&args.default_ttl) != millis(&found.default_ttl) {
@@ -70,11 +70,11 @@ fn check_agreement(args: &CreateArgs, found: &Collection) -> Result<()> {
         });
     }
     if args.require_preconditions && !found.require_preconditions {
-        own.push("it requires no preconditions".to_owned());
+        own.push("it does not require preconditions".to_owned());
     }
     ensure!(
         own.is_empty(),
-        "{name} exists with other options: {}; PUT /admin/v1/collections/{name} changes them",
+        "{name} exists with different options: {}; change them with PUT /admin/v1/collections/{name}",
         own.join(", ")
     );
     Ok(())

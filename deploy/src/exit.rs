@@ -84,6 +84,6 @@ pub fn print(text: &str) -> anyhow::Result<()> {
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
-        Err(error) => Err(anyhow::Error::new(error).context("write to stdout")),
+        Err(error) => Err(anyhow::Error::new(error).context("cannot write to stdout")),
     }
 }

@@ -60,14 +60,14 @@ fn start(cli: Cli) -> Result<(), Failure> {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
     }
     if batch && let Err(why) = scheduling::batch() {
-        tracing::warn!(%why, "threads are scheduled as by default");
+        tracing::warn!(%why, "cannot enable batch scheduling; using the default policy");
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.enable_all().build();
-    let runtime = runtime.map_err(|error| anyhow::Error::new(error).context("start the runtime"))?;
+    let runtime = runtime.map_err(|error| anyhow::Error::new(error).context("cannot start the runtime"))?;
     let done = runtime.block_on(async {
         let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };
         work.await

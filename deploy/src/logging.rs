@@ -26,7 +26,7 @@ pub fn init(args: &LogArgs, default_filter: &str) -> Result<(), Failure> {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
         LogFormat::Text => builder.with_ansi(colour()).try_init(),
     };
-    set.map_err(|error| Failure::Failed(anyhow::anyhow!("set up logging: {error}")))
+    set.map_err(|error| Failure::Failed(anyhow::anyhow!("cannot set up logging: {error}")))
 }
 
 /// Colour on a terminal, unless `NO_COLOR` is set (no-color.org).

@@ -42,12 +42,12 @@ pub async fn rebalance(args: RebalanceArgs) -> Result<()> {
     if !args.yes {
         print(&show(&plan))?;
         if !agreed()? {
-            bail!("nothing was done");
+            bail!("cancelled; nothing was moved");
         }
     }
     let started = admin.rebalance().await?;
     if started.state == "paused" {
-        bail!("operation {0} is paused: `borough cluster resume {0}` goes on with it", started.id);
+        bail!("operation {0} is paused; resume it with `borough cluster resume {0}`", started.id);
     }
     watch(&admin, started).await
 }
@@ -55,7 +55,7 @@ pub async fn rebalance(args: RebalanceArgs) -> Result<()> {
 /// Asks on the terminal; where there is none, `--yes` has to say it.
 fn agreed() -> Result<bool> {
     if !std::io::stdin().is_terminal() {
-        bail!("nobody can be asked here: --yes starts the rebalance, --plan only shows it");
+        bail!("cannot ask for confirmation without a terminal; pass --yes to rebalance or --plan to preview");
     }
     Ok(confirm("Move these replicas?")?)
 }
@@ -176,7 +176,11 @@ async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
     }
     bar.finish_and_clear();
     told(&operation)?;
-    if operation.state == "done" { Ok(()) } else { bail!("operation {id} was {}", operation.state) }
+    if operation.state == "done" {
+        Ok(())
+    } else {
+        bail!("operation {id} did not complete: {}", operation.state)
+    }
 }
 
 /// Why a plan has nothing to do: what is under way counts as done in it, and what has no place to go is not in it.

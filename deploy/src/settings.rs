@@ -113,8 +113,8 @@ pub struct ConfigError {
 
 fn list(service: &str, faults: &[Fault]) -> String {
     let mut text = match faults.len() {
-        1 => format!("borough {service}: the configuration has a fault:"),
-        count => format!("borough {service}: the configuration has {count} faults:"),
+        1 => format!("borough {service}: the configuration has an error:"),
+        count => format!("borough {service}: the configuration has {count} errors:"),
     };
     for fault in faults {
         text.push_str("\n  ");
@@ -171,7 +171,7 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
             faults.push(Fault {
                 key: error.path.join("."),
                 what: error.kind.to_string(),
-                origin: "all sources together".to_owned(),
+                origin: "the combined settings".to_owned(),
             });
             return Err(ConfigError { service: T::SERVICE, faults });
         }
@@ -234,7 +234,7 @@ fn read_file(path: &Path, defaults: &Dict, leaves: &mut Vec<Leaf>, faults: &mut 
     };
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
-        Err(error) => return refuse(format!("not TOML: {}", error.to_string().trim_end())),
+        Err(error) => return refuse(format!("invalid TOML: {}", error.to_string().trim_end())),
     };
     match Value::serialize(table).ok().and_then(Value::into_dict) {
         Some(dict) => flatten("", dict, defaults, &origin, leaves),
@@ -327,7 +327,7 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
 
 fn describe(kind: &Kind) -> String {
     match kind {
-        Kind::UnknownField(_, known) => format!("unknown setting; known here: {}", known.join(", ")),
+        Kind::UnknownField(_, known) => format!("unknown setting; expected one of: {}", known.join(", ")),
         kind => kind.to_string(),
     }
 }

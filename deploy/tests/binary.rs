@@ -26,7 +26,7 @@ fn bad_configuration_lists_all_faults_and_exits_with_78() {
     );
     let text = stderr(&output);
     assert_eq!(output.status.code(), Some(78), "{text}");
-    for part in ["5 faults", "data-dir", "listen", "--listen", "raft.heartbeat", "nosuch", "BOROUGH_ENGINE"] {
+    for part in ["5 errors", "data-dir", "listen", "--listen", "raft.heartbeat", "nosuch", "BOROUGH_ENGINE"] {
         assert!(text.contains(part), "{part} in {text}");
     }
     let output = borough(&["router", "--set", "nosuch=1"], &[]);

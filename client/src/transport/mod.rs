@@ -45,9 +45,11 @@ impl Key {
         check_id(operation, &self.id)?;
         let refused = |detail: String| Err(Error::refused(operation, ProblemType::BadId, detail));
         match &self.sort {
-            Some(sort) if sort.is_empty() || sort.len() > limits::SORT_BYTES_MAX => {
-                refused(format!("a sort key has 1 to {} bytes, not {}", limits::SORT_BYTES_MAX, sort.len()))
-            }
+            Some(sort) if sort.is_empty() || sort.len() > limits::SORT_BYTES_MAX => refused(format!(
+                "a sort key must have 1 to {} bytes, not {}",
+                limits::SORT_BYTES_MAX,
+                sort.len()
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -56,7 +58,7 @@ impl Key {
 /// An id has 1 to 256 bytes.
 pub(crate) fn check_id(operation: &str, id: &str) -> Result<()> {
     if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
-        let detail = format!("an id has 1 to {} bytes, not {}", limits::ID_BYTES_MAX, id.len());
+        let detail = format!("an id must have 1 to {} bytes, not {}", limits::ID_BYTES_MAX, id.len());
         return Err(Error::refused(operation, ProblemType::BadId, detail));
     }
     Ok(())
@@ -67,7 +69,8 @@ pub(crate) fn check_collection(operation: &str, name: &str) -> Result<()> {
     if http_api::valid_collection_name(name) {
         return Ok(());
     }
-    let detail = format!("{name:?} cannot be the name of a collection");
+    let detail =
+        format!("{name:?} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter");
     Err(Error::refused(operation, ProblemType::BadRequest, detail))
 }
 
@@ -227,6 +230,6 @@ fn check_reply(call: &Call, asked: usize, reply: BatchReply) -> Result<BatchRepl
     if reply.items.len() == asked {
         return Ok(reply);
     }
-    let source = serde::de::Error::custom(format_args!("{} items for {asked} asked", reply.items.len()));
+    let source = serde::de::Error::custom(format_args!("expected {asked} items, got {}", reply.items.len()));
     Err(Error::decode::<BatchReply>(&call.operation, borough_proto::error::Outcome::Unknown, source))
 }

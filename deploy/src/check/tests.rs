@@ -113,7 +113,7 @@ async fn replicas_are_asked_again_until_they_stand_at_one_index() {
 async fn a_difference_and_a_replica_that_never_gets_there_fail_the_command() {
     let error =
         checked(vec![vec![hash(5, "a")], vec![hash(5, "a")], vec![hash(5, "b")]], 0).await.unwrap_err();
-    assert!(error.to_string().contains("replicas differ that should be the same: 4"), "{error}");
+    assert!(error.to_string().contains("replicas differ in shards: 4"), "{error}");
     let error = checked(vec![vec![hash(5, "a")], vec![hash(6, "a")]], 0).await.unwrap_err();
     assert!(error.to_string().contains("not compared: 4"), "{error}");
     let error = checked(vec![], 0).await.unwrap_err();

@@ -16,13 +16,13 @@ const THREADS_MAX: u64 = 256;
 pub struct BenchArgs {
     #[command(flatten)]
     pub load: Options,
-    /// The collection, made when it is missing; what is written stays there
+    /// Collection to use; created if missing and kept afterwards
     #[arg(long, default_value = "bench", value_name = "NAME", conflicts_with = "requests")]
     pub collection: String,
-    /// Put the load on another service than Borough, whose requests this JSON file describes by kind
+    /// JSON file of request templates, to benchmark another service
     #[arg(long, value_name = "FILE")]
     pub requests: Option<PathBuf>,
-    /// The router; several share the connections
+    /// Router URLs, http:// or https://; connections are spread over them
     #[arg(
         long,
         env = "BOROUGH_ROUTER",
@@ -31,16 +31,17 @@ pub struct BenchArgs {
         value_delimiter = ','
     )]
     pub router: Vec<String>,
-    /// Where the cluster asks for one; best left in the environment, as everybody on this machine sees arguments
+    /// Bearer token, if the cluster requires one. Prefer BOROUGH_TOKEN: other users can see command-line
+    /// arguments
     #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub token: Option<Secret>,
     /// PEM file of CA certificates for https:// (default: system roots)
     #[arg(long, env = "BOROUGH_CA", value_name = "FILE")]
     pub ca: Option<OsString>,
-    /// Threads that send; more than one takes processor time from servers on this machine
+    /// Client threads; they compete for CPU with servers on this machine
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=THREADS_MAX))]
     pub threads: usize,
-    /// One JSON document instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     pub json: bool,
 }

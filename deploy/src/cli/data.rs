@@ -10,29 +10,29 @@ use super::Target;
 
 #[derive(Debug, Subcommand)]
 pub enum CollectionCommand {
-    /// Create a collection; an existing one is left as it is when the options agree
-    #[command(
-        long_about = "Create a collection; an existing one is left as it is when the options agree\n\n\
-        Options that are not given agree with everything. When others do not, the exit code is 1 and nothing is changed: \
-        `PUT /admin/v1/collections/NAME` sets all options of a collection that exists."
-    )]
+    /// Create a collection unless it exists
+    ///
+    /// An existing collection is never changed. The command fails if it differs from the options you give.
+    /// To change its options, use `PUT /admin/v1/collections/NAME`.
     Create(CreateArgs),
-    /// All collections
+    /// List collections
     #[command(after_help = "Example:\n  borough collection list")]
     List {
         #[command(flatten)]
         target: Target,
     },
-    /// One collection
+    /// Show a collection's options
     #[command(after_help = "Example:\n  borough collection get posts")]
     Get {
+        /// Collection name
         name: String,
         #[command(flatten)]
         target: Target,
     },
-    /// Delete a collection with all its documents
+    /// Delete a collection and all its documents; asks first on a terminal
     #[command(after_help = "Example:\n  borough collection delete posts")]
     Delete {
+        /// Collection name
         name: String,
         /// Do not ask for confirmation
         #[arg(long, short)]
@@ -43,16 +43,17 @@ pub enum CollectionCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough collection create sessions --default-ttl 3600s")]
+#[command(after_help = "Example:\n  borough collection create sessions --default-ttl 1h")]
 pub struct CreateArgs {
+    /// Collection name: a lowercase letter, then a-z, 0-9, _ or -
     pub name: String,
-    /// Items are keyed by id and sort, and lie sorted, as text, in the partition of their id
+    /// Store many items per id, ordered by a text sort key
     #[arg(long)]
     pub sort_key: bool,
-    /// Time to live of documents written without one, in seconds
+    /// Time to live for documents written without one: 60 (seconds), 10m, 1h, 7d
     #[arg(long, value_name = "TTL", value_parser = ttl)]
     pub default_ttl: Option<String>,
-    /// Refuse writes that say nothing about what they expect to find
+    /// Require a precondition (If-Match or If-None-Match) on every write
     #[arg(long)]
     pub require_preconditions: bool,
     #[command(flatten)]
@@ -62,10 +63,12 @@ pub struct CreateArgs {
 /// Which document.
 #[derive(Debug, Clone, Args)]
 pub struct Key {
+    /// Collection name
     pub collection: String,
+    /// Document id
     #[arg(allow_hyphen_values = true)]
     pub id: String,
-    /// The item, in a sorted collection
+    /// Sort key (sorted collections only)
     #[arg(long, allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -73,10 +76,10 @@ pub struct Key {
 /// What a write may expect and say.
 #[derive(Debug, Clone, Args)]
 pub struct WriteArgs {
-    /// Only when the document is at this version
+    /// Write only if the document has this ETag
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     pub if_match: Option<String>,
-    /// A repeat with the same key and document gets the first outcome and changes nothing
+    /// Idempotency key. A retry with the same key returns the first result
     #[arg(long, value_name = "KEY")]
     pub idempotency_key: Option<String>,
 }
@@ -95,14 +98,14 @@ pub struct GetArgs {
 pub struct PutArgs {
     #[command(flatten)]
     pub key: Key,
-    /// JSON, or `-` for stdin, or `@FILE`
+    /// A JSON object, `@FILE`, or `-` for stdin
     pub document: String,
     #[command(flatten)]
     pub write: WriteArgs,
-    /// Only when there is no such document
+    /// Write only if the document does not exist
     #[arg(long, conflicts_with = "if_match")]
     pub if_absent: bool,
-    /// Time to live, in seconds
+    /// Time to live: 60 (seconds), 10m, 1h, 7d
     #[arg(long, value_parser = ttl)]
     pub ttl: Option<String>,
     #[command(flatten)]
@@ -114,11 +117,11 @@ pub struct PutArgs {
 pub struct PatchArgs {
     #[command(flatten)]
     pub key: Key,
-    /// A merge patch (RFC 7396), or `-` for stdin, or `@FILE`
+    /// A JSON merge patch (RFC 7396), `@FILE`, or `-` for stdin
     pub merge: String,
     #[command(flatten)]
     pub write: WriteArgs,
-    /// Time to live from now on, in seconds; without it the document expires as before, or not at all
+    /// New time to live: 60 (seconds), 10m, 1h, 7d (default: keep the current expiry)
     #[arg(long, value_parser = ttl)]
     pub ttl: Option<String>,
     #[command(flatten)]
@@ -139,20 +142,21 @@ pub struct DeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough list posts --partition 1 --reverse --limit 10")]
 pub struct ListArgs {
+    /// Collection name
     pub collection: String,
-    /// Only the items of this id, in order (sorted collections)
+    /// List the items with this id, in order (sorted collections only)
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub partition: Option<String>,
-    /// From this sort key on
+    /// Start at this sort key
     #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
     pub start: Option<String>,
-    /// Up to this sort key, exclusive
+    /// Stop before this sort key
     #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
     pub end: Option<String>,
-    /// Last first
+    /// List in descending order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
-    /// At most so many documents; all without it
+    /// Maximum number of documents (default: all)
     #[arg(long)]
     pub limit: Option<u64>,
     #[command(flatten)]
@@ -162,6 +166,7 @@ pub struct ListArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  borough import posts posts.ndjson --id userId --sort id")]
 pub struct ImportArgs {
+    /// Collection name
     pub collection: String,
     /// One JSON object a line; `-` for stdin (not resumable)
     pub file: PathBuf,
@@ -191,6 +196,7 @@ pub struct ImportArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough export posts > posts.ndjson")]
 pub struct ExportArgs {
+    /// Collection name
     pub collection: String,
     /// Only the items of this id (sorted collections)
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
@@ -222,7 +228,7 @@ fn etag(text: &str) -> Result<String, String> {
     let quoted = if text.starts_with('"') { text.to_owned() } else { format!("\"{text}\"") };
     match borough_proto::document::parse_etag(&quoted) {
         Some(_) => Ok(quoted),
-        None => Err("not an entity tag, such as \"1a2b\"".to_owned()),
+        None => Err("expected an ETag such as \"1a2b\"".to_owned()),
     }
 }
 

@@ -9,25 +9,25 @@ use crate::settings::{Flag, FlagValue};
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  borough dev --nodes 3 --port 8080 --fresh")]
 pub struct DevArgs {
-    /// How many nodes; those that the directory has already are all started
+    /// Number of nodes; nodes already in the directory always start
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub nodes: u16,
-    /// Where the nodes keep their data and logs
+    /// Directory for data and logs
     #[arg(long, default_value = "./borough-dev", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Port of the router on 127.0.0.1; 0 picks one
+    /// Router port on 127.0.0.1; 0 picks a free one
     #[arg(long, default_value_t = 8080)]
     pub port: u16,
-    /// Delete what an earlier run left
+    /// Delete the data of earlier runs
     #[arg(long)]
     pub fresh: bool,
-    /// Start a child again when it ends
+    /// Restart a node or router that exits
     #[arg(long)]
     pub restart: bool,
     /// Storage engine, `sled` or `fjall`
     #[arg(long, env = "BOROUGH_ENGINE", value_parser = ["sled", "fjall"])]
     pub engine: Option<String>,
-    /// Into how many shards a new cluster is cut
+    /// Number of shards in a new cluster
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: u32,
 }
@@ -37,22 +37,22 @@ pub struct DevArgs {
     after_help = "Example:\n  borough node --data-dir /var/lib/borough --join 10.0.0.1:7070,10.0.0.2:7070"
 )]
 pub struct NodeArgs {
-    /// Belongs to one node of one cluster
+    /// Data directory; each node needs its own
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// gRPC: data, Raft, cluster
+    /// HOST:PORT for gRPC from routers and other nodes [default: 127.0.0.1:7070]
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
-    /// HTTP: /livez, /readyz, /metrics
+    /// HOST:PORT for /livez, /readyz and /metrics [default: 127.0.0.1:7071]
     #[arg(long, value_name = "ADDR")]
     pub admin_listen: Option<String>,
-    /// The gRPC address that others use
+    /// gRPC address that routers and other nodes connect to (default: the bound address)
     #[arg(long, value_name = "ADDR")]
     pub advertise: Option<String>,
-    /// Replicas of a shard are spread over zones
+    /// Failure zone of this node; a shard's replicas are spread over zones
     #[arg(long)]
     pub zone: Option<String>,
-    /// gRPC addresses of nodes of the cluster; without it the node waits for `cluster init`
+    /// gRPC addresses of cluster nodes, comma-separated. Without it, the node waits for `cluster init`
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub join: Vec<String>,
     /// Storage engine, `sled` or `fjall`
@@ -70,10 +70,10 @@ pub struct NodeArgs {
     after_help = "Example:\n  borough router --listen 0.0.0.0:8080 --nodes 10.0.0.1:7070,10.0.0.2:7070"
 )]
 pub struct RouterArgs {
-    /// HTTP: the REST API, /livez, /readyz, /metrics
+    /// HOST:PORT for the API, /livez, /readyz and /metrics [default: 127.0.0.1:8080]
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
-    /// gRPC addresses of some nodes; the others are found through them
+    /// gRPC addresses of one or more nodes, comma-separated; the rest are discovered
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub nodes: Vec<String>,
     #[command(flatten)]
@@ -83,13 +83,13 @@ pub struct RouterArgs {
 /// What a node and a router share.
 #[derive(Debug, Clone, Args)]
 pub struct ServiceArgs {
-    /// Settings as TOML
+    /// TOML configuration file
     #[arg(long, env = "BOROUGH_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Any setting of the file, for example `raft.heartbeat=250ms`
+    /// Override any setting, for example `limits.requests-max=5000`
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Be killed when the process with this id ends, which must be the parent
+    /// Exit when this parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     pub die_with_parent: Option<u32>,
 }

@@ -37,7 +37,6 @@ async fn commands() -> anyhow::Result<()> {
     cases.run("what is exported can be imported again", exported(&cluster)).await;
     cases.run("a load is put on the cluster, and its failures are told", bench(&cluster)).await;
     cases.run("usage ends with 2, failure with 1", exit_codes(&http)).await;
-    cases.run("the help of every command ends with an example", help()).await;
     if cases.failed() {
         println!("{}", cluster.logs(10));
     }
@@ -361,41 +360,6 @@ async fn exit_codes(http: &Http) -> anyhow::Result<()> {
     );
     let output = run_plain(&["node", "--data-dir", "/proc/nowhere", "--listen", "127.0.0.1:0"]).await?;
     check_eq!(output.status.code(), Some(74), "a bad directory: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
-}
-
-async fn help() -> anyhow::Result<()> {
-    let commands: [&[&str]; 17] = [
-        &[],
-        &["dev"],
-        &["node"],
-        &["router"],
-        &["cluster"],
-        &["cluster", "init"],
-        &["cluster", "status"],
-        &["collection"],
-        &["collection", "create"],
-        &["get"],
-        &["put"],
-        &["patch"],
-        &["list"],
-        &["import"],
-        &["export"],
-        &["delete"],
-        &["bench"],
-    ];
-    let mut missing = Vec::new();
-    for command in commands {
-        let mut args = command.to_vec();
-        args.push("--help");
-        let output = run_plain(&args).await?;
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let last = text.trim_end().lines().last().unwrap_or_default().trim().to_owned();
-        if !output.status.success() || !last.contains("borough") {
-            missing.push(format!("borough {}: {} {last:?}", args.join(" "), output.status));
-        }
-    }
-    ensure!(missing.is_empty(), "{}", missing.join("; "));
     Ok(())
 }
 

@@ -234,7 +234,12 @@ fn transact_op(collection: &wire::CollectionInfo, id: &str, op: TransactOp) -> R
                 ttl_ms: None,
             });
         }
-        _ => return Err(Refused::new(ProblemType::BadRequest, "one of put, patch, delete or check")),
+        _ => {
+            return Err(Refused::new(
+                ProblemType::BadRequest,
+                "expected exactly one of put, patch, delete or check",
+            ));
+        }
     };
     ops::op(collection, id, sort.as_deref(), &action, &rule)
 }

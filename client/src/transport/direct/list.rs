@@ -64,7 +64,7 @@ impl Direct {
         if limit == 0 || limit > limits::PAGE_SIZE_MAX {
             return bad(
                 ProblemType::BadParameter,
-                format!("a page has 1 to {} items", limits::PAGE_SIZE_MAX),
+                format!("the page size must be between 1 and {}", limits::PAGE_SIZE_MAX),
             );
         }
         if query.partition.is_none() && (query.start.is_some() || query.end.is_some() || query.reverse) {
@@ -77,7 +77,7 @@ impl Direct {
                 None => {
                     return bad(
                         ProblemType::BadPageToken,
-                        format!("{token:?} is no page token of a direct client"),
+                        format!("{token:?} is not a valid page token in direct mode"),
                     );
                 }
             },

@@ -85,7 +85,7 @@ impl Direct {
     async fn way<'a>(&'a self, call: &'a Call) -> Result<Way<'a>> {
         let (forwarder, until) = (self.forwarder(), Instant::now() + call.deadline);
         if !forwarder.watch().reached(1, until).await {
-            let detail = format!("no cluster map from {} in time", self.seeds.join(", "));
+            let detail = format!("timed out waiting for the cluster map from {}", self.seeds.join(", "));
             return Err(Error::refused(&call.operation, ProblemType::Unavailable, detail));
         }
         Ok(Way { call, forwarder, map: forwarder.watch().map(), until })
@@ -202,7 +202,7 @@ impl Way<'_> {
             return Err(Error::refused(operation, ProblemType::CollectionNotFound, detail));
         };
         if info.sort_key != sorted {
-            let detail = if info.sort_key { "is sorted: name a sort key" } else { "has no sort keys" };
+            let detail = if info.sort_key { "is sorted and needs a sort key" } else { "is not sorted" };
             return Err(Error::refused(
                 operation,
                 ProblemType::BadRequest,
@@ -291,7 +291,8 @@ impl Way<'_> {
 
     /// A node answered something else than was asked.
     fn misanswered(&self) -> Error {
-        let refused = ops::Refused::new(ProblemType::Internal, "the node's answer does not fit the request");
+        let refused =
+            ops::Refused::new(ProblemType::Internal, "the node's response does not match the request");
         refused.with_outcome(Outcome::Unknown).of(self.call)
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn op(
 ) -> Result<wire::Op, Refused> {
     use wire::op::Action as Wire;
     if rule.condition == Condition::None && collection.require_preconditions {
-        let detail = format!("the collection {:?} takes writes with a precondition only", collection.name);
+        let detail = format!("the collection {:?} requires a precondition on every write", collection.name);
         return Err(Refused::new(ProblemType::PreconditionRequired, detail));
     }
     let (wire, ttl_default) = match action {
@@ -93,8 +93,7 @@ pub(super) fn op(
 fn ttl_ms(ttl: Duration) -> Result<u64, Refused> {
     let ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     if ms == 0 || ttl > limits::TTL_MAX {
-        let detail =
-            format!("a time to live of {ttl:?} is not at least 1ms and at most {:?}", limits::TTL_MAX);
+        let detail = format!("the time to live must be between 1ms and {:?}, not {ttl:?}", limits::TTL_MAX);
         return Err(Refused::new(ProblemType::BadParameter, detail));
     }
     Ok(ms)
@@ -188,11 +187,12 @@ fn refused(reply: &wire::OpReply) -> Refused {
         Status::TooLarge => (Kind::TooLarge, "the merged document would be too large"),
         Status::InvalidMerge => (Kind::InvalidMerge, "the patch cannot be applied to the document"),
         Status::Created | Status::Replaced | Status::Merged | Status::Deleted | Status::Checked => {
-            return Refused::new(Kind::Internal, "a success among failures").with_outcome(Outcome::Applied);
+            return Refused::new(Kind::Internal, "a successful write was reported as a failure")
+                .with_outcome(Outcome::Applied);
         }
         // A newer node's status is no failure that this build understands.
         Status::Unspecified => {
-            return Refused::new(Kind::Internal, "the node answered a status of a newer build")
+            return Refused::new(Kind::Internal, "the node returned an unknown status; upgrade the client")
                 .with_outcome(Outcome::Unknown);
         }
     };

@@ -41,7 +41,7 @@ fn encoded(text: &str) -> impl std::fmt::Display + '_ {
 /// One path segment. `.` and `..` are refused: every URL parser takes them, encoded or not, for steps of the path.
 fn segment(operation: &str, text: &str) -> Result<String> {
     if text == "." || text == ".." {
-        let detail = format!("{text:?} cannot be named in a URL; batch_get and batch_write can");
+        let detail = format!("{text:?} cannot be a URL path segment; use batch_get or batch_write");
         return Err(Error::refused(operation, ProblemType::BadId, detail));
     }
     Ok(encoded(text).to_string())
@@ -201,7 +201,7 @@ fn decoded<T: DeserializeOwned>(call: &Call, answer: &Answer, outcome: Outcome) 
 }
 
 fn missing(call: &Call, name: &str, outcome: Outcome) -> Error {
-    let source = serde::de::Error::custom(format_args!("the answer has no {name}"));
+    let source = serde::de::Error::custom(format_args!("the response has no {name} header"));
     Error::decode::<Answer>(&call.operation, outcome, source)
 }
 
