@@ -24,6 +24,7 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             () = node.stop.cancelled() => return Ok(()),
         }
         check_disk(&node);
+        crate::clock::monitor();
         if let Some((group, failure)) = node.groups.failure() {
             if node.stop.is_cancelled() {
                 return Ok(());

@@ -1,17 +1,19 @@
 //! Binds the gRPC and admin ports and serves them.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::limits::MESSAGE_BYTES_MAX;
+use borough_proto::listen::Listener;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
 use futures::Stream;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::TcpStream;
 use tonic::transport::server::Connected;
 
 use super::RunError;
@@ -31,21 +33,41 @@ fn metrics() -> PrometheusHandle {
     let metrics = PrometheusBuilder::new().build_recorder();
     let handle = metrics.handle();
     let _ = ::metrics::set_global_recorder(metrics);
+    // A counter that first appears with its first event hides that event from `rate()`.
+    for name in ["borough_swept_documents_total", "borough_idempotency_evicted_total"] {
+        ::metrics::counter!(name).increment(0);
+    }
+    for way in ["log", "snapshot"] {
+        ::metrics::counter!(crate::raft::snapshot::MOVED_BYTES, "way" => way).increment(0);
+    }
     handle
+}
+
+struct AdminListener(Listener);
+
+impl axum::serve::Listener for AdminListener {
+    type Io = TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+        self.0.accept().await
+    }
+
+    fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        Ok(self.0.local_addr())
+    }
 }
 
 /// Binds the addresses, opens the stored replicas, and serves.
 pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
-    let bind = |addr: std::net::SocketAddr| async move {
-        TcpListener::bind(addr).await.map_err(|source| RunError::Listen { addr: addr.to_string(), source })
+    let bind = |addr: SocketAddr| {
+        Listener::bind(addr).map_err(|source| RunError::Listen { addr: addr.to_string(), source })
     };
     // Bound before the groups open, so that peers find a port; served only after, so that nobody is told
     // that a replica is not here while it is being opened.
-    let listener = bind(node.config.listen).await?;
-    let admin_listener = bind(node.config.admin_listen).await?;
-    let local =
-        |listener: &TcpListener| listener.local_addr().map_err(|error| RunError::Failed(error.to_string()));
-    let (addr, admin_addr) = (local(&listener)?, local(&admin_listener)?);
+    let listener = bind(node.config.listen)?;
+    let admin_listener = bind(node.config.admin_listen)?;
+    let (addr, admin_addr) = (listener.local_addr(), admin_listener.local_addr());
     let advertise = &node.config.advertise;
     let advertised = Advertised {
         addr: if advertise.is_empty() { addr.to_string() } else { advertise.clone() },
@@ -57,15 +79,14 @@ pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
         Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
     node.dir.keep_runtime(&runtime)?;
     tracing::info!(%addr, admin = %admin_addr, "listening");
-    let admin = axum::serve(admin_listener, admin::routes(Arc::clone(node), metrics()))
+    let admin = axum::serve(AdminListener(admin_listener), admin::routes(Arc::clone(node), metrics()))
         .with_graceful_shutdown(node.stop.clone().cancelled_owned());
     node.tasks.spawn(async move {
         if let Err(error) = admin.await {
             tracing::error!(%error, "the admin server failed");
         }
     });
-    let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
-    Ok(Box::pin(grpc(node, incoming)))
+    Ok(Box::pin(grpc(node, listener.incoming())))
 }
 
 pub(super) fn grpc<I, S>(
@@ -90,6 +111,8 @@ where
         .initial_connection_window_size(16 << 20)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        // By default, 20 calls that time out while this node is stalled would close the connection.
+        .http2_max_pending_accept_reset_streams(Some(node.config.limits.requests_max))
         .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
         .add_service(data)
         .add_service(raft)

@@ -54,7 +54,7 @@ const LET_GO_MAX: Duration = Duration::from_secs(10);
 const FULL: &str = "the disk is full";
 
 /// Counts the bytes of data that this node has sent to new replicas.
-pub(super) const MOVED_BYTES: &str = "borough_moved_bytes_total";
+pub const MOVED_BYTES: &str = "borough_moved_bytes_total";
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]

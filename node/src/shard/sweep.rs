@@ -20,7 +20,6 @@ const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
 pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
-    clock::monitor();
     let deleted: Arc<[_]> = deleted_collections(map).into();
     let mut turns = VecDeque::from(shards);
     let (mut first_turns, until) = (turns.len(), Instant::now() + AGAIN_MAX);
