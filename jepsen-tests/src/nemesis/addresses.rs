@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::ProductFailure;
 use super::field::Field;
-use super::processes::{launch, restart_router};
+use super::processes::{launch, launch_router};
 use super::recovery::WriteCheck;
 use crate::wait::until;
 
@@ -31,8 +31,12 @@ pub async fn change(field: &Field<'_>, fault: usize, rng: &mut StdRng) -> anyhow
         try_join_all(nodes.iter().map(|&at| launch(field, at))).await?;
         // As long as one address is unchanged, routers must follow without help.
         if count == members.len() {
+            // A graceful stop would wait for requests to the old addresses to time out.
+            field.with(|cluster| {
+                cluster.routers_mut().filter(|router| router.running()).try_for_each(|router| router.kill())
+            })?;
             let routers = 0..field.with(|cluster| cluster.routers().count());
-            try_join_all(routers.map(|at| restart_router(field, at, None))).await?;
+            try_join_all(routers.map(|at| launch_router(field, at))).await?;
         }
         let names: Vec<String> = nodes.iter().map(|&at| field.name(at)).collect();
         let resumed =

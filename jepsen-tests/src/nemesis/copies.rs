@@ -32,27 +32,29 @@ pub async fn start_copies(field: &Field<'_>, fault: usize, rng: &mut StdRng) -> 
     let at = *all.choose(rng).context("no node is running")?;
 
     let snapshot = copy(field, at, &format!("snapshot-{fault}")).await?;
-    expect_refusal(snapshot, &[ALREADY_RUNNING]).await.context("a snapshot beside the running node")?;
+    expect_refusal(field, snapshot, &[ALREADY_RUNNING])
+        .await
+        .context("a snapshot beside the running node")?;
 
     let suffix = format!("staging-{fault}");
     let mut staging = try_join_all(all.iter().map(|&at| copy(field, at, &suffix))).await?;
     let seeds: Vec<String> = staging.iter().map(|node| node.addr.clone()).collect();
     staging.iter_mut().for_each(|node| node.seeds.clone_from(&seeds));
-    let refusals = staging.into_iter().map(|node| expect_refusal(node, &[ALREADY_RUNNING]));
+    let refusals = staging.into_iter().map(|node| expect_refusal(field, node, &[ALREADY_RUNNING]));
     try_join_all(refusals).await.context("snapshots of all nodes as a second cluster")?;
 
     kill(field, &[at])?;
     let backup = copy(field, at, &format!("backup-{fault}")).await?;
     let mut restored = copy(field, at, &format!("restored-{fault}")).await?;
     restart(field, at).await?;
-    expect_refusal(backup, &[ALREADY_RUNNING, OUTDATED])
+    expect_refusal(field, backup, &[ALREADY_RUNNING, OUTDATED])
         .await
         .context("a backup beside the restarted node")?;
 
     kill(field, &[at])?;
     (restored.port, restored.addr) =
         with_node(field, at, |node| Ok((Port::fixed(node.port.number()), node.addr.clone())))?;
-    expect_refusal(restored, &[OUTDATED]).await.context("an outdated backup in place of the node")?;
+    expect_refusal(field, restored, &[OUTDATED]).await.context("an outdated backup in place of the node")?;
     restart(field, at).await?;
     Ok(json!(field.name(at)))
 }
@@ -109,10 +111,14 @@ async fn restart(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
 }
 
 /// Starts a copy, which must exit with code 74 and give one of `reasons`.
-async fn expect_refusal(mut copy: Node, reasons: &[&str]) -> anyhow::Result<()> {
+async fn expect_refusal(field: &Field<'_>, mut copy: Node, reasons: &[&str]) -> anyhow::Result<()> {
     copy.spawn()?;
+    let addr = copy.addr.clone();
     let process = copy.process()?;
-    let ended = process.wait_end(EXIT_LIMIT).await;
+    let ended = tokio::select! {
+        ended = process.wait_end(EXIT_LIMIT) => ended,
+        () = admitted(field, &addr) => Err(anyhow::anyhow!("it replaced the live node in the cluster map")),
+    };
     let (log, tail) = (process.stderr(), process.log_tail(10));
     let outcome = match ended {
         Ok(status) if status.code() == Some(REFUSED) && reasons.iter().any(|reason| log.contains(reason)) => {
@@ -122,4 +128,14 @@ async fn expect_refusal(mut copy: Node, reasons: &[&str]) -> anyhow::Result<()> 
         Err(error) => format!("{error:#}"),
     };
     Err(ProductFailure(format!("the copy was not refused: {outcome}\n{tail}")).into())
+}
+
+/// Returns once the cluster lists `addr` although no genuine node has that address.
+async fn admitted(field: &Field<'_>, addr: &str) {
+    let genuine = field.with(|cluster| cluster.seeds()).iter().any(|seed| seed == addr);
+    while genuine
+        || !field.status().await.is_ok_and(|status| status.nodes.iter().any(|node| node.addr == addr))
+    {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
