@@ -11,8 +11,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use borough_client::Client;
 use borough_proto::http_api::ClusterStatus;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 mod layout;
@@ -27,6 +25,7 @@ pub use port::Port;
 pub use server::{Role, Server};
 pub use startup::start_servers;
 
+use crate::plain_http::Http;
 use crate::process::Launch;
 
 /// Limit for one request to the router.
@@ -227,18 +226,6 @@ impl LocalCluster {
         Ok(self.client.admin().status().await?)
     }
 
-    /// Whether the router's `/readyz` returns 200.
-    async fn router_ready(&self) -> bool {
-        let request = async {
-            let mut stream = TcpStream::connect(&self.router.addr).await?;
-            stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
-            let mut response = Vec::new();
-            stream.read_to_end(&mut response).await?;
-            std::io::Result::Ok(response.starts_with(b"HTTP/1.1 200"))
-        };
-        matches!(tokio::time::timeout(REQUEST_TIMEOUT, request).await, Ok(Ok(true)))
-    }
-
     /// Waits until the router is ready and every shard has a leader and as many voters as the replication factor and
     /// the number of nodes allow.
     ///
@@ -257,8 +244,9 @@ impl LocalCluster {
     pub(crate) async fn missing(&mut self) -> Result<Option<String>> {
         self.take_removed();
         self.servers().try_for_each(Server::check_startup)?;
-        if !self.router_ready().await {
-            return Ok(Some("the router is not ready".to_owned()));
+        let url = format!("{}/readyz", self.router_url());
+        if let Err(error) = Http::new().get(&url, REQUEST_TIMEOUT).await {
+            return Ok(Some(format!("the router is not ready: {error:#}")));
         }
         Ok(match self.status().await {
             Ok(status) => unready(&status, self.nodes.len()),
