@@ -20,6 +20,10 @@ use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Step};
 
 const TICK: Duration = Duration::from_millis(200);
+/// The tick while replicas of empty shards are added. They have no data to copy, so the tick alone sets their speed.
+const FAST_TICK: Duration = Duration::from_millis(10);
+/// The fast tick ends when the map has not changed for this long, so that a stuck move is not polled at that rate.
+const FAST_TICK_STALL: Duration = Duration::from_secs(2);
 /// One step's time with the group's leader; it is asked again at the next tick.
 const STEP_MAX: Duration = Duration::from_secs(30);
 /// A record's time in the catalog.
@@ -62,6 +66,7 @@ pub async fn run(node: Arc<Node>) {
     let mut even = None;
     let mut leaders = Since::new(Vec::new());
     let mut members = Since::new(Vec::new());
+    let mut progress = Since::new(None);
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -81,6 +86,7 @@ pub async fn run(node: Arc<Node>) {
         if node.leaving.load(std::sync::atomic::Ordering::Relaxed) {
             continue;
         }
+        let started = Instant::now();
         let catalog = node.catalog.catalog();
         let Some(map) = &catalog.map else { continue };
         let (steps, asked, judge) = {
@@ -118,9 +124,15 @@ pub async fn run(node: Arc<Node>) {
         if judge && !steps.iter().any(changes) {
             complete = Some(asked);
         }
-        for step in steps {
-            carry_out(&node, &busy, view.term, step).await;
+        let adding = plan::adds_empty_replicas(&catalog, &steps);
+        let stalled = progress.settled(adding.then_some(map.epoch), FAST_TICK_STALL);
+        if adding && !stalled {
+            // Planning a large cluster takes at most half of a core.
+            ticks.reset_after(started.elapsed().clamp(FAST_TICK, TICK));
         }
+        // Proposed together, the records of one round share a log flush.
+        let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
+        futures::future::join_all(steps).await;
     }
 }
 

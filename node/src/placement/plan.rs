@@ -434,6 +434,13 @@ pub fn groups_of(map: &wire::ClusterMap) -> impl Iterator<Item = GroupId> + '_ {
     shards.chain(map.meta.iter().map(|_| GroupId::META))
 }
 
+/// Whether an unfinished move, or one that `steps` plan, adds a replica to an empty group, as in a new cluster.
+pub fn adds_empty_replicas(catalog: &wire::Catalog, steps: &[Step]) -> bool {
+    let adds = |step: &wire::Move| step.from == 0 && step.bytes == 0;
+    unfinished(catalog).into_values().any(adds)
+        || steps.iter().any(|step| matches!(step, Step::Start(start) if start.moves.iter().any(adds)))
+}
+
 /// Groups that are being moved.
 pub fn moving_groups(catalog: &wire::Catalog) -> BTreeSet<GroupId> {
     unfinished(catalog).into_keys().map(GroupId).collect()

@@ -458,7 +458,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(Duration::from_millis(100))))
+        // Short at first: a new replica is often opened just after its leader's first message.
+        let millis = [5, 5, 10, 10, 20, 50].into_iter().chain(std::iter::repeat(100));
+        Some(Backoff::new(millis.map(Duration::from_millis)))
     }
 }
 

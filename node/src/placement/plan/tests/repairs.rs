@@ -151,3 +151,18 @@ fn a_move_taken_back_too_late_ends_without_the_dead_replica_which_may_return() {
     run(&mut catalog, &up);
     assert_eq!(held(&catalog, 2), 0);
 }
+
+#[test]
+fn a_new_cluster_adds_empty_replicas_and_a_drain_does_not() {
+    let nodes = [1, 2, 3, 4];
+    let mut catalog = cluster(4, 8);
+    let planned = decided(&catalog, &seen(&catalog, &nodes), ALL);
+    assert!(adds_empty_replicas(&catalog, &planned));
+    tick(&mut catalog, &nodes);
+    assert!(adds_empty_replicas(&catalog, &[]));
+    run(&mut catalog, &nodes);
+    drain(&mut catalog, 2, false);
+    let steps = tick(&mut catalog, &nodes);
+    assert!(!moving_groups(&catalog).is_empty());
+    assert!(!adds_empty_replicas(&catalog, &steps));
+}
