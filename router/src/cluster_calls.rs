@@ -1,6 +1,7 @@
 //! Unary calls of the control plane to any node that answers; nodes pass on what needs the meta leader.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
@@ -9,7 +10,6 @@ use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::wire::{self, cluster_client::ClusterClient};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 use wire::operate_reply::Result as OperateResult;
@@ -26,13 +26,13 @@ pub struct ClusterCalls {
     forwarder: Arc<Forwarder>,
     seeds: Vec<String>,
     channel: ChannelSettings,
-    /// The node that answered last. It is asked first: one that hangs costs each call that meets it an attempt's time.
-    answered: Mutex<Option<String>>,
+    /// Position of the node to ask first. It moves on when that node fails, so that later calls do not wait for it too.
+    preferred: AtomicUsize,
 }
 
 impl ClusterCalls {
     pub fn new(forwarder: Arc<Forwarder>, seeds: Vec<String>, channel: ChannelSettings) -> Self {
-        Self { forwarder, seeds, channel, answered: Mutex::new(None) }
+        Self { forwarder, seeds, channel, preferred: AtomicUsize::new(rand::random_range(0..1024)) }
     }
 
     /// The status document.
@@ -104,16 +104,13 @@ impl ClusterCalls {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let mut first = self.answered.lock().clone();
-        let mut turn = rand::random_range(0..1024_usize);
+        let mut turn = self.preferred.load(Ordering::Relaxed);
         let mut last = "no node to ask".to_owned();
         let mut tainted = false;
         for attempt in 0.. {
             let addrs = self.addrs();
-            if let Some(at) = first.take().and_then(|first| addrs.iter().position(|addr| *addr == first)) {
-                turn = at;
-            }
-            if let Some(addr) = addrs.get(turn % addrs.len().max(1)) {
+            turn = self.forwarder.pool().next_reachable(&addrs, turn);
+            if let Some(addr) = addrs.get(turn) {
                 match self.channel.lazy(addr) {
                     Err(error) => last = error.to_string(),
                     Ok(channel) => {
@@ -121,7 +118,7 @@ impl ClusterCalls {
                         let until = deadline.min(Instant::now() + ATTEMPT);
                         match tokio::time::timeout_at(until, call(cluster_client(channel))).await {
                             Ok(Ok(reply)) => {
-                                *self.answered.lock() = Some(addr.clone());
+                                self.preferred.store(turn, Ordering::Relaxed);
                                 return Ok(reply.into_inner());
                             }
                             Ok(Err(status)) => {
@@ -137,7 +134,8 @@ impl ClusterCalls {
                     }
                 }
             }
-            turn = turn.wrapping_add(1);
+            turn += 1;
+            self.preferred.store(turn, Ordering::Relaxed);
             let next = Instant::now() + PAUSES.pause(attempt);
             if next >= deadline {
                 break;

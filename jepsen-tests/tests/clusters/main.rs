@@ -20,6 +20,7 @@ mod operator_faults;
 mod preload;
 mod readiness;
 mod real_input;
+mod relay;
 mod replicas;
 mod rest_contract;
 mod size;

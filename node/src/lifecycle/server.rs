@@ -97,7 +97,7 @@ where
     I: Stream<Item = std::io::Result<S>> + Send + 'static,
     S: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let data = DataServer::new(DataService(Arc::clone(node)))
+    let data = DataServer::new(DataService::new(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let raft = RaftServer::new(RaftService(Arc::clone(node)))

@@ -186,6 +186,11 @@ impl Group {
         self.view().leader_node
     }
 
+    /// When this replica last accepted a message from a leader.
+    pub fn leader_heard_at(&self) -> Instant {
+        self.contact.last_heard()
+    }
+
     /// Why the group stopped, when it did: a storage error is fatal to it.
     pub fn failure(&self) -> Option<String> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)

@@ -78,7 +78,7 @@ pub trait AddressBook: Send + Sync + 'static {
 /// All peers of this node.
 pub struct Peers {
     book: Arc<dyn AddressBook>,
-    settings: ChannelSettings,
+    pub settings: ChannelSettings,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// For cluster calls: one connection an address.
     channels: Mutex<HashMap<String, Channel>>,

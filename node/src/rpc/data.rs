@@ -32,10 +32,12 @@ use crate::shard::{Clock, Shard, ShardReadError};
 use crate::state;
 use crate::store::StoreError;
 
+mod relay;
 #[cfg(test)]
 mod tests;
 mod together;
 
+use relay::Relay;
 use together::{Left, Together};
 
 /// Answers waiting to be packed, for one stream.
@@ -52,9 +54,20 @@ const REPLIES_PACKED_BYTES_MAX: usize = 1 << 20;
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 /// Bytes of a command beyond its documents, for the bound on proposed bytes.
 const COMMAND_OVERHEAD_BYTES: u64 = 256;
+const FAULTS: &str = "borough_data_faults_total";
 
 /// Serves `borough.v1.Data`.
-pub struct DataService(pub Arc<Node>);
+pub struct DataService {
+    node: Arc<Node>,
+    relay: Arc<Relay>,
+}
+
+impl DataService {
+    pub fn new(node: Arc<Node>) -> Self {
+        metrics::counter!(FAULTS).increment(0);
+        Self { relay: Arc::new(Relay::new(&node)), node }
+    }
+}
 
 #[tonic::async_trait]
 impl wire::data_server::Data for DataService {
@@ -64,10 +77,10 @@ impl wire::data_server::Data for DataService {
         &self,
         request: Request<Streaming<wire::DataRequests>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let node = Arc::clone(&self.0);
+        let node = Arc::clone(&self.node);
         let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
         let tasks = node.tasks.clone();
-        tasks.spawn(receive(node, request.into_inner(), sender));
+        tasks.spawn(receive(node, Arc::clone(&self.relay), request.into_inner(), sender));
         Ok(Response::new(Box::pin(packed(receiver))))
     }
 }
@@ -105,6 +118,7 @@ fn packed(
 
 async fn receive(
     node: Arc<Node>,
+    relay: Arc<Relay>,
     mut requests: Streaming<wire::DataRequests>,
     replies: mpsc::Sender<wire::DataReply>,
 ) {
@@ -119,9 +133,10 @@ async fn receive(
         // I8: a caller that does not take its answers is not read any further. The semaphore is never closed.
         let Ok(place) = Arc::clone(&messages).acquire_owned().await else { return };
         let (batch_node, replies, carried) = (Arc::clone(&node), replies.clone(), Arc::clone(&carried));
+        let relay = Arc::clone(&relay);
         // One task for a message, not for a request: what came together is answered together.
         node.tasks.spawn(async move {
-            answer_all(&batch_node, message.requests, &replies, &carried).await;
+            answer_all(&batch_node, &relay, message.requests, &replies, &carried).await;
             drop(place);
         });
     }
@@ -133,6 +148,7 @@ type Answered<'a> = (wire::DataReply, Option<SemaphorePermit<'a>>);
 /// Answers the requests of one message, each when it is ready.
 async fn answer_all(
     node: &Arc<Node>,
+    relay: &Relay,
     requests: Vec<wire::DataRequest>,
     replies: &mpsc::Sender<wire::DataReply>,
     carried: &reorder::Stream,
@@ -144,7 +160,7 @@ async fn answer_all(
         // What overtakes others is not answered together with them.
         let alone_it_is = if in_order { together.take(request) } else { Some(request) };
         if let Some(request) = alone_it_is {
-            alone.push(carry(node, Coming::New(request), carried));
+            alone.push(carry(node, relay, Coming::New(request), carried));
         }
     }
     loop {
@@ -154,7 +170,7 @@ async fn answer_all(
             take_ready(&mut alone, cx, &mut ready);
             together.poll(cx, &mut ready, &mut left);
             let full = ready.len() + left.len() >= READY_MAX;
-            alone.extend(left.drain(..).map(|left| carry(node, Coming::Left(left), carried)));
+            alone.extend(left.drain(..).map(|left| carry(node, relay, Coming::Left(left), carried)));
             take_ready(&mut alone, cx, &mut ready);
             if !ready.is_empty() || (together.is_empty() && alone.is_empty()) {
                 return Poll::Ready(());
@@ -201,8 +217,13 @@ enum Coming<'a> {
     Left(Left<'a>),
 }
 
-/// Comes to a request's answer, each in the order in which they are let go.
-async fn carry<'a>(node: &'a Arc<Node>, coming: Coming<'a>, carried: &reorder::Stream) -> Answered<'a> {
+/// Serves or relays one request, honouring the test-only reordering.
+async fn carry<'a>(
+    node: &'a Arc<Node>,
+    relay: &Relay,
+    coming: Coming<'a>,
+    carried: &reorder::Stream,
+) -> Answered<'a> {
     let request = match coming {
         Coming::New(request) => request,
         Coming::Left(left) => return Box::pin(left.answer(node)).await,
@@ -210,12 +231,17 @@ async fn carry<'a>(node: &'a Arc<Node>, coming: Coming<'a>, carried: &reorder::S
     carried.comes().await;
     let permit = node.requests.try_acquire().ok();
     let call = request.call;
-    let served = match permit {
-        Some(_) => serve(node, request).await,
-        None => Served::fault(Fault::new(FaultCode::Busy, "limits.requests-max requests are in flight")),
+    let reply = if permit.is_none() {
+        let busy = Fault::new(FaultCode::Busy, "too many requests in flight (limits.requests-max)");
+        Served::fault(busy).into_reply(node, call)
+    } else if let Some(target) = relay::Target::of(node, &request) {
+        let relayed = Box::pin(relay.send(node, target, request)).await;
+        relayed.unwrap_or_else(|fault| Served::fault(fault).into_reply(node, call))
+    } else {
+        serve(node, request).await.into_reply(node, call)
     };
     carried.leaves().await;
-    (served.into_reply(node, call), permit)
+    (reply, permit)
 }
 
 struct Served {
@@ -236,7 +262,7 @@ impl Served {
 
     fn into_reply(self, node: &Node, call: u64) -> wire::DataReply {
         if matches!(self.answer, Answer::Fault(_)) {
-            metrics::counter!("borough_data_faults_total").increment(1);
+            metrics::counter!(FAULTS).increment(1);
         }
         wire::DataReply {
             call,

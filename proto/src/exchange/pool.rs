@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::DataProtocol;
 use super::backoff::Backoff;
@@ -31,6 +31,8 @@ use crate::wire;
 const PROBES: Backoff = Backoff { first: Duration::from_millis(50), max: Duration::from_secs(1) };
 /// A stream that broke sooner than this after it was opened counts as a failed connect.
 const LIVED_MIN: Duration = Duration::from_millis(500);
+/// Minimum time between warnings that requests to a node are relayed.
+const RELAY_WARNING_EVERY: Duration = Duration::from_secs(30);
 
 /// Settings of the pool's connections.
 #[derive(Debug, Clone, Copy, Default)]
@@ -114,6 +116,7 @@ struct PeerState {
     probe_at: Option<Instant>,
     /// The node has left the map, or its address.
     retired: bool,
+    relay_warned_at: Option<Instant>,
 }
 
 impl Pool {
@@ -196,6 +199,40 @@ impl Pool {
     pub fn in_flight(&self, node: NodeId) -> Option<usize> {
         let peers = self.peers.load();
         peers.get(&node)?.mux().ok().map(|mux| mux.in_flight())
+    }
+
+    /// The first position in `addrs`, from `start` on and wrapping around, that is not known to be unreachable.
+    /// If all are, the position of `start`.
+    pub fn next_reachable(&self, addrs: &[impl AsRef<str>], start: usize) -> usize {
+        let start = start % addrs.len().max(1);
+        let mut rotated = addrs.iter().enumerate().cycle().skip(start).take(addrs.len());
+        rotated.find(|(_, addr)| !self.is_unreachable(addr.as_ref())).map_or(start, |(position, _)| position)
+    }
+
+    /// Whether the last connection attempt to the node at `addr` failed. Starts the next probe if one is due.
+    fn is_unreachable(&self, addr: &str) -> bool {
+        self.peers.load().values().filter(|peer| peer.addr == addr).any(|peer| {
+            let failed = peer.state.lock().failures > 0;
+            failed && peer.mux().is_err()
+        })
+    }
+
+    /// Reports the broken link after `leader` has answered through `relay`.
+    pub(super) fn warn_relayed(&self, leader: NodeId, relay: NodeId) {
+        let peers = self.peers.load();
+        // With an open stream the leader may only have been slow.
+        let Some(peer) = peers.get(&leader).filter(|peer| peer.current.load().is_none()) else { return };
+        let mut state = peer.state.lock();
+        if state.relay_warned_at.is_none_or(|at| at.elapsed() >= RELAY_WARNING_EVERY) {
+            state.relay_warned_at = Some(Instant::now());
+            warn!(
+                "cannot reach node {} at {}, but its peers can; relaying requests through node {}. \
+                 Check the network between this process and that address",
+                leader.get(),
+                peer.addr,
+                relay.get()
+            );
+        }
     }
 
     /// Nodes with an open stream.

@@ -30,6 +30,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// What a node does with a request.
 pub(super) enum Act {
     Answer(data_reply::Result),
+    /// Returns the answer of the node with this id.
+    Relay(u64, data_reply::Result),
     /// Breaks the connection without an answer.
     Break,
     Silence,
@@ -154,13 +156,13 @@ impl wire::data_server::Data for Node {
                 for request in message.requests {
                     this.seen.lock().push((this.id, request.clone()));
                     let act = (this.script.lock())(this.id, &request);
-                    let result = match act {
-                        Act::Answer(result) => Some(result),
+                    let (node, result) = match act {
+                        Act::Answer(result) => (this.id, Some(result)),
+                        Act::Relay(leader, result) => (leader, Some(result)),
                         Act::Break => return,
                         Act::Silence => continue,
                     };
-                    let reply =
-                        wire::DataReply { call: request.call, result, node: this.id, epoch: 4, index: 77 };
+                    let reply = wire::DataReply { call: request.call, result, node, epoch: 4, index: 77 };
                     let _ = sender.send(Ok(wire::DataReplies { replies: vec![reply] })).await;
                 }
             }

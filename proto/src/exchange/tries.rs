@@ -46,6 +46,8 @@ pub(super) struct Tries<'a> {
     /// Nodes left in this round, and what those of them said whose disk was full.
     left: usize,
     full: Vec<(NodeId, wire::Fault)>,
+    /// Nodes that did not answer their last attempt. If one of them leads, a follower relays the request to it.
+    unreachable: Vec<u64>,
     /// What the last attempt met.
     last: String,
 }
@@ -74,6 +76,7 @@ impl<'a> Tries<'a> {
             pause_min: Duration::ZERO,
             left: 0,
             full: Vec::new(),
+            unreachable: Vec::new(),
             last: String::new(),
         }
     }
@@ -116,8 +119,16 @@ impl<'a> Tries<'a> {
         // A write that is at work may go on when its attempt is over; a read is of no use then.
         let timeout = if self.writes { left } else { patience };
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
-        let request =
-            wire::DataRequest { call: 0, shard: self.shard.get(), epoch, timeout_ms, op: Some(op()) };
+        // A read that any replica may answer needs no relay.
+        let unreachable = if self.route.anyone() { Vec::new() } else { self.unreachable.clone() };
+        let request = wire::DataRequest {
+            call: 0,
+            shard: self.shard.get(),
+            epoch,
+            timeout_ms,
+            op: Some(op()),
+            unreachable,
+        };
         self.attempts += 1;
         Ok(Some(Attempt { node, request, until: now + patience }))
     }
@@ -128,6 +139,10 @@ impl<'a> Tries<'a> {
         node: NodeId,
         answer: Result<wire::DataReply, CallError>,
     ) -> Result<Option<wire::DataReply>, ForwardError> {
+        let node = match &answer {
+            Ok(reply) if !self.unreachable.is_empty() => self.origin(node, reply),
+            Ok(_) | Err(_) => node,
+        };
         match answer {
             Ok(wire::DataReply { result: Some(data_reply::Result::Fault(fault)), .. }) => {
                 Box::pin(self.fault(node, fault)).await?;
@@ -139,6 +154,19 @@ impl<'a> Tries<'a> {
                 Ok(None)
             }
         }
+    }
+
+    /// The node that produced `reply`: the one that was `asked`, or the leader to which it relayed the request.
+    fn origin(&mut self, asked: NodeId, reply: &wire::DataReply) -> NodeId {
+        self.unreachable.retain(|&node| node != asked.get());
+        if !self.unreachable.contains(&reply.node) {
+            return asked;
+        }
+        let leader = NodeId(reply.node);
+        self.forwarder.pool.warn_relayed(leader, asked);
+        // If the leader keeps refusing, the round must still end and pause.
+        self.route.fail(asked);
+        leader
     }
 
     /// Nobody is left to ask in this round.
@@ -278,6 +306,9 @@ impl<'a> Tries<'a> {
             }
             CallError::TimedOut { .. } if Instant::now() >= self.deadline => Err(self.expired()),
             CallError::NotSent | CallError::Lost | CallError::TimedOut { .. } => {
+                if !self.unreachable.contains(&node.get()) {
+                    self.unreachable.push(node.get());
+                }
                 self.leave(node, format!("{node}: {error}"));
                 Ok(())
             }

@@ -98,7 +98,7 @@ impl MapWatch {
         let mut whole = false;
         while !stop.is_cancelled() {
             let started = Instant::now();
-            let Some(addr) = self.candidate(turn) else {
+            let Some(addr) = self.candidate(&mut turn, pool) else {
                 warn!("no node to ask for the cluster map");
                 return;
             };
@@ -131,8 +131,8 @@ impl MapWatch {
         }
     }
 
-    /// Whom to ask: nodes of the map and seeds, in turn.
-    fn candidate(&self, turn: usize) -> Option<String> {
+    /// The address to try at `turn`: members and seeds in rotation, skipping unreachable nodes if there are others.
+    fn candidate(&self, turn: &mut usize, pool: &Pool) -> Option<String> {
         let topology = self.topology.load();
         let members = topology.map().nodes().iter().filter(|node| node.state() != wire::NodeState::Removed);
         let mut addrs: Vec<&str> = members.map(|node| node.addr.as_str()).collect();
@@ -142,10 +142,8 @@ impl MapWatch {
                 .map(String::as_str)
                 .filter(|seed| !topology.map().nodes().iter().any(|n| n.addr == *seed)),
         );
-        if addrs.is_empty() {
-            return None;
-        }
-        addrs.get(turn % addrs.len()).map(|&addr| addr.to_owned())
+        *turn = pool.next_reachable(&addrs, *turn);
+        addrs.get(*turn).map(|&addr| addr.to_owned())
     }
 
     async fn watch(

@@ -199,6 +199,7 @@ pub fn seeds() -> Vec<Seed> {
         epoch: 3,
         timeout_ms: 50,
         op: Some(wire::data_request::Op::Scan(scan)),
+        unreachable: Vec::new(),
     };
     let fault = wire::Fault::not_leader(Some(borough_proto::NodeId(3)));
     let reply = wire::DataReply {

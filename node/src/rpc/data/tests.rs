@@ -37,7 +37,7 @@ const BODY: &str = "{\"n\":1}";
 fn read(shard: u32, ids: &[&str]) -> wire::DataRequest {
     let key = |id: &&str| wire::DocumentKey { collection: COLLECTION, id: (*id).to_owned(), sort: None };
     let read = wire::Read { keys: ids.iter().map(key).collect(), freshness: None };
-    wire::DataRequest { call: 0, shard, epoch: 0, timeout_ms: 20_000, op: Some(Op::Read(read)) }
+    wire::DataRequest { shard, timeout_ms: 20_000, op: Some(Op::Read(read)), ..Default::default() }
 }
 
 fn change_read(mut request: wire::DataRequest, change: impl FnOnce(&mut wire::Read)) -> wire::DataRequest {

@@ -9,6 +9,8 @@ use crate::error::Outcome;
 use crate::exchange::scripted::{Act, Cluster};
 use crate::wire::{Fault, FaultCode, data_reply, data_request};
 
+mod relay;
+
 const SHARD: ShardId = ShardId(0);
 /// Reads that turn to a dead node first: far more than the probes that it may cost.
 const READS: usize = 300;
