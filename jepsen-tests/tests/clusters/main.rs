@@ -11,6 +11,7 @@ mod client;
 mod defects;
 mod dev_startup;
 mod elastic;
+mod full_follower;
 mod growth;
 mod identity;
 mod moves;

@@ -149,7 +149,8 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     let body = match node.groups.replica(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
             if node.disk_full.load(Ordering::Relaxed) {
-                replica.handle_on_full_disk(frame).await
+                let limit = node.config.limits.disk_free_bytes_min;
+                replica.handle_on_full_disk(frame, || crate::raft::has_reserve(node.dir.path(), limit)).await
             } else {
                 replica.handle(frame).await
             }

@@ -27,11 +27,14 @@ impl Group {
     pub async fn reconfigure(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), String> {
         let _one_at_a_time = self.reconfiguring.lock().await;
         // Before it looks: one that was cut off may have members in its log that its successor has changed, or never had.
-        // Nor before an entry of its own term is committed: two leaders could go on from one joint membership in different ways.
         self.read_index().await.map_err(|error| error.to_string())?;
         let view = self.view();
         if !view.is_leader {
             return Err("this replica does not lead".to_owned());
+        }
+        // Otherwise two leaders could continue from one joint membership in different ways.
+        if self.applied().is_none_or(|(term, _)| term != view.term) {
+            return Err("the new leader has not committed an entry yet".to_owned());
         }
         let wanted: BTreeSet<u64> = voters.keys().map(|replica| replica.get()).collect();
         let current: BTreeSet<u64> = view.voters.iter().map(|replica| replica.get()).collect();

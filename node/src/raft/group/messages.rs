@@ -29,16 +29,26 @@ impl Group {
         }
     }
 
-    /// Answers a peer's message while the disk is full: the log takes a leader's first entry, without which nobody serves reads,
-    /// and no write, nor what comes after one. What is there already is no growth: a new leader sends some of it to find out how
-    /// far this replica is.
-    pub async fn handle_on_full_disk(&self, mut frame: wire::RaftFrame) -> Body {
+    /// Answers a peer's message while the disk is full. The log refuses new writes, but accepts entries that it already
+    /// has and a new leader's blank entry. Until that entry is committed the shard may be unreadable, so the log also accepts
+    /// the missed writes that precede it, as long as `has_reserve` says that they fit.
+    pub async fn handle_on_full_disk(
+        &self,
+        mut frame: wire::RaftFrame,
+        has_reserve: impl FnOnce() -> bool,
+    ) -> Body {
         let Some(Body::Append(request)) = &mut frame.body else { return self.handle(frame).await };
         let last = self.raft.metrics().borrow_watched().last_log_index;
-        let grows = |entry: &wire::LogEntry| Some(entry.index) > last && !is_blank(&entry.payload);
-        let Some(room_for) = request.entries.iter().position(grows) else { return self.handle(frame).await };
+        let term = request.vote.unwrap_or_default().term;
+        let catches_up = request.commit.is_none_or(|commit| commit.term < term) && has_reserve();
+        let accepts = |entry: &wire::LogEntry| {
+            Some(entry.index) <= last || is_blank(&entry.payload) || (catches_up && entry.term < term)
+        };
+        let Some(room_for) = request.entries.iter().position(|entry| !accepts(entry)) else {
+            return self.handle(frame).await;
+        };
         request.entries.truncate(room_for);
-        // What is left belongs to housekeeping; the leader sends it again when there is room.
+        // The leader sends the rest again when there is free space.
         let Some(kept) = request.entries.last() else { return refused("the disk is full") };
         let matching = Some(wire::LogId { term: kept.term, index: kept.index });
         match self.handle(frame).await {

@@ -15,7 +15,10 @@ use super::{Group, ReadError};
 use crate::defect::{self, Defect};
 use crate::raft::confirm::{Electorate, Leadership, Round};
 use crate::raft::state_machine::ReplicaState;
-use crate::raft::types::parts;
+use crate::raft::types::{is_blank, parts};
+
+/// How much of its unapplied log a new leader inspects for writes of earlier terms. Blank entries are tiny.
+const INSPECTED_BYTES_MAX: u64 = 4096;
 
 impl Group {
     /// An index that includes every write acknowledged before the call, confirmed by a quorum that all reads waiting share
@@ -77,15 +80,25 @@ impl Group {
         Some(outcome)
     }
 
-    /// The question whether this replica leads, if it may: until an entry of its own term is applied, a leader may lack what
-    /// leaders before it have acknowledged.
+    /// Whether the leader of `term` has applied every write of earlier terms in its log, which holds all acknowledged ones.
+    /// It can then serve reads even if a full follower keeps it from committing an entry of its own.
+    fn has_applied_earlier_terms(&self, term: u64, (applied_term, applied): (u64, u64)) -> bool {
+        applied_term == term
+            || self.state.log().read(applied + 1..u64::MAX, INSPECTED_BYTES_MAX).is_ok_and(|unapplied| {
+                let first = unapplied.iter().find(|record| record.term == term || !is_blank(&record.payload));
+                first.is_some_and(|record| record.term == term)
+            })
+    }
+
+    /// A new round of leadership confirmation; `None` unless this replica leads and has applied all earlier terms.
     pub(super) fn new_round(&self) -> Option<Round> {
         let watched = self.raft.metrics();
         let metrics = watched.borrow_watched();
         let leads =
             metrics.state == ServerState::Leader && metrics.current_leader == Some(self.replica.get());
-        let of_term = metrics.last_applied.as_ref().is_some_and(|id| parts(id).0 == metrics.current_term);
-        if !leads || !of_term {
+        if !leads
+            || !self.has_applied_earlier_terms(metrics.current_term, parts(metrics.last_applied.as_ref()?))
+        {
             return None;
         }
         let leadership = Leadership { group: self.group, replica: self.replica, term: metrics.current_term };

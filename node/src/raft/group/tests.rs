@@ -128,3 +128,31 @@ fn voters_that_were_asked_before_the_members_changed_confirm_nothing() {
         five.stop().await;
     });
 }
+
+#[test]
+fn a_new_leader_reads_before_its_first_commit_only_if_it_has_applied_all_earlier_writes() {
+    for unapplied_write in [false, true] {
+        runtime().block_on(async {
+            let five = Five::start().await;
+            until_voters_are(&five.group(LEADER), &members(1..=5)).await;
+            let next = five.group(2);
+            five.propose(1).await;
+            let last = five.last();
+            until("the write is applied", async || next.applied().is_some_and(|(_, index)| index == last))
+                .await;
+            five.hold_followers_at(last);
+            if unapplied_write {
+                five.propose(1).await;
+                five.let_have(2, last + 1).await;
+            }
+            five.elect_without_the_leader(2).await;
+            let has_blank =
+                async || next.state.log().last().is_some_and(|(term, _)| term == next.view().term);
+            until("the new leader has appended its blank entry", has_blank).await;
+            assert_eq!(next.new_round().is_none(), unapplied_write);
+            five.hold_followers_at(u64::MAX);
+            drop(next);
+            five.stop().await;
+        });
+    }
+}

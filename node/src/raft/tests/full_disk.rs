@@ -42,15 +42,52 @@ fn a_new_leaders_first_entry_is_taken_and_the_writes_behind_it_are_not() {
         let taken = wire::LogId { term: vote.term, index: last.index + 1 };
         // The second time it is there already.
         for _ in 0..2 {
-            let Body::AppendReply(reply) = follower.handle_on_full_disk(all.clone()).await else { panic!() };
+            let Body::AppendReply(reply) = follower.handle_on_full_disk(all.clone(), || true).await else {
+                panic!()
+            };
             assert_eq!((reply.kind(), reply.matching), (Kind::Partial, Some(taken)));
         }
         let rest = append(taken, vec![first, second]);
-        let refused = follower.handle_on_full_disk(rest.clone()).await;
+        let refused = follower.handle_on_full_disk(rest.clone(), || true).await;
         assert!(matches!(&refused, Body::Refused(why) if why.contains("full")), "{refused:?}");
         assert_eq!(last_index(), Some(taken.index));
         let Body::AppendReply(reply) = follower.handle(rest).await else { panic!() };
         assert_eq!(reply.kind(), Kind::Success);
+        five.stop().await;
+    });
+}
+
+#[test]
+fn missed_writes_are_accepted_only_while_a_new_leader_needs_them_and_they_fit() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let follower = five.group(FOLLOWER);
+        let in_step = async || five.metrics(FOLLOWER).last_log_index == Some(five.last());
+        growth::until("the follower has the whole log", in_step).await;
+        let last = wire::LogId { term: vote_to_wire(&five.metrics(FOLLOWER).vote).term, index: five.last() };
+        let blank = wire::LogId { term: last.term + 1, index: last.index + 2 };
+        let write = encode_payload(&EntryPayload::Normal(proposal(&wire::Command::default())));
+        let entry = |term, index, payload| wire::LogEntry { term, index, payload };
+        let append = |commit| wire::RaftFrame {
+            body: Some(Body::Append(wire::AppendRequest {
+                vote: Some(wire::Vote { term: blank.term, voted_for: 3, committed: true }),
+                previous: Some(last),
+                commit: Some(commit),
+                entries: vec![
+                    entry(last.term, last.index + 1, write.clone()),
+                    entry(blank.term, blank.index, encode_payload(&EntryPayload::Blank)),
+                    entry(blank.term, blank.index + 1, write.clone()),
+                ],
+            })),
+            ..Default::default()
+        };
+        for (commit, fits) in [(blank, true), (last, false)] {
+            let reply = follower.handle_on_full_disk(append(commit), || fits).await;
+            assert!(matches!(reply, Body::Refused(_)), "{reply:?}");
+        }
+        let reply = follower.handle_on_full_disk(append(last), || true).await;
+        let Body::AppendReply(reply) = reply else { panic!("{reply:?}") };
+        assert_eq!((reply.kind(), reply.matching), (Kind::Partial, Some(blank)));
         five.stop().await;
     });
 }

@@ -289,7 +289,7 @@ impl Five {
             .unwrap_or_else(|error| panic!("voter {voter} at {index}: {error}"));
     }
 
-    async fn let_have(&self, voter: u64, index: u64) {
+    pub async fn let_have(&self, voter: u64, index: u64) {
         self.gated.gate(voter).send_replace(index);
         self.acknowledged(voter, index).await;
     }
