@@ -105,7 +105,7 @@ impl ClusterCalls {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut turn = self.preferred.load(Ordering::Relaxed);
-        let mut last = "no node to ask".to_owned();
+        let mut last = "no node address is known".to_owned();
         let mut tainted = false;
         for attempt in 0.. {
             let addrs = self.addrs();

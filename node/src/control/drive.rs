@@ -155,18 +155,20 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
     match step {
         Step::Start(mut start) => {
             start.stamp_ms = now_ms();
-            tracing::info!(kind = ?start.kind(), node = start.node, moves = start.moves.len(), "moves are planned");
+            // Only a drain has a node.
+            let drained = (start.node != 0).then_some(start.node);
+            tracing::info!(kind = ?start.kind(), node = drained, moves = start.moves.len(), "planned replica moves");
             record(node, Change::StartOperation(start)).await;
         }
         Step::End { operation } => {
-            tracing::info!(operation, "the operation has ended");
+            tracing::info!(operation, "operation ended");
             record(node, Change::EndOperation(wire::EndOperation { operation, stamp_ms: now_ms() })).await;
         }
         Step::Move { operation, position, act: Act::Wait(why), .. } => {
             node.observed.lock().waits(operation, position, Some(why));
         }
         Step::Move { operation, position, epoch, act: Act::Begin, group } => {
-            tracing::info!(operation, %group, "a move begins");
+            tracing::info!(operation, %group, "starting a replica move");
             node.observed.lock().waits(operation, position, None);
             record(node, Change::BeginMove(wire::BeginMove { operation, r#move: position, epoch })).await;
             crash::reached("move-begun");
@@ -176,7 +178,7 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
             if busy.working.lock().contains(&group) {
                 return;
             }
-            tracing::info!(operation, %group, "a move is taken back");
+            tracing::info!(operation, %group, "rolling back a replica move");
             node.observed.lock().waits(operation, position, None);
             let undo = wire::UndoMove { operation, r#move: position, undone: false, epoch: 0 };
             record(node, Change::UndoMove(undo)).await;
@@ -235,7 +237,7 @@ fn work(node: &Arc<Node>, busy: &Arc<Busy>, group: GroupId, work: impl Future<Ou
             () = stopping.stop.cancelled() => Ok(()),
         };
         if working.is_err() {
-            tracing::warn!(%group, "a placement step took too long and is tried again");
+            tracing::warn!(%group, "placement step timed out; retrying");
         }
         busy.working.lock().remove(&group);
     });
@@ -256,7 +258,7 @@ fn switch(
         let nodes = replica_nodes(&driver, group);
         match ask_leader(&driver, group, nodes, request).await {
             Ok(()) => {
-                tracing::info!(operation, %group, "the members have changed");
+                tracing::info!(operation, %group, "membership changed");
                 let of_catalog = group == GroupId::META;
                 crash::reached(if of_catalog { "catalog-members-changed" } else { "members-changed" });
                 driver.observed.lock().waits(operation, position, None);
@@ -274,7 +276,7 @@ fn ask(node: &Arc<Node>, busy: &Arc<Busy>, request: wire::ReconfigureRequest) {
     let group = GroupId(request.group);
     work(node, busy, group, async move {
         if let Err(waits) = ask_leader(&driver, group, replica_nodes(&driver, group), request).await {
-            tracing::debug!(%group, %waits, "neither leader nor members were changed");
+            tracing::debug!(%group, %waits, "leadership transfer or membership change did not complete");
         }
     });
 }
@@ -300,7 +302,7 @@ fn members(voters: &BTreeMap<ReplicaId, NodeId>) -> Vec<wire::ReplicaInfo> {
 async fn record(node: &Arc<Node>, change: Change) {
     let command = wire::CatalogCommand { change: Some(change) };
     let Ok(reply) = tokio::time::timeout(RECORD_MAX, propose_local(node, &command)).await else {
-        tracing::warn!("a placement step could not be recorded in time and is decided again");
+        tracing::warn!("timed out recording a placement step; replanning");
         return;
     };
     if let Some(refused) = reply.reply.map(|reply| reply.refused).filter(|refused| !refused.is_empty()) {
@@ -320,7 +322,7 @@ async fn ask_leader(
         None => Some(node.node_id()),
     };
     nodes.sort_by_key(|&candidate| Some(candidate) != leader);
-    let mut waits = "no replica leads".to_owned();
+    let mut waits = "the group has no leader".to_owned();
     for candidate in nodes {
         let reply = if candidate == node.node_id() {
             reconfigure(node, request.clone()).await

@@ -207,7 +207,7 @@ pub fn cannot_leave(cluster: &Cluster, leaving: NodeId) -> Option<String> {
         let left =
             map.places.iter().filter(|place| place.standing != Standing::Leaving).map(|place| place.id);
         return Some(format!(
-            "Without node {} too few nodes are left: {} ({}), for {} replicas of each group.",
+            "Removing node {} would leave too few nodes: {} (ids: {}) for {} replicas of each group.",
             leaving.get(),
             map.staying,
             list(&left.collect::<Vec<_>>()),
@@ -220,11 +220,11 @@ pub fn cannot_leave(cluster: &Cluster, leaving: NodeId) -> Option<String> {
     let first = stuck.next()?;
     let more = match stuck.count() {
         0 => String::new(),
-        more => format!(" The same goes for {more} more."),
+        more => format!(" The same applies to {more} more."),
     };
     let holders: Vec<NodeId> = unique(first.group).into_iter().filter(|&node| node != leaving).collect();
     Some(format!(
-        "{} has a replica on node {} and no other node can take it: those that may all hold it already (it is on {}).{more}",
+        "{} has a replica on node {} and no other node can take it: all eligible nodes already hold one (it is on {}).{more}",
         capitalized(&first.group.id.title()),
         leaving.get(),
         list(&holders)

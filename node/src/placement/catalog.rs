@@ -29,7 +29,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::EndOperation(end)) => operations::end(catalog, &end),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
-        None => refuse("the command is not known to this build"),
+        None => refuse("this version does not support the command"),
     };
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }
@@ -45,11 +45,11 @@ fn changed() -> wire::CatalogReply {
 
 fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::CatalogReply {
     if catalog.map.is_some() {
-        return refuse("the cluster is initialised already");
+        return refuse("the cluster is already initialised");
     }
     // Ids are counted up from there: a log that was written by something else must not bring them to their end (I10).
     if init.meta_replica > FIRST_REPLICA_MAX {
-        return refuse(format!("replica id {} leaves none to give out", init.meta_replica));
+        return refuse(format!("replica ids are exhausted at {}", init.meta_replica));
     }
     let join = init.node.unwrap_or_default();
     let node = 1;
@@ -98,7 +98,7 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     if !join.cluster_id.is_empty() && join.cluster_id != map.cluster_id {
         return refuse(format!(
-            "the node belongs to cluster {}, this is {}",
+            "the node belongs to cluster {}, but this is cluster {}",
             join.cluster_id, map.cluster_id
         ));
     }
@@ -145,7 +145,7 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
 fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     if !valid_collection_name(&wanted.name) {
-        return refuse(format!("{:?} is not a collection name", wanted.name));
+        return refuse(format!("{:?} is not a valid collection name", wanted.name));
     }
     if let Some(info) = map.collections.iter_mut().find(|info| info.name == wanted.name) {
         if info.sort_key != wanted.sort_key {
@@ -160,7 +160,7 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     }
     if map.collections.len() >= limits::COLLECTIONS_MAX {
         return refuse(format!(
-            "the cluster has {} collections, the most there can be",
+            "the cluster has reached its limit of {} collections",
             limits::COLLECTIONS_MAX
         ));
     }

@@ -45,7 +45,7 @@ impl CatalogMachine {
             Ok(map) => {
                 self.map.offer(Arc::new(map));
             }
-            Err(error) => tracing::error!(%error, "the catalog holds a map that cannot be used"),
+            Err(error) => tracing::error!(%error, "the catalog contains an invalid cluster map"),
         }
     }
 }
@@ -76,7 +76,7 @@ impl Machine for CatalogMachine {
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
                 Ok(command) => Reply::Catalog(catalog::apply(&mut next, command)),
                 Err(error) => {
-                    tracing::error!(index, %error, "meta log entry is not a command");
+                    tracing::error!(index, %error, "failed to decode a meta log entry");
                     Reply::Undecodable
                 }
             })

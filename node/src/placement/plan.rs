@@ -474,7 +474,7 @@ pub fn cannot_drain(catalog: &wire::Catalog, observed: &Observed, node: NodeId) 
     let others: Vec<NodeId> = others.map(|info| NodeId(info.id)).collect();
     let (up, silent): (Vec<NodeId>, _) = others.into_iter().partition(|&id| observed.is_up(id));
     let full = up.into_iter().filter(|&id| !observed.has_room(id)).collect();
-    for (what, nodes) in [("Not up", silent), ("No room on the disks of", full)] {
+    for (what, nodes) in [("Not up", silent), ("Not enough disk space on", full)] {
         if !nodes.is_empty() {
             why = format!("{why} {what}: {}.", balance::list(&nodes));
         }

@@ -17,9 +17,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ContentHashError {
     /// Whoever asked has gone, or the node ends.
-    #[error("hash of a replica: no longer wanted")]
+    #[error("replica hash was cancelled")]
     Cancelled,
-    #[error("hash of a replica: {0}")]
+    #[error("failed to hash the replica: {0}")]
     Store(#[from] StoreError),
 }
 

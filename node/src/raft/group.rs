@@ -31,7 +31,7 @@ pub(super) use reads::holds;
 
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 
-const NO_QUORUM: &str = "no quorum answers this leader";
+const NO_QUORUM: &str = "the leader lost contact with its quorum";
 
 /// A running replica.
 pub struct Group {
@@ -56,17 +56,17 @@ pub struct Group {
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was appended.
-    #[error("this replica does not lead")]
+    #[error("this replica is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// The entry may be committed by another leader (I9).
-    #[error("the outcome is not known: {0}")]
+    #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
 /// Why a read cannot be served as it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("this replica does not lead")]
+    #[error("this replica is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// No quorum, or no leader, confirmed in time.
     #[error("{0}")]
@@ -220,9 +220,9 @@ impl Group {
         if !self.contact.is_due(Instant::now(), lease, rank_pause, rank) {
             return;
         }
-        tracing::info!(group = %self.group, "no leader is heard: asking for an election");
+        tracing::info!(group = %self.group, "no heartbeat from a leader; starting an election");
         if let Err(error) = self.raft.trigger().elect(true).await {
-            tracing::debug!(group = %self.group, %error, "no election");
+            tracing::debug!(group = %self.group, %error, "failed to start an election");
         }
     }
 
@@ -245,19 +245,25 @@ impl Group {
                 false
             } else {
                 let acknowledged = metrics.last_quorum_acked.map(|sent| sent.into_inner());
-                hearing.is_deaf(acknowledged, answers_due)
+                let was_lost = hearing.has_lost_quorum(answers_due);
+                let deaf = hearing.is_deaf(acknowledged, answers_due);
+                match (was_lost, hearing.has_lost_quorum(answers_due)) {
+                    (false, true) => {
+                        tracing::warn!(group = %self.group, "leader lost contact with its quorum; heartbeats suspended");
+                    }
+                    (true, false) => tracing::info!(group = %self.group, "leader regained its quorum"),
+                    (false, false) | (true, true) => {}
+                }
+                deaf
             }
         };
         let deaf = deaf && !defect::has(Defect::ReadWithoutQuorum);
-        let changed = self.state.deaf.send_if_modified(|held| std::mem::replace(held, deaf) != deaf);
-        if changed {
-            tracing::info!(group = %self.group, deaf, "a leader that no quorum answers keeps silent");
-        }
+        self.state.deaf.send_if_modified(|held| std::mem::replace(held, deaf) != deaf);
         if deaf {
             return;
         }
         if let Err(error) = self.raft.trigger().heartbeat().await {
-            tracing::debug!(group = %self.group, %error, "no heartbeat");
+            tracing::debug!(group = %self.group, %error, "failed to send heartbeats");
         }
     }
 

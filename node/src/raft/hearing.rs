@@ -37,7 +37,12 @@ impl<Time: PartialEq> Hearing<Time> {
         }
         self.unanswered = self.unanswered.saturating_add(1);
         let limit = limit.max(1);
-        self.unanswered > limit && !self.unanswered.is_multiple_of(limit.saturating_mul(SILENCES))
+        self.has_lost_quorum(limit) && !self.unanswered.is_multiple_of(limit.saturating_mul(SILENCES))
+    }
+
+    /// Whether more than `limit` heartbeats are unanswered. Stays true during the occasional probing heartbeat.
+    pub fn has_lost_quorum(&self, limit: u32) -> bool {
+        self.unanswered > limit.max(1)
     }
 }
 
@@ -67,6 +72,17 @@ mod tests {
             assert!(!hearing.is_deaf(Some(8), 4));
             assert!(!hearing.is_deaf(Some(8), 4));
         }
+    }
+
+    #[test]
+    fn the_quorum_stays_lost_until_it_answers() {
+        let mut hearing = Hearing::default();
+        for beat in 1..40 {
+            hearing.is_deaf(None, 4);
+            assert_eq!(hearing.has_lost_quorum(4), beat > 4);
+        }
+        hearing.is_deaf(Some(1), 4);
+        assert!(!hearing.has_lost_quorum(4));
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl Pace {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a rate of bytes is neither"
+            reason = "a byte rate is non-negative and fits"
         )]
         let piece = (rate * PIECE.as_secs_f64()) as usize;
         piece.max(PIECE_BYTES_MIN)

@@ -65,16 +65,16 @@ pub enum SendError {
     Store(#[from] StoreError),
     #[error("the receiver refused: {0}")]
     Refused(String),
-    #[error("the transfer broke: {0}")]
+    #[error("the transfer failed: {0}")]
     Broken(Status),
     /// The log behind it may have been let go before anybody held it.
-    #[error("there is a newer one")]
+    #[error("a newer snapshot exists")]
     Outdated,
     #[error("no acknowledgement for {STALL:?}")]
     Stalled,
     #[error("the receiver closed the stream")]
     Closed,
-    #[error("the scan task ended: {0}")]
+    #[error("the scan task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }
 
@@ -120,7 +120,7 @@ fn counted(bytes: usize, share: f64, filled: f64) -> usize {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a part of `bytes` is neither"
+        reason = "a fraction of `bytes` is non-negative and fits"
     )]
     let counted = (bytes as f64 * share / share.max(filled)) as usize;
     counted
@@ -185,7 +185,7 @@ impl SnapshotSender {
                     return Ok(vote);
                 }
                 Err(error) if error.worth_resuming() && attempt < ATTEMPTS_MAX => {
-                    tracing::info!(group = %state.group, %to, %error, "snapshot transfer is resumed");
+                    tracing::info!(group = %state.group, %to, %error, "resuming snapshot transfer");
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
                 Err(error) => return Err(error),
@@ -289,7 +289,9 @@ impl Transfer {
         self.acknowledge(next);
         if self.acknowledged != next {
             let stands = self.acknowledged;
-            return Err(SendError::Refused(format!("the receiver stands at {next}, the sender at {stands}")));
+            return Err(SendError::Refused(format!(
+                "the receiver is at chunk {next}, but the sender is at {stands}"
+            )));
         }
         self.lost.extend(self.unacknowledged.drain(..).filter_map(|(_, sent)| match sent {
             Sent::Taken(data) => Some(data),
@@ -437,7 +439,7 @@ impl SnapshotReceiver {
                         if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
                     })
                     .map_err(|error| error.to_string()),
-                None => Err("it is malformed".to_owned()),
+                None => Err("malformed chunk".to_owned()),
             };
             let staged = crate::blocking::spawn(staging).await.map_err(|error| error.to_string());
             if let Err(error) = staged.flatten() {
@@ -524,7 +526,7 @@ async fn give_up(state: &Arc<ReplicaState>, partial: Partial) {
     let removing = move || {
         drop(partial.space);
         if let Err(error) = state.unstage(partial.generation) {
-            tracing::warn!(group = %state.group, %error, "a staged snapshot is left until the next start");
+            tracing::warn!(group = %state.group, %error, "failed to remove a staged snapshot; will retry at the next start");
         }
     };
     // Only a runtime that ends keeps it from being done.
@@ -532,7 +534,7 @@ async fn give_up(state: &Arc<ReplicaState>, partial: Partial) {
 }
 
 pub(crate) fn snapshot_meta(header: &wire::SnapshotHeader) -> Result<SnapshotMeta, String> {
-    let membership = header.membership.as_ref().ok_or("the header lacks the membership")?;
+    let membership = header.membership.as_ref().ok_or("the snapshot header has no membership")?;
     let membership = membership_from_wire(membership).map_err(|error| error.to_string())?;
     let stored = StoredMembership::new(header.membership_id.as_ref().map(log_id_from_wire), membership);
     Ok(SnapshotMeta { last_log_id: header.last.as_ref().map(log_id_from_wire), last_membership: stored })

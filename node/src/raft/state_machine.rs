@@ -162,7 +162,7 @@ impl ReplicaState {
         let applied = position.applied.map_or(0, |applied| applied.index);
         let purged = log.state().purged.map_or(0, |(_, index)| index);
         if applied < purged {
-            let detail = format!("it ends with entry {applied}, and the log begins behind entry {purged}");
+            let detail = format!("engine is at index {applied}, but the log was purged through {purged}");
             return Err(StoreError::Damaged { space: id.to_string(), detail });
         }
         Ok(Arc::new(Self {
@@ -386,7 +386,7 @@ impl ReplicaState {
         let running = tokio::spawn(async move {
             if let Err(error) = drains.run(drain).await {
                 // The buffer keeps what it could not write: the next apply or flush fails, and the replica stops.
-                tracing::error!(%replica, %error, "the engine does not take what was applied");
+                tracing::error!(%replica, %error, "failed to flush buffered writes to the storage engine");
             }
         });
         *draining = Some(running);
@@ -422,7 +422,7 @@ impl ReplicaState {
         let staged = read_position(&space, self.id).map_err(io::Error::other)?;
         if staged.applied != meta.last_log_id {
             return Err(io::Error::other(format!(
-                "staged snapshot of {} stands at {:?}, not at {:?}",
+                "staged snapshot of {} is at {:?}, expected {:?}",
                 self.id, staged.applied, meta.last_log_id
             )));
         }
@@ -456,7 +456,7 @@ impl ReplicaState {
         let (engine, replica) = (Arc::clone(&self.engine), self.id);
         let dropping = crate::blocking::spawn(move || {
             if let Err(error) = engine.drop_space(old_id) {
-                tracing::warn!(%replica, %error, "what a snapshot has replaced is left until the next start");
+                tracing::warn!(%replica, %error, "failed to remove data replaced by a snapshot; will retry at the next start");
             }
         });
         // An engine may have other work to finish before; what comes next is applied meanwhile.

@@ -295,7 +295,10 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
         // I6: an answer from an older map than the caller's could be from the wrong members.
         return Err(refused(
             epoch,
-            format!("shard {id} is at epoch {epoch} here, {} was named", request.epoch),
+            format!(
+                "shard {id} is at epoch {epoch} on this node, but the request is for epoch {}",
+                request.epoch
+            ),
         ));
     }
     let own = node.node_id().get();
@@ -311,7 +314,7 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
         None => true,
     };
     if !all_here {
-        return Err(refused(epoch, format!("an id of the request does not lie in shard {id}")));
+        return Err(refused(epoch, format!("an id in the request does not belong to shard {id}")));
     }
     Ok((shard, epoch))
 }
@@ -357,7 +360,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
                 Err(unknown_collection())
             }
         }
-        None => Err(Fault::new(FaultCode::Invalid, "the request names no operation")),
+        None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
     };
     match result {
         Ok((answer, index)) => {
@@ -421,7 +424,9 @@ async fn barrier(
         let stale = Duration::from_millis(u64::from(stale));
         let proving = Box::pin(shard.group.fresh_within(stale, patience));
         let proving = tokio::time::timeout_at(patience, proving).await;
-        proving.map_err(|_| not_fresh("no leader confirmed in time".to_owned()))?.map_err(read_fault)?;
+        proving
+            .map_err(|_| not_fresh("timed out confirming freshness with the leader".to_owned()))?
+            .map_err(read_fault)?;
     }
     Ok(Clock::Local)
 }
@@ -489,7 +494,7 @@ fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
         Ok(false) => {
             let mut fault = Fault::new(
                 FaultCode::Busy,
-                format!("the shard remembers {} sessions, the most it can", state::SESSIONS_MAX),
+                format!("the shard has reached its limit of {} sessions", state::SESSIONS_MAX),
             );
             fault.retry_after_ms = 1000;
             Err(fault)
@@ -505,7 +510,7 @@ fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
         Ok(false) => Err(Fault::new(
             FaultCode::Invalid,
             format!(
-                "the patched documents have more than {} bytes together: patch fewer in one request",
+                "the patched documents exceed {} bytes in total: patch fewer in one request",
                 state::OUTCOME_BYTES_MAX
             ),
         )),
@@ -545,8 +550,9 @@ async fn serve_write(
     command.sweep = None;
     let proposal = proposal(&command);
     let bytes = proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES;
-    let _proposed = Proposed::take(node, bytes)
-        .ok_or_else(|| Fault::new(FaultCode::Busy, "limits.proposed-bytes-max bytes are being written"))?;
+    let _proposed = Proposed::take(node, bytes).ok_or_else(|| {
+        Fault::new(FaultCode::Busy, "too many bytes of writes in flight (limits.proposed-bytes-max)")
+    })?;
     if Instant::now() >= deadline {
         return Err(late().with_outcome(wire::Outcome::NotApplied));
     }
@@ -562,7 +568,7 @@ async fn serve_write(
             Ok((Answer::Write(reply), index))
         }
         Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
-            Err(Fault::new(FaultCode::Internal, "the log entry was not understood"))
+            Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))
         }
         Ok(Err(ProposeError::NotLeader { leader })) => Err(Fault::not_leader(leader)),
         Ok(Err(ProposeError::Unknown(detail))) => Err(Fault::new(FaultCode::OutcomeUnknown, detail)),

@@ -71,7 +71,7 @@ impl Shard {
             Ok(Ok(Some(sweep))) => sweep,
             Ok(Ok(None)) | Err(_) => return false,
             Ok(Err(error)) => {
-                tracing::error!(group = %self.group.group, %error, "housekeeping could not read the shard");
+                tracing::error!(group = %self.group.group, %error, "expiry sweep failed to read the shard");
                 return false;
             }
         };

@@ -137,7 +137,7 @@ fn first_held<V: View + ?Sized>(view: &V, ids: &[Range<u32>]) -> Result<Option<u
 }
 
 fn collection_of(key: &[u8]) -> Result<u32, StoreError> {
-    keys::parse_collection(key).ok_or_else(|| damaged("document key", &"it has no collection"))
+    keys::parse_collection(key).ok_or_else(|| damaged("document key", &"missing collection id"))
 }
 
 /// Collections that have documents here, in order: one short read each.
@@ -170,7 +170,8 @@ fn oldest_key_ms<V: View + ?Sized>(view: &V) -> Result<Option<u64>, StoreError> 
 }
 
 fn age_of(key: &[u8]) -> Result<u64, StoreError> {
-    keys::parse_idempotency_age(key).ok_or_else(|| damaged("idempotency age index", &"an entry has no stamp"))
+    keys::parse_idempotency_age(key)
+        .ok_or_else(|| damaged("idempotency age index", &"an entry has no timestamp"))
 }
 
 fn has_silent_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool, StoreError> {
@@ -185,7 +186,7 @@ fn has_silent_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool
 /// Bytes of the id and the sort key that `key` names.
 fn key_bytes(key: &[u8]) -> Result<usize, StoreError> {
     let (id, sort) =
-        keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"it names no document"))?;
+        keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"missing document id"))?;
     Ok(id.len() + sort.map_or(0, str::len))
 }
 
@@ -264,7 +265,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if record.last_ms >= before_ms {
                 continue;
             }
-            let id = keys::parse_session(&key).ok_or_else(|| damaged("session key", &"it has no id"))?;
+            let id =
+                keys::parse_session(&key).ok_or_else(|| damaged("session key", &"missing session id"))?;
             self.sessions.drop_session(&mut self.overlay, id, record)?;
             dropped += 1;
             if dropped == SESSIONS_MAX {

@@ -89,7 +89,7 @@ impl Record {
 /// `Damaged` when either was not written by apply.
 pub fn decode_document(key: &[u8], record: &Bytes) -> Result<wire::Document, StoreError> {
     let (id, sort) = keys::parse_document_key(key)
-        .ok_or_else(|| damaged("document key", &format_args!("{} bytes that name no document", key.len())))?;
+        .ok_or_else(|| damaged("document key", &format_args!("invalid key of {} bytes", key.len())))?;
     let Record { flags, version, expires_ms, body } = Record::decode(record)?;
     Ok(wire::Document { id: id.to_owned(), sort: sort.map(str::to_owned), version, expires_ms, flags, body })
 }

@@ -111,7 +111,7 @@ impl Sessions {
         let reply = if outcome.apart {
             overlay
                 .get(&keys::session_reply(session.id, session.sequence))?
-                .ok_or_else(|| damaged("session outcome", &"it is missing"))?
+                .ok_or_else(|| damaged("session outcome", &"not found"))?
         } else {
             Bytes::copy_from_slice(&outcome.reply)
         };
@@ -223,7 +223,7 @@ impl Loaded {
             std::collections::btree_map::Entry::Vacant(entry) => {
                 let bytes = overlay
                     .get(&keys::session_page(id, page))?
-                    .ok_or_else(|| damaged("session page", &"it is missing"))?;
+                    .ok_or_else(|| damaged("session page", &"not found"))?;
                 let encoded = bytes.to_vec();
                 let page = Page::decode(bytes).map_err(|error| damaged("session page", &error))?;
                 Ok(entry.insert(LoadedPage { page, encoded, changed: false }))

@@ -18,16 +18,16 @@ pub const OPS_MAX: usize = limits::BATCH_ITEMS_MAX;
 /// A sentence that names what is wrong.
 pub fn validate(command: &wire::Command) -> Result<(), String> {
     if command.sweep.is_some() {
-        return Err("only a shard's leader sweeps".to_owned());
+        return Err("only the shard's leader can propose a sweep".to_owned());
     }
     if command.units.is_empty() || command.units.len() > UNITS_MAX {
-        return Err(format!("a command has 1 to {UNITS_MAX} units, not {}", command.units.len()));
+        return Err(format!("a command must have 1 to {UNITS_MAX} units, not {}", command.units.len()));
     }
     if let Some(session) = &command.session
         && session.acknowledged >= session.sequence
     {
         return Err(format!(
-            "sequence {} of the session is acknowledged already, up to {}",
+            "sequence {} of the session is already acknowledged, up to {}",
             session.sequence, session.acknowledged
         ));
     }
@@ -36,7 +36,7 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
         validate_unit(unit).map_err(|reason| format!("unit {number}: {reason}"))?;
         payload_bytes += unit.ops.iter().map(payload).sum::<usize>();
     }
-    at_most("documents of a command together", payload_bytes, limits::BATCH_BYTES_MAX)
+    at_most("total size of the command's documents", payload_bytes, limits::BATCH_BYTES_MAX)
 }
 
 fn payload(op: &wire::Op) -> usize {
@@ -49,7 +49,7 @@ fn payload(op: &wire::Op) -> usize {
 
 fn validate_unit(unit: &wire::Unit) -> Result<(), String> {
     if unit.ops.is_empty() || unit.ops.len() > OPS_MAX {
-        return Err(format!("a unit has 1 to {OPS_MAX} operations, not {}", unit.ops.len()));
+        return Err(format!("a unit must have 1 to {OPS_MAX} operations, not {}", unit.ops.len()));
     }
     if let Some(idempotency) = &unit.idempotency {
         not_empty("idempotency key", &idempotency.key)?;
@@ -73,7 +73,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         let versions = precondition.if_match.len() + precondition.if_none_match.len();
         if versions > limits::BATCH_ITEMS_MAX {
             return Err(format!(
-                "a precondition names at most {} versions, not {versions}",
+                "a precondition can list at most {} versions, not {versions}",
                 limits::BATCH_ITEMS_MAX
             ));
         }
@@ -81,7 +81,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
     if let Some(ttl_ms) = op.ttl_ms {
         let most = limits::TTL_MAX.as_millis();
         if ttl_ms == 0 || u128::from(ttl_ms) > most {
-            return Err(format!("a time to live has 1 to {most} ms, not {ttl_ms}"));
+            return Err(format!("the TTL must be 1 to {most} ms, not {ttl_ms}"));
         }
     }
     match &op.action {
@@ -97,7 +97,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         // Whether it can be applied depends on the document: that is an outcome, not a fault.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
         Some(Action::Delete(_) | Action::Check(_)) => Ok(()),
-        None => Err("no action that this build knows".to_owned()),
+        None => Err("missing or unsupported action".to_owned()),
     }
 }
 

@@ -228,7 +228,7 @@ impl Store {
         };
         let store = match run("open", &"any", dir, open) {
             Err(StoreError::Damaged { .. })
-                if journal::cut(dir).map_err(failed("cut the journal in", dir))? =>
+                if journal::cut(dir).map_err(failed("truncate the journal in", dir))? =>
             {
                 run("open", &"any", dir, open)?
             }
@@ -263,9 +263,9 @@ impl Store {
             let mut registered = Vec::new();
             for entry in self.registry.iter() {
                 let (key, stored) = entry.into_inner()?;
-                let id = parse_prefix(&key).ok_or_else(|| "registry key has a wrong size".to_owned())?;
+                let id = parse_prefix(&key).ok_or_else(|| "registry key has the wrong size".to_owned())?;
                 let &[state] = value::decode_whole(&key, &stored)? else {
-                    return Err(Fault::Damaged("registry entry has a wrong size".to_owned()));
+                    return Err(Fault::Damaged("registry entry has the wrong size".to_owned()));
                 };
                 registered.push((id, state));
             }

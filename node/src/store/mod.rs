@@ -175,14 +175,12 @@ pub enum StoreError {
     Io { operation: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{operation} in space {space}: {detail}")]
     Engine { operation: &'static str, space: String, detail: String },
-    #[error("{operation} in space {space}: it was dropped")]
+    #[error("{operation} in space {space}: the space was dropped")]
     Dropped { operation: &'static str, space: String },
     #[error("damaged data in space {space}: {detail}")]
     Damaged { space: String, detail: String },
     /// Begin the scan again.
-    #[error(
-        "point-in-time scan: writes meanwhile replaced more than {limit_bytes} bytes that it had yet to read"
-    )]
+    #[error("point-in-time scan: concurrent writes replaced more than {limit_bytes} bytes of unread data")]
     ScanOverrun { limit_bytes: u64 },
 }
 

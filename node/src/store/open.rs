@@ -67,7 +67,7 @@ fn claim(kind: EngineKind, dir: &Path) -> Result<(), StoreError> {
         Ok(found) if !KINDS.iter().any(|kind| found.trim_end() == name(*kind)) => {
             return Err(StoreError::Damaged {
                 space: "any".to_owned(),
-                detail: format!("{} holds {found:?}, which names no engine", marker.display()),
+                detail: format!("{} contains the unknown engine name {found:?}", marker.display()),
             });
         }
         Ok(found) => {
@@ -85,7 +85,7 @@ fn claim(kind: EngineKind, dir: &Path) -> Result<(), StoreError> {
         if found != MARKER_NEW {
             let dir = dir.display();
             return Err(refuse(format!(
-                "{dir} holds {found:?} but no engine marker; it must be empty to be new"
+                "{dir} contains {found:?} but no engine marker; a new engine directory must be empty"
             )));
         }
     }

@@ -43,7 +43,8 @@ use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_
 const CHUNK_BYTES: usize = 6 << 10;
 /// The lock of a closed database is released by sled's background threads.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
-const HALFWAY: &str = "a long batch failed in its middle; it is ended when the space is opened again";
+const HALFWAY: &str =
+    "a large batch was only partly written; it will be completed when the space is reopened";
 
 /// First byte of a key in the tree: what it is.
 const VALUE: u8 = 0;
@@ -206,7 +207,7 @@ impl SledSpace {
         work: impl FnOnce() -> Result<T, Fault>,
     ) -> Result<T, StoreError> {
         if self.damaged.load(Ordering::Relaxed) {
-            return Err(self.damaged_error("it panicked before".to_owned()));
+            return Err(self.damaged_error("the engine panicked earlier".to_owned()));
         }
         match contain(work) {
             Ok(Ok(done)) => Ok(done),
@@ -381,7 +382,7 @@ impl SledScan<'_> {
             let Some(next) = next else { return Ok(None) };
             let (stored_key, stored) = next?;
             let Some((&VALUE, key)) = stored_key.split_first() else {
-                return Err(Fault::Damaged("scan met a key outside its range".to_owned()));
+                return Err(Fault::Damaged("scan found a key outside its range".to_owned()));
             };
             // A large value may have been removed since its manifest was read: the scan is live, so it is gone.
             if let Some(value) = load(&self.open.db, key, stored)? {
@@ -477,7 +478,7 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
             let number = match db.get([CHECKPOINT])? {
                 Some(stored) => <[u8; 8]>::try_from(value::decode_whole(&[CHECKPOINT], &stored)?)
                     .map(u64::from_le_bytes)
-                    .map_err(|_| "checkpoint number has a wrong size".to_owned())?,
+                    .map_err(|_| "checkpoint number has the wrong size".to_owned())?,
                 None => 0,
             };
             Ok((db, chunked, number))

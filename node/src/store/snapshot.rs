@@ -389,7 +389,7 @@ fn forgotten(operation: &'static str) -> StoreError {
     StoreError::Engine {
         operation,
         space: "point-in-time scan".to_owned(),
-        detail: "what the key held is forgotten: it was acknowledged or taken".to_owned(),
+        detail: "the key's earlier value is no longer available: the scan has passed it".to_owned(),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn noted<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T
         && let Err(error) = File::create(engine.join(MARKER))
     {
         let engine = engine.display();
-        tracing::error!(%engine, %error, "the next start will not know that the engine's files may not be on the disk");
+        tracing::error!(%engine, %error, "could not record the failed fsync; data may be missing after a restart");
     }
     result
 }
@@ -49,7 +49,7 @@ pub(super) fn write_again(engine: &Path) -> Result<(), StoreError> {
     if !marker.exists() {
         return Ok(());
     }
-    tracing::warn!(engine = %engine.display(), "an fsync has failed before: all files are written again");
+    tracing::warn!(engine = %engine.display(), "an earlier fsync failed; rewriting all engine files");
     rewrite_below(engine)?;
     fs::remove_file(&marker).map_err(failed("remove", &marker))?;
     sync_dir(engine)
@@ -71,7 +71,7 @@ fn rewrite_below(dir: &Path) -> Result<(), StoreError> {
         if kind.is_dir() {
             rewrite_below(&path)?;
         } else if kind.is_file() {
-            rewrite(&path).map_err(failed("write again", &path))?;
+            rewrite(&path).map_err(failed("rewrite", &path))?;
         }
     }
     sync_dir(dir)

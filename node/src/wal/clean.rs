@@ -93,7 +93,7 @@ impl Cleaner {
             match read(segment, &group, &found, &mut plan) {
                 Ok(()) => {}
                 Err(WalError::Damaged(damage)) => {
-                    tracing::error!(%replica, %damage, "damaged log record, the replica stops");
+                    tracing::error!(%replica, %damage, "damaged log record; stopping the replica");
                     ops.push_front(Op::new(group, Change::Damage(damage), None, None));
                     if next.is_some() {
                         victim.replicas.pop();

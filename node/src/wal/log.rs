@@ -132,7 +132,7 @@ impl Shared {
         let first = !self.failed.swap(true, Ordering::SeqCst);
         self.queue.close();
         if first {
-            tracing::error!(dir = %self.dir.display(), why, "the log failed, the process ends");
+            tracing::error!(dir = %self.dir.display(), why, "the log failed; exiting");
             (self.options.on_fatal)(why);
         }
     }
@@ -270,7 +270,7 @@ impl Wal {
         let writer = Writer::start(Arc::clone(&shared), spares, state.log)?;
         let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
             let builder = std::thread::Builder::new().name(name.to_owned());
-            builder.spawn(body).map_err(WalError::io("start a thread of", dir))
+            builder.spawn(body).map_err(WalError::io("start a log thread for", dir))
         };
         let watchdog = {
             let shared = Arc::clone(&shared);

@@ -132,7 +132,7 @@ fn open_segments(dir: &Path, last: u64) -> Result<(Tail, Vec<(Segment, SegmentHe
     let (segment, header) = Segment::open(dir, last)?;
     let tail = find_tail(&segment, &header)?;
     if tail.oldest > last || tail.oldest == 0 {
-        let detail = format!("oldest segment {:016x} is not before it", tail.oldest);
+        let detail = format!("oldest segment {:016x} is out of range", tail.oldest);
         return Err(WalError::Damaged(Damage::new(&segment.path, 0, detail)));
     }
     let mut segments = Vec::new();
@@ -158,7 +158,7 @@ fn find_tail(segment: &Segment, header: &SegmentHeader) -> Result<Tail, WalError
         let batch = batches.header_at(at)?;
         let fault = match batch {
             None => "bad batch header",
-            Some(batch) if !batches.load(&batch)? => "the batch ends behind the file's end",
+            Some(batch) if !batches.load(&batch)? => "the batch extends past the end of the file",
             Some(batch) => {
                 let whole = batches.frames(&batch).all(|frame| frame.is_ok_and(|frame| frame.good));
                 // A bad frame before a good batch is damage; the replay will say whose.
@@ -199,7 +199,7 @@ fn replay_segment(segment: &Segment, end: u64, replay: &mut Replay) -> Result<()
     while at < end {
         let Some(batch) = batches.header_at(at)? else { return refuse(at, "bad batch header") };
         if batches.end_of(&batch) > end || !batches.load(&batch)? {
-            return refuse(at, "the batch is cut off");
+            return refuse(at, "the batch is truncated");
         }
         if at == HEADER as u64 {
             let states = batches.frames(&batch).flatten().filter(|frame| frame.header.kind == Kind::State);
@@ -213,7 +213,11 @@ fn replay_segment(segment: &Segment, end: u64, replay: &mut Replay) -> Result<()
         }
         at = batches.end_of(&batch);
     }
-    if at == end { Ok(()) } else { refuse(at, "the segment ends elsewhere than the next one says") }
+    if at == end {
+        Ok(())
+    } else {
+        refuse(at, "the segment's length differs from the one recorded in the next segment")
+    }
 }
 
 /// Reads a segment batch by batch.

@@ -119,7 +119,7 @@ impl Replica {
                 if index != self.end {
                     return Err(format!("record {index} follows {}", self.end));
                 }
-                self.end = index.checked_add(1).ok_or("record with the last index there is")?;
+                self.end = index.checked_add(1).ok_or("record index overflows")?;
                 self.records.insert(index, Found { term, loc: frame.loc, good: frame.good });
             }
             Kind::Moved => {
@@ -153,7 +153,7 @@ impl Replica {
         if self.state.purged.is_some_and(|(_, purged)| purged >= index) {
             return Ok(());
         }
-        let next = index.checked_add(1).ok_or("purged up to the last index there is")?;
+        let next = index.checked_add(1).ok_or("purged index overflows")?;
         self.state.purged = Some((term, index));
         self.records = self.records.split_off(&next);
         self.first = self.first.max(next);
@@ -210,7 +210,7 @@ impl Replica {
             let behind = self.first + self.records.len() as u64;
             (behind < self.end).then_some(behind)
         });
-        missing.map(|index| Damage::new(dir, 0, format!("record {index} is in no segment")))
+        missing.map(|index| Damage::new(dir, 0, format!("record {index} is missing from all segments")))
     }
 }
 

@@ -66,7 +66,7 @@ impl SegmentHeader {
         }
         let version = u32_at(bytes, 8)?;
         if version != VERSION {
-            return Some(Err(format!("log segment of version {version}, this is {VERSION}")));
+            return Some(Err(format!("unsupported log segment version {version} (expected {VERSION})")));
         }
         Some(Ok(Self {
             sequence: u64_at(bytes, 16)?,
@@ -144,7 +144,7 @@ impl Segment {
         self.file
             .read_exact_at(&mut bytes, start)
             .and_then(|()| self.file.write_all_at(&bytes, start))
-            .map_err(WalError::io("write the last batch again", &self.path))
+            .map_err(WalError::io("rewrite the last batch", &self.path))
     }
 
     /// Reads adjacent records of `replica`, which start at index `first`; each is checked.

@@ -73,7 +73,7 @@ impl Spares {
             std::thread::Builder::new()
                 .name("wal-spare".to_owned())
                 .spawn(move || make_spares(&own_dir, bytes, &requests, &give, &stop))
-                .map_err(WalError::io("start the allocating thread of", &dir))?
+                .map_err(WalError::io("start the segment allocator thread for", &dir))?
         };
         let maker = Some(Maker { request, ready });
         Ok((Self { dir, bytes, recycled, maker, requested: false, blocks: Blocks::default() }, thread))
@@ -192,7 +192,7 @@ fn make_spares(
             match make_spare(dir, bytes, number, blocks) {
                 Ok(spare) => break spare,
                 Err(error) => {
-                    tracing::warn!(%error, source = ?std::error::Error::source(&error), "no room for a log segment");
+                    tracing::warn!(%error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
                     if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {
                         return;
                     }

@@ -172,7 +172,7 @@ impl Forwarder {
         match reply.result {
             Some(data_reply::Result::Write(body)) if body.stale_duplicate => {
                 tries.tainted = true;
-                Err(tries.error(Why::Forgotten, "the shard no longer knows how this write ended"))
+                Err(tries.error(Why::Forgotten, "the shard no longer has the result of this write"))
             }
             Some(data_reply::Result::Write(body)) if body.units.len() == units.len() => {
                 Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
@@ -202,7 +202,8 @@ impl Forwarder {
         let reused = unit.ops.iter().any(|op| op.status() == wire::OpStatus::KeyReused);
         if noted && !reused && unit.note.is_none() {
             // A node of an earlier build dropped it; without it a retry would be another request.
-            let detail = "a node of an earlier build keeps no note with a key".to_owned();
+            let detail =
+                "the shard's leader runs an older version that cannot store this idempotency key".to_owned();
             let (why, outcome, retry_after) = (Why::Unavailable, Outcome::NotApplied, None);
             return Err(ForwardError {
                 shard,

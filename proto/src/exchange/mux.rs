@@ -83,10 +83,10 @@ pub enum CallError {
     #[error("the call was not sent: no connection")]
     NotSent,
     /// It was handed to a connection that broke before the answer.
-    #[error("the connection broke before the answer")]
+    #[error("the connection was lost before a response arrived")]
     Lost,
     /// The deadline passed. Unless `sent`, the request never left this process.
-    #[error("the deadline passed before the answer (sent: {sent})")]
+    #[error("timed out waiting for a response (sent: {sent})")]
     TimedOut { sent: bool },
     /// Too many calls or bytes wait already.
     #[error("too many calls in flight")]
@@ -106,15 +106,15 @@ impl CallError {
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 pub enum Ended {
-    #[error("closed by its owner")]
+    #[error("closed locally")]
     Closed,
-    #[error("open the stream: {0}")]
+    #[error("failed to open the stream: {0}")]
     NotOpened(Status),
-    #[error("the stream broke: {0}")]
+    #[error("the stream failed: {0}")]
     Broken(Status),
-    #[error("the other side closed the stream")]
+    #[error("the peer closed the stream")]
     ClosedByPeer,
-    #[error("calls were out and nothing was heard for {0:?}")]
+    #[error("no response for {0:?} with requests in flight")]
     Stalled(Duration),
 }
 

@@ -280,7 +280,7 @@ impl Peer {
             let requests = peer.headers.load().request(requests);
             let opened = tokio::time::timeout(patience, data_client(channel).exchange(requests)).await;
             let replies =
-                opened.unwrap_or_else(|_| Err(Status::unavailable("no answer to the stream's opening")))?;
+                opened.unwrap_or_else(|_| Err(Status::unavailable("timed out opening the stream")))?;
             peer.opened();
             Ok(Response::into_inner(replies))
         });
@@ -308,7 +308,7 @@ impl Peer {
         let mut state = self.state.lock();
         let Some(mux) = state.opening.take() else { return };
         if state.failures > 0 {
-            info!(addr = self.addr, "node can be reached again");
+            info!(addr = self.addr, "node is reachable again");
         }
         state.failures = 0;
         state.probe_at = None;

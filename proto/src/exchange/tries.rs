@@ -203,7 +203,7 @@ impl<'a> Tries<'a> {
                 if let Some(full) = self.full.iter().find(|(node, _)| *node == leader).cloned() {
                     return Err(self.disk_full(full));
                 }
-                self.last = format!("node {node} names {leader} as leader");
+                self.last = format!("node {node} reports that {leader} is the leader");
                 if !self.route.redirect(node, leader) {
                     self.begin_round();
                     self.pause().await?;
@@ -296,7 +296,7 @@ impl<'a> Tries<'a> {
         self.tainted |= self.writes && error.maybe_delivered();
         match error {
             CallError::Full if !self.tainted => {
-                let mut refused = self.error(Why::Overloaded, "too many requests wait for the node");
+                let mut refused = self.error(Why::Overloaded, "too many requests are queued for the node");
                 refused.retry_after = Some(RETRY_AFTER);
                 Err(refused)
             }
@@ -348,11 +348,11 @@ impl<'a> Tries<'a> {
     /// A node answered with something else than what was asked.
     pub(super) fn misanswered(&mut self) -> ForwardError {
         self.tainted |= self.writes;
-        self.error(Why::Internal, "the node's answer does not fit the request")
+        self.error(Why::Internal, "the node's response does not match the request")
     }
 
     fn expired(&self) -> ForwardError {
-        let last = if self.last.is_empty() { "no replica of the shard could be asked" } else { &self.last };
+        let last = if self.last.is_empty() { "no replica of the shard responded" } else { &self.last };
         let why = if self.tainted { Why::DeadlineExceeded } else { Why::Unavailable };
         let mut error = self.error(why, last);
         error.retry_after = Some(RETRY_AFTER);

@@ -49,11 +49,11 @@ enum WatchError {
     Copy(Status),
     #[error("no map within {FIRST_ANSWER:?}")]
     Silent,
-    #[error("use the cluster map: {0}")]
+    #[error("invalid cluster map: {0}")]
     Map(#[from] MapError),
     #[error("the node ended the watch")]
     Closed,
-    #[error("a request met a newer or older epoch")]
+    #[error("a request asked for a map refresh")]
     Refresh,
 }
 
@@ -99,7 +99,7 @@ impl MapWatch {
         while !stop.is_cancelled() {
             let started = Instant::now();
             let Some(addr) = self.candidate(&mut turn, pool) else {
-                warn!("no node to ask for the cluster map");
+                warn!("no node address to fetch the cluster map from");
                 return;
             };
             turn = turn.wrapping_add(1);
@@ -118,9 +118,9 @@ impl MapWatch {
                 }
                 WatchError::Rpc(_) | WatchError::Silent | WatchError::Closed => {
                     if heard {
-                        info!(addr, %error, "watch lost")
+                        info!(addr, %error, "cluster map watch disconnected; trying the next node")
                     } else {
-                        debug!(addr, %error, "watch failed")
+                        debug!(addr, %error, "cluster map watch failed; trying the next node")
                     }
                     RECONNECTS.pause(failures)
                 }

@@ -246,7 +246,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
         | (Cancel, OperationState::Cancelling) => done(false),
         (Pause | Resume, _) => refuse(format!("operation {id} is being cancelled")),
         (Cancel, _) if operation.kind() == OperationKind::Repair => refuse(format!(
-            "operation {id} makes missing replicas anew and would start again at once; pause it instead"
+            "operation {id} rebuilds missing replicas and would restart immediately; pause it instead"
         )),
         (Cancel, _) => {
             cancel(operation);
@@ -258,7 +258,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
             }
             done(true)
         }
-        (Unspecified, _) => refuse("the control is not known to this build"),
+        (Unspecified, _) => refuse("this version does not support the action"),
     }
 }
 

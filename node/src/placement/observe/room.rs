@@ -42,7 +42,7 @@ impl Room {
             let (node, free, full) = (NodeId(report.node), report.disk_free_bytes, self.is_full(report));
             if free < needed || full {
                 let lack = self.lacking.entry(node).or_insert_with(|| {
-                    tracing::warn!(%node, free, needed, "the node has no room on its disk for more replicas");
+                    tracing::warn!(%node, free, needed, "node has too little disk space for more replicas");
                     Lack::default()
                 });
                 if full {
@@ -56,7 +56,7 @@ impl Room {
                 }
                 if free >= needed.max(lack.full_with).saturating_mul(2) {
                     self.lacking.remove(&node);
-                    tracing::info!(%node, free, "the node has room on its disk for more replicas again");
+                    tracing::info!(%node, free, "node has enough disk space for more replicas again");
                 }
             }
         }

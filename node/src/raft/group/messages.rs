@@ -22,7 +22,7 @@ const TAKE_OVER_RETRY: Duration = Duration::from_millis(2);
 impl Group {
     /// Answers a peer's message.
     pub async fn handle(&self, frame: wire::RaftFrame) -> Body {
-        let Some(body) = frame.body else { return refused("an empty frame") };
+        let Some(body) = frame.body else { return refused("empty frame") };
         match body {
             Body::Append(request) => self.handle_append(request).await,
             other => Box::pin(self.handle_rare(other)).await,
@@ -99,7 +99,7 @@ impl Group {
                 Body::ReadIndexReply(wire::ReadIndexReply { index, age_ms: 0 })
             }
             // Of no one group: the node answers it.
-            Body::Confirm(_) => refused("a question to the node, not to a replica"),
+            Body::Confirm(_) => refused("leadership confirmation must be addressed to the node"),
             Body::Append(_)
             | Body::AppendReply(_)
             | Body::VoteReply(_)
@@ -107,7 +107,7 @@ impl Group {
             | Body::ReadIndexReply(_)
             | Body::ConfirmReply(_)
             | Body::Acknowledged(_)
-            | Body::Refused(_) => refused("an answer where a request was expected"),
+            | Body::Refused(_) => refused("expected a request, got a reply"),
         }
     }
 
@@ -138,7 +138,7 @@ impl Group {
         let mut expected = first;
         for entry in &request.entries {
             if expected != Some(entry.index) {
-                return refused("the entries do not follow each other");
+                return refused("log entries are not consecutive");
             }
             expected = entry.index.checked_add(1);
         }

@@ -265,7 +265,7 @@ impl Group {
             Ok(Some(Body::ReadIndexReply(wire::ReadIndexReply { index: Some(index), age_ms }))) => {
                 Ok((index, Duration::from_millis(age_ms)))
             }
-            Ok(_) => Err(ReadError::NotFresh("the leader could not confirm".to_owned())),
+            Ok(_) => Err(ReadError::NotFresh("the leader could not confirm its leadership".to_owned())),
             Err(error) => Err(ReadError::NotFresh(error.to_string())),
         }
     }

@@ -169,7 +169,7 @@ fn snapshot_that_is_not_where_it_says_is_refused_and_the_old_stays() {
         let mut meta = bed.meta.clone();
         meta.last_log_id = Some(log_id(1, 300));
         let refused = StateMachine(Arc::clone(&bed.state)).install_snapshot(&meta, staged).await.unwrap_err();
-        assert!(refused.to_string().contains("stands at"), "{refused}");
+        assert!(refused.to_string().contains(", expected "), "{refused}");
         assert_eq!(bytes_of(&bed.state), bed.old);
         let old = bed.old.clone();
         let (wal, _, state, _dir) = bed.restart();

@@ -177,7 +177,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
             let frame = wire::RaftFrame { body: Some(Body::Append(append)), ..Default::default() };
             let answer = group.handle(frame).await;
             assert!(
-                matches!(&answer, Body::Refused(reason) if reason.contains("follow")),
+                matches!(&answer, Body::Refused(reason) if reason.contains("not consecutive")),
                 "{previous:?} {indexes:?}: {answer:?}"
             );
         }

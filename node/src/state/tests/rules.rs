@@ -354,12 +354,12 @@ fn what_breaks_the_contract_is_not_proposed() {
     refused("id: 257 bytes", put(&"x".repeat(257), "{}"));
     refused("sort key is empty", wire::Op { sort: Some(String::new()), ..put("a", "{}") });
     refused("sort key: 1025", wire::Op { sort: Some("x".repeat(1025)), ..put("a", "{}") });
-    refused("time to live", ttl(put("a", "{}"), 0));
-    refused("time to live", ttl(put("a", "{}"), u64::MAX));
+    refused("TTL", ttl(put("a", "{}"), 0));
+    refused("TTL", ttl(put("a", "{}"), u64::MAX));
     refused("must be a JSON object", put("a", "[]"));
     refused("flags", put("a", r#"{"id":"a"}"#).into_wrong_flags());
     refused("names", put("a", r#"{"id":"b"}"#));
-    refused("no action", wire::Op { action: None, ..put("a", "{}") });
+    refused("unsupported action", wire::Op { action: None, ..put("a", "{}") });
     refused("not 101", given(put("a", "{}"), |p| p.if_match = vec![1; 101]));
     let refused = |what: &str, command: wire::Command| {
         let reason = validate(&command).unwrap_err();
@@ -368,13 +368,13 @@ fn what_breaks_the_contract_is_not_proposed() {
     refused("units", command(1, vec![]));
     refused("operations, not 0", command(1, vec![unit(vec![])]));
     refused("operations, not 101", command(1, vec![unit(vec![check("a"); 101])]));
-    refused("sweeps", sweep(1, KEEP_KEYS));
+    refused("sweep", sweep(1, KEEP_KEYS));
     refused("acknowledged", in_session(1, 1, vec![check("a")]));
     refused("acknowledged", in_session(0, 0, vec![check("a")]));
     refused("key is empty", command(1, vec![with_key(vec![check("a")], "", 1)]));
     refused("key: 257", command(1, vec![with_key(vec![check("a")], &"k".repeat(257), 1)]));
     let large = merge("a", &format!(r#"{{"x":"{}"}}"#, "x".repeat(1 << 19)));
-    refused("together", command(1, vec![unit(vec![large; 17])]));
+    refused("total size", command(1, vec![unit(vec![large; 17])]));
 }
 
 trait WrongFlags {

@@ -137,7 +137,7 @@ impl Layers {
     /// Why nothing may be added any more.
     pub(super) fn usable(&self) -> Result<(), String> {
         match &self.ended {
-            Some(Ended::Dropped) => Err("it was dropped".to_owned()),
+            Some(Ended::Dropped) => Err("the space was dropped".to_owned()),
             Some(Ended::Failed(_)) | None => self.whole(),
         }
     }
@@ -146,7 +146,7 @@ impl Layers {
     /// Which failure of the engine may have lost something.
     pub(super) fn whole(&self) -> Result<(), String> {
         match &self.ended {
-            Some(Ended::Failed(why)) => Err(format!("what was applied before could not be written: {why}")),
+            Some(Ended::Failed(why)) => Err(format!("an earlier flush of buffered writes failed: {why}")),
             Some(Ended::Dropped) | None => Ok(()),
         }
     }

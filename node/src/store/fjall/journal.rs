@@ -36,7 +36,7 @@ pub(super) fn cut(dir: &Path) -> io::Result<bool> {
     tracing::warn!(
         journal = %path.display(),
         bytes = good,
-        "what the journal has behind its last good batch is torn: cut off, to come from the replicas' log"
+        "truncated a torn write at the end of the engine journal; the Raft log will replay it"
     );
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(good as u64)?;

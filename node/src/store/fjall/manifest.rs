@@ -32,7 +32,9 @@ pub(super) fn damage(dir: &Path) -> io::Result<Option<String>> {
         };
         let told = |what: &str| Ok(Some(format!("{}: {what}", keyspace.display())));
         let Some((number, rest)) = current.split_first_chunk() else { return told("`current` is too short") };
-        let Some((checksum, [0])) = rest.split_first_chunk() else { return told("`current` is no version") };
+        let Some((checksum, [0])) = rest.split_first_chunk() else {
+            return told("`current` does not contain a valid version");
+        };
         let version = format!("v{}", u64::from_le_bytes(*number));
         if xxh3_128(&fs::read(keyspace.join(&version))?) != u128::from_le_bytes(*checksum) {
             return told(&format!("`{version}` does not match its checksum"));

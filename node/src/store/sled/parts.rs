@@ -126,7 +126,7 @@ pub(super) fn finish(tree: &Tree) -> Result<(), Fault> {
             None => Ok(()),
         };
     };
-    let damaged = || "a staged batch is not whole".to_owned();
+    let damaged = || "a staged batch is incomplete".to_owned();
     let (bytes, crc) =
         value::decode_whole(&[STAGED_WHOLE], &stored)?.split_first_chunk().ok_or_else(damaged)?;
     let mut copy = Vec::new();

@@ -117,7 +117,7 @@ impl Forwarder {
             }
         }
         let ended: Vec<Ended> = ended.into_iter().flatten().collect();
-        assert_eq!(ended.len(), shards.len(), "a read has no end");
+        assert_eq!(ended.len(), shards.len(), "a read has no result");
         Ok(ended)
     }
 }

@@ -88,7 +88,7 @@ fn what_only_a_full_node_could_take_waits_and_says_so() {
     let told = (told.kind.as_str(), told.state.as_str(), told.waits.as_deref());
     assert_eq!(told, ("repair", "running", Some("node 4 has no room on its disk for more")));
     let why = cannot_drain(&catalog, &observed, NodeId(1)).unwrap();
-    assert!(why.ends_with("No room on the disks of: 4."), "{why}");
+    assert!(why.ends_with("Not enough disk space on: 4."), "{why}");
     run_full(&mut catalog, &up, &[]);
     assert_eq!(held(&catalog, 3), 0);
     assert!(catalog.operations.iter().all(|operation| !is_open(operation)));
