@@ -5,12 +5,14 @@
 
 use std::collections::HashMap;
 use std::future::{Future as _, poll_fn};
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -285,11 +287,16 @@ impl Peer {
             Ok(Response::into_inner(replies))
         });
         let peer = Arc::clone(self);
+        // A panic counts as a broken stream, or the node would never be reconnected.
+        let run = AssertUnwindSafe(run).catch_unwind().boxed();
         self.tracker.spawn(async move {
             let started = Instant::now();
             let stop = peer.stop.clone();
-            let run = Box::pin(run);
-            let ended = stop.run_until_cancelled(run).await.unwrap_or(Ended::Closed);
+            let ended = match stop.run_until_cancelled(run).await {
+                Some(Ok(ended)) => ended,
+                Some(Err(_)) => Ended::Broken(Status::internal("its task panicked")),
+                None => Ended::Closed,
+            };
             peer.ended(&ended, started.elapsed());
         });
         Ok(Arc::new(mux))
