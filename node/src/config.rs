@@ -86,7 +86,7 @@ pub struct PlacementConfig {
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
     pub settle: Duration,
-    /// Replicas on their way at once, over the whole cluster; of each node two at most.
+    /// Concurrent moves in the cluster, at most two per node. Adding a replica to an unwritten shard does not count.
     #[garde(range(min = 1, max = 64))]
     pub moves_max: usize,
 }

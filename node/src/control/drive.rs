@@ -20,8 +20,8 @@ use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Step};
 
 const TICK: Duration = Duration::from_millis(200);
-/// The tick while replicas of empty shards are added. They have no data to copy, so the tick alone sets their speed.
-const FAST_TICK: Duration = Duration::from_millis(10);
+/// The tick while replicas of empty shards are added. They have no data to copy, so they mostly wait for ticks.
+const FAST_TICK: Duration = Duration::from_millis(25);
 /// The fast tick ends when the map has not changed for this long, so that a stuck move is not polled at that rate.
 const FAST_TICK_STALL: Duration = Duration::from_secs(2);
 /// One step's time with the group's leader; it is asked again at the next tick.

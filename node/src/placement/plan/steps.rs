@@ -11,11 +11,16 @@ use crate::placement::observe::{Health, Observed};
 
 /// A node's moves under way at once.
 pub const MOVES_PER_NODE_MAX: usize = 2;
+/// Concurrent additions of replicas to unwritten shards. They copy no data, so the other limits do not count them.
+const EMPTY_ADDITIONS_MAX: usize = 64;
+/// The log of an unwritten shard holds only elections and membership changes: at most this many entries.
+const UNWRITTEN_ENTRIES_MAX: u64 = 32;
 
 /// Moves under way, all and those that each node has a part in: one that is down has none. The catalog's is small, and
 /// everything else hangs on it: it waits for none, and none for it.
 struct Traffic<'a> {
     observed: &'a Observed,
+    empty_additions: usize,
     moves: usize,
     moves_max: usize,
     of_nodes: BTreeMap<u64, usize>,
@@ -23,7 +28,8 @@ struct Traffic<'a> {
 
 impl<'a> Traffic<'a> {
     fn new(catalog: &wire::Catalog, observed: &'a Observed, moves_max: usize) -> Self {
-        let mut traffic = Self { observed, moves: 0, moves_max, of_nodes: BTreeMap::new() };
+        let mut traffic =
+            Self { observed, empty_additions: 0, moves: 0, moves_max, of_nodes: BTreeMap::new() };
         unfinished(catalog)
             .values()
             .filter(|step| step.step() != MoveStep::Pending)
@@ -31,8 +37,19 @@ impl<'a> Traffic<'a> {
         traffic
     }
 
+    /// Whether the move adds a replica to a shard whose leader reports no documents and almost no log.
+    fn is_empty_addition(&self, step: &wire::Move) -> bool {
+        step.from == 0
+            && step.group != GroupId::META.get()
+            && self.observed.leading(GroupId(step.group)).is_some_and(|(_, report)| {
+                report.bytes == 0 && (1..=UNWRITTEN_ENTRIES_MAX).contains(&report.applied_index)
+            })
+    }
+
     fn add(&mut self, step: &wire::Move) {
-        if step.group != GroupId::META.get() {
+        if self.is_empty_addition(step) {
+            self.empty_additions += 1;
+        } else if step.group != GroupId::META.get() {
             self.moves += 1;
             let works = |node: &u64| *node != 0 && self.observed.health(NodeId(*node)) != Health::Down;
             for node in [step.from, step.to].into_iter().filter(works) {
@@ -42,6 +59,9 @@ impl<'a> Traffic<'a> {
     }
 
     fn allows(&self, step: &wire::Move) -> bool {
+        if self.is_empty_addition(step) {
+            return self.empty_additions < EMPTY_ADDITIONS_MAX;
+        }
         let free = |node| self.of_nodes.get(node).is_none_or(|&moves| moves < MOVES_PER_NODE_MAX);
         step.group == GroupId::META.get()
             || (self.moves < self.moves_max && [step.from, step.to].iter().all(free))

@@ -166,3 +166,23 @@ fn a_new_cluster_adds_empty_replicas_and_a_drain_does_not() {
     assert!(!moving_groups(&catalog).is_empty());
     assert!(!adds_empty_replicas(&catalog, &steps));
 }
+
+#[test]
+fn only_unwritten_shards_get_replicas_beyond_the_move_limits() {
+    let mut catalog = cluster(2, 100);
+    tick(&mut catalog, &[1, 2]);
+    for (bytes, applied_index, expected) in
+        [(0, 1, 64), (10, 2, MOVES_PER_NODE_MAX), (0, 1000, MOVES_PER_NODE_MAX)]
+    {
+        let mut observed = seen(&catalog, &[1, 2]);
+        let report =
+            |shard| wire::ReplicaReport { shard, leader: true, bytes, applied_index, ..Default::default() };
+        observed.report(wire::NodeReport {
+            node: 1,
+            replicas: (0..100).map(report).collect(),
+            ..Default::default()
+        });
+        let begins = |step: &&Step| matches!(step, Step::Move { group, act: Act::Begin, .. } if *group != GroupId::META);
+        assert_eq!(decided(&catalog, &observed, ALL).iter().filter(begins).count(), expected);
+    }
+}
