@@ -358,7 +358,7 @@ fn what_breaks_the_contract_is_not_proposed() {
     refused("TTL", ttl(put("a", "{}"), u64::MAX));
     refused("must be a JSON object", put("a", "[]"));
     refused("flags", put("a", r#"{"id":"a"}"#).into_wrong_flags());
-    refused("names", put("a", r#"{"id":"b"}"#));
+    refused("the request is for", put("a", r#"{"id":"b"}"#));
     refused("unsupported action", wire::Op { action: None, ..put("a", "{}") });
     refused("not 101", given(put("a", "{}"), |p| p.if_match = vec![1; 101]));
     let refused = |what: &str, command: wire::Command| {
