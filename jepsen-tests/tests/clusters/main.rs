@@ -14,6 +14,7 @@ mod elastic;
 mod full_follower;
 mod growth;
 mod identity;
+mod manual;
 mod moves;
 mod node_kills;
 mod operating_system;
