@@ -110,26 +110,26 @@ async fn copies_and_old_snapshots_are_refused() -> Result<()> {
     live.serves().await?;
     let (original, addr) = (live.victim()?.data_dir.clone(), live.victim()?.addr.clone());
     let (first, second) = (live.snapshot("first").await?, live.snapshot("second").await?);
-    exits(&mut live.run(&first, ANY_PORT, &[])?, 74, RUNNING).await?;
-    exits(&mut live.run(&first, ANY_PORT, &["--take-identity"])?, 74, RUNNING).await?;
+    exits(&mut *live.run(&first, ANY_PORT, &[])?, 74, RUNNING).await?;
+    exits(&mut *live.run(&first, ANY_PORT, &["--take-identity"])?, 74, RUNNING).await?;
 
     // A volume mounted twice, on a file system whose locks do not reach the other machine.
     std::fs::remove_file(original.join("LOCK"))?;
     let runs = std::fs::read(original.join("runs.json"))?;
-    exits(&mut live.run(&original, ANY_PORT, &[])?, 74, RUNNING).await?;
+    exits(&mut *live.run(&original, ANY_PORT, &[])?, 74, RUNNING).await?;
     ensure!(std::fs::read(original.join("runs.json"))? == runs, "the second process wrote to the volume");
     live.serves().await?;
 
     // A snapshot from the same run is refused before it registers, so the original can still return.
     live.victim()?.kill()?;
-    exits(&mut live.run(&first, &addr, &[])?, 74, LOST_WRITES).await?;
+    exits(&mut *live.run(&first, &addr, &[])?, 74, LOST_WRITES).await?;
     live.victim()?.launch().await?;
     reports(&original, "ready").await?;
     live.serves().await?;
 
     live.victim()?.kill()?;
-    exits(&mut live.run(&first, &addr, &[])?, 74, LOST_WRITES).await?;
-    exits(&mut live.run(&second, &addr, &[])?, 74, OUTDATED).await?;
+    exits(&mut *live.run(&first, &addr, &[])?, 74, LOST_WRITES).await?;
+    exits(&mut *live.run(&second, &addr, &[])?, 74, OUTDATED).await?;
 
     // The override: the old directory catches up and can then be part of a quorum.
     let _restored = live.run(&second, &addr, &["--take-identity"])?;
@@ -147,7 +147,7 @@ async fn a_rolled_back_node_exits_and_its_address_can_be_reused() -> Result<()> 
     live.victim()?.kill()?;
     // With nobody to ask at the start, it is the leaders that notice, as with a VM that is rolled back.
     std::fs::remove_file(copy.join("map.bin"))?;
-    exits(&mut live.run(&copy, &addr, &[])?, 74, LOST_WRITES).await?;
+    exits(&mut *live.run(&copy, &addr, &[])?, 74, LOST_WRITES).await?;
 
     let other = live.cluster.dir().join("other-cluster");
     let mut foreign = live.run(&other, &addr, &[])?;
