@@ -6,7 +6,9 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::http_api::{self, BatchDelete, BatchItem, BatchKey, BatchPatch, BatchPut, format_ttl};
+use borough_proto::http_api::{
+    self, BatchDelete, BatchItem, BatchKey, BatchPatch, BatchPut, BatchRestore, Record, format_ttl,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -17,6 +19,7 @@ use crate::document::{Doc, Etag, Json, RawDoc, Written};
 use crate::error::{Error, Refusal, Result};
 use crate::request::{call_options, read_options, write_options};
 use crate::transport::Call;
+use crate::transport::rest::{AnyWrite, Rest};
 
 /// Reads up to 100 documents; answers a result for each, in the order asked.
 #[derive(Debug, Clone)]
@@ -37,6 +40,27 @@ impl<T> BatchGet<T> {
 
     call_options!();
     read_options!();
+
+    /// Reads the documents with their exact bytes and expiry times. A direct client needs a router for this.
+    ///
+    /// # Errors
+    /// Those of a read. A missing document is `Ok(None)`.
+    pub async fn records(self) -> Result<Vec<Result<Option<Record>>>> {
+        let Self { core, call, collection, keys, .. } = self;
+        let items = router(&core, &call)?.get_records(&call, &collection, keys).await?;
+        let results = items.into_iter().map(|item| match item.record {
+            Some(record) => Ok(Some(record)),
+            None => match failed(&call, item.status, None, item.problem) {
+                Error::NotFound(_) => Ok(None),
+                error => Err(error),
+            },
+        });
+        Ok(results.collect())
+    }
+}
+
+fn router<'a>(core: &'a Core, call: &Call) -> Result<&'a Rest> {
+    core.rest().ok_or_else(|| Error::NeedsRouter { operation: call.operation.clone() })
 }
 
 impl<T: DeserializeOwned + Send + 'static> IntoFuture for BatchGet<T> {
@@ -84,7 +108,7 @@ fn bare_problem(status: u16) -> Problem {
         _ => ProblemType::Internal,
     };
     let outcome = if (400..500).contains(&status) { Outcome::NotApplied } else { Outcome::Unknown };
-    let mut problem = Problem::new(kind, "the answer gives no details").with_outcome(outcome);
+    let mut problem = Problem::new(kind, "the response has no details").with_outcome(outcome);
     if problem.status != status {
         (problem.status, problem.kind) = (status, "about:blank".to_owned());
     }
@@ -107,6 +131,7 @@ enum ItemAction {
     Put(Json),
     Patch(Json),
     Delete,
+    Restore { text: String, expires_ms: Option<u64> },
 }
 
 /// Up to 100 writes, each applied or refused by itself; answers a result for each, in order.
@@ -180,6 +205,13 @@ impl<T> BatchWrite<T> {
         self.add(key.into(), json.map(ItemAction::Put))
     }
 
+    /// Creates or replaces a document with the record's exact bytes and expiry time. The collection's default TTL does
+    /// not apply. A direct client needs a router for this.
+    pub fn restore(self, record: Record) -> Self {
+        let Record { id, sort, text, expires_ms, .. } = record;
+        self.add(ItemKey { id, sort }, Ok(ItemAction::Restore { text, expires_ms }))
+    }
+
     /// Changes parts of a document by a merge patch (RFC 7396).
     pub fn patch<P: Serialize + ?Sized>(self, key: impl Into<ItemKey>, merge: &P) -> Self {
         let json = raw(&self.call, merge);
@@ -213,7 +245,9 @@ impl<T> BatchWrite<T> {
     /// The put added last takes place only when there is no such document.
     pub fn if_absent(mut self) -> Self {
         match self.items.last_mut() {
-            Some(item) if matches!(item.action, ItemAction::Put(_)) => item.if_absent = true,
+            Some(item) if matches!(item.action, ItemAction::Put(_) | ItemAction::Restore { .. }) => {
+                item.if_absent = true
+            }
             Some(_) | None => self.misused("if_absent", "a put"),
         }
         self
@@ -222,7 +256,9 @@ impl<T> BatchWrite<T> {
     /// What the write added last leaves vanishes after this long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         match self.items.last_mut() {
-            Some(item) if !matches!(item.action, ItemAction::Delete) => item.ttl = Some(ttl),
+            Some(item) if matches!(item.action, ItemAction::Put(_) | ItemAction::Patch(_)) => {
+                item.ttl = Some(ttl)
+            }
             Some(_) | None => self.misused("ttl", "a put or patch"),
         }
         self
@@ -232,7 +268,7 @@ impl<T> BatchWrite<T> {
         let error = Error::refused(
             &self.call.operation,
             ProblemType::BadRequest,
-            format!("{option} follows {place}"),
+            format!("{option} must follow {place}"),
         );
         self.fault.get_or_insert(error);
     }
@@ -262,8 +298,15 @@ impl<T> IntoFuture for BatchWrite<T> {
                 return Ok(Vec::new());
             }
             let absent: Vec<bool> = items.iter().map(|item| item.if_absent).collect();
-            let writes = items.into_iter().map(wire).collect();
-            let reply = core.data().batch_write(&call, &collection, writes).await?;
+            let restores = items.iter().any(|item| matches!(item.action, ItemAction::Restore { .. }));
+            let writes = items.into_iter().map(wire);
+            let reply = if restores {
+                router(&core, &call)?.write_records(&call, &collection, writes.collect()).await?
+            } else {
+                core.data()
+                    .batch_write(&call, &collection, writes.filter_map(AnyWrite::plain).collect())
+                    .await?
+            };
             Ok(reply
                 .items
                 .into_iter()
@@ -295,10 +338,14 @@ pub(crate) fn ttl_text(ttl: Duration) -> String {
     format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn wire(item: Item) -> http_api::BatchWrite {
+fn wire(item: Item) -> AnyWrite {
     let Item { id, sort, action, if_match, if_absent, ttl } = item;
     let (if_match, ttl) = (if_match.map(|etag| etag.as_str().to_owned()), ttl.map(ttl_text));
-    match action {
+    AnyWrite::Plain(match action {
+        ItemAction::Restore { text, expires_ms } => {
+            let record = Record::new(id, sort, text, expires_ms);
+            return AnyWrite::Restore { restore: BatchRestore::new(record, if_match, if_absent) };
+        }
         ItemAction::Put(document) => {
             http_api::BatchWrite::Put(BatchPut { id, sort, document, if_match, if_absent, ttl })
         }
@@ -306,5 +353,5 @@ fn wire(item: Item) -> http_api::BatchWrite {
             http_api::BatchWrite::Patch(BatchPatch { id, sort, merge, if_match, ttl })
         }
         ItemAction::Delete => http_api::BatchWrite::Delete(BatchDelete { id, sort, if_match }),
-    }
+    })
 }

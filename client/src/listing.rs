@@ -139,6 +139,15 @@ impl<T> Listing<T> {
         Listing { core, call, query, ready, fetching, ended, kind: PhantomData }
     }
 
+    /// Each document with its key, exact bytes and expiry time, as [`BatchWrite::restore`](crate::BatchWrite::restore)
+    /// takes it.
+    pub fn records(self) -> Listing<http_api::Record> {
+        let Self { core, call, mut query, .. } = self;
+        query.full = true;
+        let (ready, fetching, ended) = (VecDeque::new(), None, false);
+        Listing { core, call, query, ready, fetching, ended, kind: PhantomData }
+    }
+
     /// The stream that this is already; reads well at the end of a chain.
     pub fn stream(self) -> Self {
         self

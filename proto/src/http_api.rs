@@ -7,6 +7,10 @@ use serde_json::value::RawValue;
 
 use crate::wire;
 
+mod record;
+
+pub use record::{BatchRestore, Record, parse_time};
+
 /// Header names of the contract, lower case.
 pub mod headers {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -22,7 +26,7 @@ pub mod headers {
     pub const PROBLEM: &str = "application/problem+json";
 }
 
-/// Options of a collection, as `PUT /admin/v1/collections/{name}` takes and answers them.
+/// Options of a collection, as `PUT /admin/v1/collections/{name}` accepts and returns them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -33,7 +37,7 @@ pub struct CollectionOptions {
     pub require_preconditions: bool,
 }
 
-/// A collection as it is answered.
+/// A collection and its options.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -154,7 +158,7 @@ pub struct BatchDelete {
     pub if_match: Option<String>,
 }
 
-/// Answer of `:batchGet`, `:batchWrite` and `:transact`: a status for each item, in request order.
+/// Response of `:batchGet`, `:batchWrite` and `:transact`: a status for each item, in request order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchReply {
@@ -168,7 +172,7 @@ pub struct BatchItem {
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sort: Option<String>,
-    /// The status code that the same call alone would have answered.
+    /// The status code that this item would get as a single request.
     pub status: u16,
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -226,7 +230,7 @@ pub struct ClusterStatus {
     pub replication_factor: u32,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
-    /// Those under way and the last that ended, without their moves.
+    /// Running and recently finished operations, without their moves.
     pub operations: Vec<OperationStatus>,
 }
 
@@ -236,7 +240,7 @@ pub struct ClusterStatus {
 pub struct NodeStatus {
     pub id: u64,
     pub addr: String,
-    /// Of its admin pages, `host:port` as it was bound; empty when the cluster is of an older version.
+    /// The `host:port` of its admin listener; empty if the cluster runs an older version.
     #[serde(default)]
     pub admin_addr: String,
     pub zone: String,
@@ -271,7 +275,7 @@ pub struct ShardStatus {
     /// First and last hash, inclusive, as `0x` and 16 hex digits.
     pub range: [String; 2],
     pub epoch: u64,
-    /// Node that leads; `null` while there is none.
+    /// The leader node; `null` while there is none.
     pub leader: Option<u64>,
     /// Nodes with a voting replica.
     pub replicas: Vec<u64>,
@@ -287,7 +291,7 @@ pub struct ShardStatus {
     pub writes_per_second: f64,
 }
 
-/// Work on where replicas are (`GET /admin/v1/operations/{id}`).
+/// An operation that moves replicas (`GET /admin/v1/operations/{id}`).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -301,7 +305,7 @@ pub struct OperationStatus {
     pub state: String,
     pub moves_done: u64,
     pub moves_total: u64,
-    /// Of documents, as far as they have arrived.
+    /// Document bytes copied so far.
     pub bytes_done: u64,
     pub bytes_total: u64,
     /// The node that is drained.
@@ -314,7 +318,7 @@ pub struct OperationStatus {
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
-    /// Why nothing moves, when nothing does.
+    /// Why the operation is waiting, if it is.
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<String>,
@@ -324,7 +328,7 @@ pub struct OperationStatus {
     pub moves: Option<Vec<MoveStatus>>,
 }
 
-/// One replica's way from a node to another.
+/// The move of one replica between nodes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -344,7 +348,7 @@ pub struct MoveStatus {
     pub waits: Option<String>,
 }
 
-/// Answer of `GET /admin/v1/operations`.
+/// Response of `GET /admin/v1/operations`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OperationList {
@@ -363,7 +367,7 @@ pub struct RebalancePlan {
     /// Bytes of documents to copy.
     pub bytes: u64,
     pub nodes: Vec<PlannedNode>,
-    /// Shards that cannot get as many replicas as they should, for want of nodes.
+    /// Shards that cannot reach the replication factor because there are too few nodes.
     pub short: Vec<u32>,
 }
 
@@ -385,9 +389,9 @@ pub struct PlannedShare {
     pub bytes: u64,
 }
 
-/// Why a text is no time to live.
+/// An invalid time to live.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a duration such as \"3600s\", more than 0 and at most {}s", crate::limits::TTL_MAX.as_secs())]
+#[error("{text:?} is not a valid TTL: expected seconds such as \"3600s\", above 0 and at most {}s", crate::limits::TTL_MAX.as_secs())]
 pub struct TtlError {
     text: String,
     /// The bound in seconds, when the text is a duration that is not within it.

@@ -15,7 +15,7 @@ use borough_proto::http_api;
 use http::StatusCode;
 use utoipa::openapi::schema::AdditionalProperties;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
-use utoipa::openapi::{RefOr, Schema};
+use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi};
 use utoipa_swagger_ui::SwaggerUi;
 
@@ -80,10 +80,26 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         admin::drain_node, admin::undrain_node, admin::remove_node,
         admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
     ),
-    components(schemas(http_api::Page), responses(problems::Problem)),
-    modifiers(&Headers, &OneMember, &Tokens),
+    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore), responses(problems::Problem)),
+    modifiers(&Headers, &Records, &OneMember, &Tokens),
 )]
 struct Description;
+
+/// Adds records to the batch schemas. Their Rust types are public and exhaustive, so they cannot gain members.
+struct Records;
+
+impl Modify for Records {
+    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
+        let schemas = &mut api.components.get_or_insert_default().schemas;
+        if let Some(RefOr::T(Schema::OneOf(write))) = schemas.get_mut("BatchWrite") {
+            let restore = ObjectBuilder::new().property("restore", Ref::from_schema_name("BatchRestore"));
+            write.items.push(restore.required("restore").into());
+        }
+        if let Some(RefOr::T(Schema::Object(item))) = schemas.get_mut("BatchItem") {
+            item.properties.insert("record".to_owned(), Ref::from_schema_name("Record").into());
+        }
+    }
+}
 
 /// A write of a batch has the one member that says what is done, and no other.
 struct OneMember;

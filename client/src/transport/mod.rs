@@ -126,6 +126,8 @@ pub(crate) struct ListQuery {
     pub stored: bool,
     /// Each with its key: `{"id", "sort", "document"}`.
     pub keys: bool,
+    /// Each as an [`http_api::Record`].
+    pub full: bool,
 }
 
 /// One of the two ways to the cluster.

@@ -523,6 +523,19 @@ fn unreadable(error: &StoreError) -> Fault {
     Fault::new(FaultCode::Internal, error.to_string()).with_outcome(wire::Outcome::NotApplied)
 }
 
+/// Converts absolute expiry times to TTLs, the only form that the log holds.
+///
+/// If an entry with a later stamp gets ahead in the log, the document expires that much later. The reply carries the
+/// actual time, so the sender can correct it.
+fn resolve_expiry(shard: &Shard, command: &mut wire::Command) {
+    for op in command.units.iter_mut().flat_map(|unit| &mut unit.ops) {
+        if let Some(expires_ms) = op.expires_ms.take() {
+            let applied_at = command.stamp_ms.max(shard.machine.header().time_ms);
+            op.ttl_ms = Some(expires_ms.saturating_sub(applied_at));
+        }
+    }
+}
+
 async fn serve_write(
     node: &Arc<Node>,
     shard: &Shard,
@@ -548,6 +561,7 @@ async fn serve_write(
     // The leader stamps (I5).
     command.stamp_ms = now_ms();
     command.sweep = None;
+    resolve_expiry(shard, &mut command);
     let proposal = proposal(&command);
     let bytes = proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES;
     let _proposed = Proposed::take(node, bytes).ok_or_else(|| {

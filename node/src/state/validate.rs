@@ -78,7 +78,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
             ));
         }
     }
-    if let Some(ttl_ms) = op.ttl_ms {
+    if let Some(ttl_ms) = op.ttl_ms.filter(|_| op.expires_ms.is_none()) {
         let most = limits::TTL_MAX.as_millis();
         if ttl_ms == 0 || u128::from(ttl_ms) > most {
             return Err(format!("the TTL must be 1 to {most} ms, not {ttl_ms}"));

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::put_presented;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::BatchKey;
+use borough_proto::http_api::{BatchKey, Record};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ShardId, error::Problem};
@@ -36,7 +36,7 @@ enum Got {
 /// # Errors
 /// A [`Refusal`] for a request that is malformed as a whole.
 pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> Result<Response, Refusal> {
-    let query = Query::parse(call.head.uri.query(), &[Param::View])?;
+    let query = Query::parse(call.head.uri.query(), &[Param::View, Param::Full])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
     let request: BatchGetBody = parse(&body)?;
     check_count("ids", request.ids.len())?;
@@ -100,14 +100,14 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
         got.iter().map(|got| if let Got::Document(document) = got { document.body.len() + 128 } else { 64 });
     let mut items = Items::new(bytes.sum());
     for (key, got) in keys.iter().zip(got) {
-        items.push(|out| put_item(out, info, key, got, query.stored));
+        items.push(|out| put_item(out, info, key, got, &query));
     }
     let mut response = json(StatusCode::OK, gathered.hold(items.finish(None)));
     trace.write(response.headers_mut());
     Ok(response)
 }
 
-fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, got: Got, stored: bool) {
+fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, got: Got, query: &Query) {
     out.put_slice(b"{\"id\":");
     put_json(out, &key.id);
     if let Some(sort) = &key.sort {
@@ -118,9 +118,14 @@ fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, 
         Got::Document(document) => {
             out.put_slice(b",\"status\":200,\"etag\":");
             put_etag_json(out, document.version);
-            out.put_slice(b",\"document\":");
-            let flags = if stored { 0 } else { document.flags };
-            put_presented(out, &key.id, key.sort.as_deref(), flags, &document.body);
+            if query.full {
+                out.put_slice(b",\"record\":");
+                put_json(out, &Record::from(document));
+            } else {
+                out.put_slice(b",\"document\":");
+                let flags = if query.stored { 0 } else { document.flags };
+                put_presented(out, &key.id, key.sort.as_deref(), flags, &document.body);
+            }
         }
         Got::Absent => {
             let named =

@@ -8,7 +8,7 @@ use borough_proto::ShardId;
 use borough_proto::document::{etag, flags, inspect};
 use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::{Answer, ForwardError};
-use borough_proto::http_api::{BatchWrite, parse_ttl};
+use borough_proto::http_api::parse_ttl;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::wire::{self, CollectionInfo, OpStatus, op::Action};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -18,10 +18,11 @@ use serde_json::value::RawValue;
 
 use super::batch_get::{check_count, check_item, put_problem};
 use super::call::{Call, require_precondition, shard_of};
+use super::exact_expiry;
 use super::settle::{Named, settle};
 use crate::http::answer::{Items, json, put_json};
 use crate::http::headers::{Tags, idempotency_key};
-use crate::http::json::{BatchWriteBody, parse};
+use crate::http::json::{BatchWriteBody, Object, WriteBody, parse};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -50,7 +51,6 @@ pub async fn batch_write(
     let mut items = Vec::with_capacity(request.writes.len());
     let mut shards: BTreeMap<ShardId, (Vec<usize>, Vec<wire::Unit>)> = BTreeMap::new();
     for (position, write) in request.writes.into_iter().enumerate() {
-        let write = BatchWrite::from(write);
         let (id, sort) = key(&write);
         let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
         let place = format!("writes[{position}].{}", kind(&write));
@@ -74,7 +74,8 @@ pub async fn batch_write(
     drop(body);
     let mut trace = call.trace();
     let writes = shards.into_iter().map(async |(shard, (positions, units))| {
-        let mut answer = call.app.forwarder.write(shard, units, call.deadline).await;
+        let mut answer =
+            exact_expiry::write(units, |units| call.app.forwarder.write(shard, units, call.deadline)).await;
         if let Ok(answer) = &mut answer {
             // Merged documents are shown to nobody here, and other shards may take long.
             let ops = answer.body.units.iter_mut().flat_map(|unit| &mut unit.ops);
@@ -94,19 +95,21 @@ pub async fn batch_write(
     Ok(response)
 }
 
-fn kind(write: &BatchWrite) -> &'static str {
+fn kind(write: &WriteBody) -> &'static str {
     match write {
-        BatchWrite::Put(_) => "put",
-        BatchWrite::Patch(_) => "patch",
-        BatchWrite::Delete(_) => "delete",
+        WriteBody::Put(_) => "put",
+        WriteBody::Patch(_) => "patch",
+        WriteBody::Delete(_) => "delete",
+        WriteBody::Restore(_) => "restore",
     }
 }
 
-fn key(write: &BatchWrite) -> (&str, Option<&str>) {
+fn key(write: &WriteBody) -> (&str, Option<&str>) {
     match write {
-        BatchWrite::Put(put) => (&put.id, put.sort.as_deref()),
-        BatchWrite::Patch(patch) => (&patch.id, patch.sort.as_deref()),
-        BatchWrite::Delete(delete) => (&delete.id, delete.sort.as_deref()),
+        WriteBody::Put(Object(put)) => (&put.id, put.sort.as_deref()),
+        WriteBody::Patch(Object(patch)) => (&patch.id, patch.sort.as_deref()),
+        WriteBody::Delete(Object(delete)) => (&delete.id, delete.sort.as_deref()),
+        WriteBody::Restore(Object(restore)) => (&restore.record.id, restore.record.sort.as_deref()),
     }
 }
 
@@ -176,30 +179,41 @@ fn unit(
     call: &Call<'_>,
     info: &CollectionInfo,
     position: usize,
-    write: BatchWrite,
+    write: WriteBody,
 ) -> Result<wire::Unit, Refusal> {
     let (id, sort) = key(&write);
     let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
     check_item(info, &id, sort.as_deref())?;
     let kind = kind(&write);
+    let put_action = |document: &Bytes, field: &str| {
+        let inspected = inspect(document).and_then(|inspected| flags(&inspected, &id, sort.as_deref()));
+        let flags = inspected.map_err(|error| Refusal::from(error).within(field))?;
+        Ok::<_, Refusal>(Action::Put(wire::Put { document: document.clone(), flags }))
+    };
+    let mut expires_ms = None;
     let (action, bytes, precondition, ttl_ms) = match write {
-        BatchWrite::Put(put) => {
+        WriteBody::Put(Object(put)) => {
             let document = raw_bytes(put.document);
-            let inspected = inspect(&document).and_then(|inspected| flags(&inspected, &id, sort.as_deref()));
-            let flags = inspected.map_err(|error| Refusal::from(error).within("document"))?;
+            let action = put_action(&document, "document")?;
             let precondition = precondition(put.if_match.as_deref(), put.if_absent)?;
-            let ttl = ttl(put.ttl.as_deref())?;
-            let action = Action::Put(wire::Put { document: document.clone(), flags });
-            (action, document, precondition, ttl)
+            (action, document, precondition, ttl(put.ttl.as_deref())?)
         }
-        BatchWrite::Patch(patch) => {
+        WriteBody::Restore(Object(restore)) => {
+            let document = Bytes::from(restore.record.text);
+            let action = put_action(&document, "record.document")?;
+            let precondition = precondition(restore.if_match.as_deref(), restore.if_absent)?;
+            expires_ms = restore.record.expires_ms;
+            // A leader that would ignore `expires_ms` rejects a TTL of 0.
+            (action, document, precondition, expires_ms.map(|_| 0))
+        }
+        WriteBody::Patch(Object(patch)) => {
             let merge = raw_bytes(patch.merge);
             inspect(&merge).map_err(|error| Refusal::from(error).within("merge"))?;
             let precondition = precondition(patch.if_match.as_deref(), false)?;
             let action = Action::Merge(wire::Merge { patch: merge.clone() });
             (action, merge, precondition, ttl(patch.ttl.as_deref())?)
         }
-        BatchWrite::Delete(delete) => {
+        WriteBody::Delete(Object(delete)) => {
             let precondition = precondition(delete.if_match.as_deref(), false)?;
             (Action::Delete(wire::Delete {}), Bytes::new(), precondition, None)
         }
@@ -211,13 +225,14 @@ fn unit(
         info.name.as_bytes(),
         id.as_bytes(),
         sort.as_deref().unwrap_or_default().as_bytes(),
-        &ttl_ms.unwrap_or(0).to_le_bytes(),
+        &expires_ms.map(|time| time + 1).or(ttl_ms).unwrap_or(0).to_le_bytes(),
         &bytes,
     ];
     let idempotency = call.idempotency(u32::try_from(position).unwrap_or(u32::MAX), parts)?;
     // After the fingerprint: a retry is the same request whatever has become of the collection's default.
     let ttl_ms = if kind == "put" { ttl_ms.or(info.default_ttl_ms) } else { ttl_ms };
-    let op = wire::Op { collection: info.id, id, sort, action: Some(action), precondition, ttl_ms };
+    let op =
+        wire::Op { collection: info.id, id, sort, action: Some(action), precondition, ttl_ms, expires_ms };
     Ok(wire::Unit { ops: vec![op], idempotency })
 }
 
@@ -236,13 +251,13 @@ pub fn precondition(if_match: Option<&str>, if_absent: bool) -> Result<Option<wi
     }
     if if_match.is_some() && if_absent {
         // No document can both stand at a version and be absent.
-        let detail = "\"ifMatch\" and \"ifAbsent\" exclude each other";
+        let detail = "\"ifMatch\" and \"ifAbsent\" cannot be combined";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("ifAbsent"));
     }
     let mut precondition = wire::Precondition::default();
     if let Some(text) = if_match {
         let tags = Tags::parse(text).ok_or_else(|| {
-            let detail = format!("ifMatch is \"*\" or an ETag with its quotes, not {text:?}");
+            let detail = format!("ifMatch must be \"*\" or a quoted ETag, not {text:?}");
             Refusal::new(ProblemType::BadRequest, detail).field("ifMatch")
         })?;
         precondition = tags.if_match();

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use axum::response::Response;
 use borough_proto::document::present;
 use borough_proto::exchange::Answer;
+use borough_proto::http_api::Record;
 use borough_proto::key::hash_id;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::{self, CollectionInfo};
@@ -27,16 +28,26 @@ use crate::http::refusal::Refusal;
 const SHARDS_AT_ONCE_MAX: usize = 8;
 
 /// What a list of a partition takes.
-pub const OF_PARTITION: &[Param] =
-    &[Param::PageSize, Param::PageToken, Param::View, Param::Keys, Param::Start, Param::End, Param::Reverse];
+pub const OF_PARTITION: &[Param] = &[
+    Param::PageSize,
+    Param::PageToken,
+    Param::View,
+    Param::Keys,
+    Param::Start,
+    Param::End,
+    Param::Reverse,
+    Param::Full,
+];
 
 /// A page of the whole collection.
 ///
 /// # Errors
 /// A [`Refusal`]; a page is never silently incomplete.
 pub async fn collection(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
-    let query =
-        Query::parse(call.head.uri.query(), &[Param::PageSize, Param::PageToken, Param::View, Param::Keys])?;
+    let query = Query::parse(
+        call.head.uri.query(),
+        &[Param::PageSize, Param::PageToken, Param::View, Param::Keys, Param::Full],
+    )?;
     let fingerprint = fingerprint(&[b"collection", &info.id.to_le_bytes()]);
     let place = place(&query, fingerprint)?;
     let gathered = Gathered::nothing(&call.app.answers);
@@ -123,6 +134,7 @@ struct Page {
     bytes_left: usize,
     stored: bool,
     keys: bool,
+    full: bool,
     trace: Trace,
 }
 
@@ -134,6 +146,7 @@ impl Page {
             bytes_left: PAGE_BYTES_MAX as usize,
             stored: query.stored,
             keys: query.keys,
+            full: query.full,
             trace,
         }
     }
@@ -141,6 +154,10 @@ impl Page {
     fn push(&mut self, document: wire::Document) {
         self.left = self.left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(document.body.len());
+        if self.full {
+            self.items.push(|out| put_json(out, &Record::from(document)));
+            return;
+        }
         let flags = if self.stored { 0 } else { document.flags };
         let shown = present(&document.id, document.sort.as_deref(), flags, &document.body);
         if !self.keys {

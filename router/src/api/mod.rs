@@ -5,6 +5,7 @@ pub mod batch_get;
 pub mod batch_write;
 pub mod call;
 pub mod document;
+mod exact_expiry;
 pub mod list;
 pub mod operations;
 pub mod page_token;

@@ -174,6 +174,7 @@ fn plan(map: &ClusterMap, id: &str, op: TransactOp) -> Result<wire::Op, Refusal>
         action: Some(action),
         precondition,
         ttl_ms,
+        expires_ms: None,
     })
 }
 

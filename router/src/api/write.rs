@@ -169,6 +169,7 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
         action: Some(edit.action),
         precondition: edit.precondition,
         ttl_ms: edit.ttl_ms,
+        expires_ms: None,
     };
     let unit = wire::Unit { ops: vec![op], idempotency: edit.idempotency };
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;

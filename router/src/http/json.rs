@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{BatchDelete, BatchKey, BatchPatch, BatchPut, BatchWrite, TransactOp};
+use borough_proto::http_api::{BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, TransactOp};
 use borough_proto::place::{join, place};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
@@ -135,16 +135,7 @@ pub enum WriteBody {
     Put(Object<BatchPut>),
     Patch(Object<BatchPatch>),
     Delete(Object<BatchDelete>),
-}
-
-impl From<WriteBody> for BatchWrite {
-    fn from(body: WriteBody) -> Self {
-        match body {
-            WriteBody::Put(Object(put)) => Self::Put(put),
-            WriteBody::Patch(Object(patch)) => Self::Patch(patch),
-            WriteBody::Delete(Object(delete)) => Self::Delete(delete),
-        }
-    }
+    Restore(Object<BatchRestore>),
 }
 
 /// Body of `:transact`.

@@ -13,6 +13,7 @@ pub enum Param {
     Ttl,
     View,
     Keys,
+    Full,
     PageSize,
     PageToken,
     Start,
@@ -28,6 +29,7 @@ impl Param {
             Self::View => "view",
             Self::PageSize => "pageSize",
             Self::Keys => "keys",
+            Self::Full => "full",
             Self::PageToken => "pageToken",
             Self::Start => "start",
             Self::End => "end",
@@ -46,6 +48,8 @@ pub struct Query {
     pub stored: bool,
     /// Items of a listing are `{"id", "sort", "document"}`.
     pub keys: bool,
+    /// Documents are returned as records, with exact bytes and expiry time.
+    pub full: bool,
     pub page_size: u32,
     pub page_token: Option<String>,
     /// Sort keys, from `start` inclusive to `end` exclusive.
@@ -62,6 +66,7 @@ impl Default for Query {
             ttl_ms: None,
             stored: false,
             keys: false,
+            full: false,
             page_size: PAGE_SIZE_DEFAULT,
             page_token: None,
             start: None,
@@ -119,6 +124,7 @@ impl Query {
             Param::Start => self.start = Some(bound("start", value)?),
             Param::End => self.end = Some(bound("end", value)?),
             Param::Keys => self.keys = boolean("keys", &value)?,
+            Param::Full => self.full = boolean("full", &value)?,
             Param::Reverse => self.reverse = boolean("reverse", &value)?,
             Param::ValidateOnly => self.validate_only = boolean("validateOnly", &value)?,
         }
@@ -184,6 +190,7 @@ mod tests {
             ttl_ms: Some(1500),
             stored: true,
             keys: false,
+            full: false,
             page_size: 5,
             page_token: None,
             start: Some("a b".to_owned()),

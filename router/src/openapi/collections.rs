@@ -4,19 +4,19 @@
 
 use borough_proto::http_api::{BatchGetRequest, BatchReply, BatchWriteRequest, Page, TransactRequest};
 
-use super::parameters::{Freshness, Idempotency, InCollection, OfId, Paging, Session, Timeout, View};
+use super::parameters::{Freshness, Full, Idempotency, InCollection, OfId, Paging, Session, Timeout, View};
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, ReadProblems, WriteProblems};
 
 /// List a collection in hash order
 #[utoipa::path(get, path = "/v1/{collection}", operation_id = "listDocuments", tag = "collections",
-    params(InCollection, Paging, View, Freshness, Session, Timeout),
+    params(InCollection, Paging, View, Full, Freshness, Session, Timeout),
     responses((status = 200, body = Page,
         description = "A page. Documents that exist for the whole listing appear exactly once, even while shards move."), ReadProblems, CallProblems))]
 fn list_documents() {}
 
 /// Read up to 100 documents
 #[utoipa::path(post, path = "/v1/{collection}:batchGet", operation_id = "batchGet", tag = "collections",
-    params(InCollection, View, Freshness, Session, Timeout),
+    params(InCollection, View, Full, Freshness, Session, Timeout),
     request_body(content = BatchGetRequest, example = json!({"ids": ["1", "2"]})),
     responses((status = 200, description = "One status per item, in request order.", body = BatchReply), BodyProblems, ReadProblems, CallProblems))]
 fn batch_get() {}

@@ -8,7 +8,7 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::parameters::{
-    Conditions, Freshness, Idempotency, InCollection, NewTtl, OfId, OfSort, Paging, Session, SortRange,
+    Conditions, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, Paging, Session, SortRange,
     Timeout, Ttl, View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
@@ -38,7 +38,7 @@ fn create_document() {}
 
 /// Read a document; in a sorted collection list the partition of `id`
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, View, SortRange, Paging, Freshness, Session, Timeout),
+    params(InCollection, OfId, Conditions, View, SortRange, Paging, Full, Freshness, Session, Timeout),
     responses((status = 200, description = "The document, or a page of the partition.", body = DocumentOrPage),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}

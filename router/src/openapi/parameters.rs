@@ -85,6 +85,14 @@ pub struct View {
 }
 
 #[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct Full {
+    /// Lists and batch reads: return each document as a `Record`, with its exact bytes and expiry time.
+    #[param(required = false)]
+    full: bool,
+}
+
+#[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 pub struct Paging {
     /// Maximum number of items per page.

@@ -232,6 +232,7 @@ fn transact_op(collection: &wire::CollectionInfo, id: &str, op: TransactOp) -> R
                 action: Some(wire::op::Action::Check(wire::Check {})),
                 precondition: ops::precondition(&rule.condition)?,
                 ttl_ms: None,
+                expires_ms: None,
             });
         }
         _ => {

@@ -3,7 +3,7 @@
 //! A page token names the last key seen, or the hash to go on from, and never a shard: it stays good when shards move.
 
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::Page;
+use borough_proto::http_api::{Page, Record};
 use borough_proto::key::hash_id;
 use borough_proto::{ShardId, limits, wire};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -154,6 +154,9 @@ impl Way<'_> {
     }
 
     fn item(&self, document: wire::Document, query: &ListQuery) -> Result<Json> {
+        if query.full {
+            return serde_json::value::to_raw_value(&Record::from(document)).map_err(|_| self.misanswered());
+        }
         let key = query.keys.then(|| (document.id.clone(), document.sort.clone()));
         let json = if query.stored { document.body } else { ops::shown(document).json };
         let text = String::from_utf8(json.into()).map_err(|_| self.misanswered())?;

@@ -86,6 +86,7 @@ pub(super) fn op(
         action: Some(wire),
         precondition: precondition(&rule.condition)?,
         ttl_ms,
+        expires_ms: None,
     })
 }
 

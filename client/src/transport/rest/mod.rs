@@ -4,6 +4,7 @@
 mod connection;
 mod endpoints;
 mod exchange;
+mod records;
 mod reply;
 
 use std::time::Duration;
@@ -24,6 +25,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use connection::{Answer, Pool};
 pub(crate) use endpoints::{Endpoint, Endpoints};
 pub(crate) use exchange::Rest;
+pub(crate) use records::AnyWrite;
 
 use super::{Action, Call, Condition, Key, ListQuery, RawWritten, WriteRule};
 use crate::document::{Etag, RawDoc, parse_time};
@@ -143,6 +145,7 @@ impl Rest {
         parameters.extend(query.reverse.then(|| "reverse=true".to_owned()));
         parameters.extend(query.keys.then(|| "keys=true".to_owned()));
         parameters.extend(query.stored.then(|| "view=stored".to_owned()));
+        parameters.extend(query.full.then(|| "full=true".to_owned()));
         if !parameters.is_empty() {
             target = format!("{target}?{}", parameters.join("&"));
         }

@@ -142,6 +142,7 @@ pub fn op(id: &str, action: Action) -> wire::Op {
         sort: None,
         precondition: None,
         ttl_ms: None,
+        expires_ms: None,
         action: Some(action),
     }
 }
