@@ -7,13 +7,14 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 mod bench;
 mod data;
 mod service;
+mod transfer;
 
 pub use bench::BenchArgs;
 pub use data::{
-    CollectionCommand, CreateArgs, DeleteArgs, ExportArgs, GetArgs, ImportArgs, Key, ListArgs, PatchArgs,
-    PutArgs, WriteArgs,
+    CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, WriteArgs,
 };
 pub use service::{DevArgs, NodeArgs, RouterArgs};
+pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
 
 /// A sharded, Raft-replicated JSON store with a built-in cache.
 #[derive(Debug, Parser)]
@@ -116,20 +117,7 @@ pub enum Command {
     Delete(DeleteArgs),
     /// List documents, one per line
     List(ListArgs),
-    /// Write the documents of an NDJSON file, in parallel and resumable
-    #[command(long_about = "Write the documents of an NDJSON file, in parallel and resumable\n\n\
-        Documents are stored exactly as they are in the file. A collection that does not exist is created, \
-        with a sort key when --sort is given. Progress is kept in FILE.borough-import: the same command goes on \
-        where it was interrupted, and the file is removed at the end. Lines that cannot be imported are reported \
-        with their number and passed over; the exit code is 1 then.\n\n\
-        Documents get the collection's default time to live, or none: an export does not say when they expire.")]
     Import(ImportArgs),
-    /// Write all documents of a collection to stdout as NDJSON
-    #[command(long_about = "Write all documents of a collection to stdout as NDJSON\n\n\
-        What was imported comes out as it was in the file. A document that does not hold its key gets it in front, so that \
-        everything can be imported again. In a sorted collection the key is in the fields where all items hold it, else in `id` and \
-        `sort`; --id and --sort name others.\n\n\
-        When documents expire is not in it: imported again, they get the collection's default time to live, or stay for good.")]
     Export(ExportArgs),
     /// Measure throughput, latency and failures under load
     ///

@@ -1,7 +1,5 @@
 //! Options of the commands that read and write documents and collections.
 
-use std::path::PathBuf;
-
 use borough_proto::http_api::{format_ttl, parse_ttl};
 use borough_proto::limits::TTL_MAX;
 use clap::{Args, Subcommand};
@@ -159,54 +157,6 @@ pub struct ListArgs {
     /// Maximum number of documents (default: all)
     #[arg(long)]
     pub limit: Option<u64>,
-    #[command(flatten)]
-    pub target: Target,
-}
-
-#[derive(Debug, Clone, Args)]
-#[command(after_help = "Example:\n  borough import posts posts.ndjson --id userId --sort id")]
-pub struct ImportArgs {
-    /// Collection name
-    pub collection: String,
-    /// One JSON object a line; `-` for stdin (not resumable)
-    pub file: PathBuf,
-    /// Field with the id, a string or an integer
-    #[arg(long, default_value = "id", value_name = "FIELD")]
-    pub id: String,
-    /// Field with the sort key, a string or an integer. Both are sorted as text, "10" before "9": where numbers are to be in
-    /// order, they need zeros in front ("09")
-    #[arg(long, value_name = "FIELD")]
-    pub sort: Option<String>,
-    /// Documents in a request
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=100))]
-    pub batch: u16,
-    /// Requests at a time; fewer leave more of the cluster to others
-    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub concurrency: u16,
-    /// Create the collection when it does not exist, with a sort key when --sort is given; the default
-    #[arg(long, overrides_with = "no_create")]
-    pub create: bool,
-    /// Fail when the collection does not exist, rather than create it
-    #[arg(long)]
-    pub no_create: bool,
-    #[command(flatten)]
-    pub target: Target,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough export posts > posts.ndjson")]
-pub struct ExportArgs {
-    /// Collection name
-    pub collection: String,
-    /// Only the items of this id (sorted collections)
-    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
-    pub partition: Option<String>,
-    /// Field that holds the id, as for import; found by itself when not given
-    #[arg(long, value_name = "FIELD")]
-    pub id: Option<String>,
-    /// Field that holds the sort key, likewise
-    #[arg(long, value_name = "FIELD")]
-    pub sort: Option<String>,
     #[command(flatten)]
     pub target: Target,
 }

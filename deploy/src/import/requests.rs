@@ -5,7 +5,7 @@
 
 use borough_proto::limits;
 
-use super::lines::Document;
+use super::rows::Document;
 
 /// Bytes of documents in a request, well below what it may have with its envelope.
 const REQUEST_BYTES_MAX: usize = limits::BATCH_BYTES_MAX / 2;
@@ -17,16 +17,16 @@ const STRETCHES: usize = 32;
 
 /// Bytes that documents add to a request.
 pub fn bytes(documents: &[Document]) -> usize {
-    documents.iter().map(|document| document.json.get().len()).sum()
+    documents.iter().map(|document| document.item.bytes()).sum()
 }
 
 /// The documents in requests of at most `batch`, each of them once.
 pub fn split(mut documents: Vec<Document>, batch: usize) -> Vec<Vec<Document>> {
-    documents.sort_by_cached_key(|document| borough_proto::key::hash_id(&document.key.id));
+    documents.sort_by_cached_key(|document| borough_proto::key::hash_id(&document.item.id));
     let mut requests: Vec<Vec<Document>> = Vec::new();
     let mut bytes = 0;
     for document in documents {
-        let more = document.json.get().len();
+        let more = document.item.bytes();
         match requests.last_mut().filter(|request| request.len() < batch && bytes + more <= REQUEST_BYTES_MAX)
         {
             Some(request) => {

@@ -9,123 +9,32 @@ use axum::routing::{get, post};
 use axum::{Json as Body, Router};
 use borough_proto::error::{Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchItem, BatchReply, BatchWrite, BatchWriteRequest, ClusterStatus, Collection, Page,
+    BatchItem, BatchReply, BatchWrite, BatchWriteRequest, ClusterStatus, Collection, CollectionOptions, Page,
 };
 
+use super::read::tests::windows;
+use super::rows::Document;
 use super::*;
-
-fn rule(id: &str, sort: Option<&str>, batch: usize) -> Rule {
-    Rule {
-        id: id.to_owned(),
-        sort: sort.map(str::to_owned),
-        window: batch,
-        enough: batch,
-        patience: Duration::MAX,
-    }
-}
-
-fn batches(text: &[u8], start: Position, rule: &Rule) -> Vec<Window> {
-    let (sender, mut receiver) = mpsc::channel(1000);
-    let offset = usize::try_from(start.offset).unwrap();
-    lines::read(&text[offset..], start, rule, &sender).unwrap();
-    drop(sender);
-    std::iter::from_fn(|| receiver.blocking_recv()).collect()
-}
-
-fn keys(batches: &[Window]) -> Vec<Vec<String>> {
-    let key = |document: &Document| match &document.key.sort {
-        Some(sort) => format!("{}/{sort}", document.key.id),
-        None => document.key.id.clone(),
-    };
-    batches.iter().map(|batch| batch.documents.iter().map(key).collect()).collect()
-}
-
-#[test]
-fn documents_are_taken_exactly_as_they_are_in_the_file() {
-    let text = b"\xef\xbb\xbf{\"id\": 1, \"x\":1.00}\r\n\n{ \"id\":\"a\\u0062\" }\n  {\"y\":[1, 2],\"id\":2}";
-    let batches = batches(text, Position::default(), &rule("id", None, 100));
-    assert_eq!(keys(&batches), [["1", "ab", "2"]]);
-    let json: Vec<_> = batches[0].documents.iter().map(|document| document.json.get()).collect();
-    assert_eq!(json, ["{\"id\": 1, \"x\":1.00}", "{ \"id\":\"a\\u0062\" }", "{\"y\":[1, 2],\"id\":2}"]);
-    let lines: Vec<_> = batches[0].documents.iter().map(|document| document.line).collect();
-    assert_eq!(lines, [1, 3, 4]);
-    assert_eq!(batches[0].end, Position { offset: text.len() as u64, line: 4 });
-}
-
-#[test]
-fn keys_are_strings_or_integers_of_the_named_fields() {
-    let text = b"{\"id\":7,\"userId\":3}\n{\"userId\":\"u\",\"id\":-5}\n{\"userId\":18446744073709551615,\"id\":\"s\"}\n";
-    let batches = batches(text, Position::default(), &rule("userId", Some("id"), 100));
-    assert_eq!(keys(&batches), [["3/7", "u/-5", "18446744073709551615/s"]]);
-}
-
-#[test]
-fn bad_lines_are_named_and_nothing_else_is_lost() {
-    let long = format!("{{\"id\":\"{}\"}}", "x".repeat(300));
-    let huge = format!("{{\"id\":3,\"x\":\"{}\"}}", "x".repeat(2 << 20));
-    let lines = [
-        "{\"id\":1}",
-        "nonsense",
-        "[]",
-        "{\"x\":1}",
-        "{\"id\":1.5}",
-        "{\"id\":\"\"}",
-        &long,
-        &huge,
-        "{\"id\":{}}",
-        "{\"id\":2}",
-    ];
-    let text = lines.join("\n");
-    for id in [rule("id", None, 100), rule("id", Some("id"), 100)] {
-        let batches = batches(text.as_bytes(), Position::default(), &id);
-        let written: Vec<_> = batches[0].documents.iter().map(|document| document.line).collect();
-        assert_eq!(written, [1, 10]);
-        let bad: Vec<_> = batches[0].bad.iter().map(|bad| bad.line).collect();
-        assert_eq!(bad, [2, 3, 4, 5, 6, 7, 8, 9]);
-    }
-    let mismatch = batches(b"{\"id\":1,\"name\":\"a\"}\n", Position::default(), &rule("name", None, 100));
-    assert!(mismatch[0].bad[0].why.contains("id"), "an unsorted document's own id names it: {mismatch:?}");
-}
-
-#[test]
-fn a_key_that_comes_again_is_not_in_the_same_batch() {
-    let text = b"{\"id\":1}\n{\"id\":2}\n{\"id\":1}\n{\"id\":3}\n{\"id\":4}\n";
-    let read = batches(text, Position::default(), &rule("id", None, 3));
-    assert_eq!(keys(&read), [vec!["1", "2"], vec!["1", "3", "4"]]);
-    // From any batch's end on, the rest and only the rest is read.
-    let again = batches(text, read[0].end, &rule("id", None, 3));
-    assert_eq!(keys(&again), [["1", "3", "4"]]);
-    assert_eq!(again[0].documents[0].line, 3);
-}
-
-#[test]
-fn a_window_is_not_filled_where_lines_come_slowly() {
-    let text = b"{\"id\":1}\n{\"id\":2}\n{\"id\":3}\n{\"id\":4}\n{\"id\":5}\n";
-    let slow = Rule { window: 100, enough: 2, patience: Duration::ZERO, ..rule("id", None, 100) };
-    assert_eq!(keys(&batches(text, Position::default(), &slow)), [vec!["1", "2"], vec!["3", "4"], vec!["5"]]);
-    let fast = Rule { patience: Duration::MAX, ..slow };
-    assert_eq!(keys(&batches(text, Position::default(), &fast)).len(), 1);
-}
 
 #[test]
 fn a_request_meets_few_shards_and_none_is_too_large() {
     let text: String = (0..3200).map(|id| format!("{{\"id\":\"user-{id}\"}}\n")).collect();
-    let window = batches(text.as_bytes(), Position::default(), &rule("id", None, 10_000)).remove(0);
+    let window = windows(text, "").remove(0);
     let requests = requests::split(window.documents, 100);
     assert_eq!(requests.len(), 32);
     // Of 32 equal parts of the space.
     let shards = |request: &Vec<Document>| {
-        let shard = |document: &Document| borough_proto::key::hash_id(&document.key.id) >> 59;
+        let shard = |document: &Document| borough_proto::key::hash_id(&document.item.id) >> 59;
         request.iter().map(shard).collect::<std::collections::BTreeSet<_>>().len()
     };
     let met: usize = requests.iter().map(shards).sum();
     assert!(met <= 64, "{met} entries of logs; in the file's order there are about 30 for each request");
-    let mut lines: Vec<_> = requests.iter().flatten().map(|document| document.line).collect();
+    let mut lines: Vec<_> = requests.iter().flatten().map(|document| document.place.line).collect();
     lines.sort_unstable();
     assert!(lines.into_iter().eq(1..=3200), "each once");
     let large: String =
         (0..12).map(|id| format!("{{\"id\":{id},\"x\":\"{}\"}}\n", "x".repeat(900_000))).collect();
-    let window = batches(large.as_bytes(), Position::default(), &rule("id", None, 100)).remove(0);
+    let window = windows(large, "").remove(0);
     let sizes: Vec<_> = requests::split(window.documents, 100).iter().map(Vec::len).collect();
     assert_eq!(sizes, [4, 4, 4]);
 }
@@ -133,10 +42,10 @@ fn a_request_meets_few_shards_and_none_is_too_large() {
 #[test]
 fn what_is_on_its_way_is_for_many_shards_and_comes_to_each_in_order() {
     let text: String = (0..20_000).map(|id| format!("{{\"id\":\"user-{id}\"}}\n")).collect();
-    let window = batches(text.as_bytes(), Position::default(), &rule("id", None, 100_000)).remove(0);
+    let window = windows(text, "").remove(0);
     let requests = requests::side_by_side(requests::split(window.documents, 100));
     assert_eq!(requests.iter().map(Vec::len).sum::<usize>(), 20_000);
-    let hash = |document: &Document| borough_proto::key::hash_id(&document.key.id);
+    let hash = |document: &Document| borough_proto::key::hash_id(&document.item.id);
     let first: Vec<_> = requests.iter().map(|request| hash(&request[0])).collect();
     // Eight shards of one size: what travels together, 32 requests, is for all of them.
     for together in first.chunks_exact(32) {
@@ -150,26 +59,10 @@ fn what_is_on_its_way_is_for_many_shards_and_comes_to_each_in_order() {
 }
 
 #[test]
-fn a_gap_in_what_is_acknowledged_is_never_skipped() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("progress");
-    let mut ledger =
-        Ledger::new(Progress { fingerprint: "f".to_owned(), ..Progress::default() }, Some(path.clone()));
-    let done = |offset| Acknowledged { end: Position { offset, line: offset / 10 }, written: 1, bad: 0 };
-    ledger.acknowledge(1, done(20));
-    ledger.acknowledge(3, done(40));
-    assert_eq!(ledger.progress().offset, 0);
-    ledger.acknowledge(0, done(10));
-    ledger.save().unwrap();
-    let kept = progress::load(&path, "f").unwrap();
-    assert_eq!((kept.offset, kept.lines, kept.written), (20, 2, 2));
-    assert_eq!(progress::load(&path, "another"), None);
-    ledger.acknowledge(2, done(30));
-    assert_eq!(ledger.progress().offset, 40);
-    ledger.restart().unwrap();
-    assert_eq!(progress::load(&path, "f").unwrap().offset, 0, "the next run starts anew, too");
-    ledger.remove().unwrap();
-    assert_eq!(progress::load(&path, "f"), None);
+fn a_gap_in_the_finished_rows_is_never_skipped() {
+    let mut done = progress::RowSet::default();
+    (0..300).rev().filter(|&row| row != 130).for_each(|row| done.insert(row));
+    assert_eq!((0..302).filter(|&row| !done.contains(row)).collect::<Vec<_>>(), [130, 300, 301]);
 }
 
 /// A router that keeps documents in memory and fails as it is told.
@@ -277,17 +170,8 @@ async fn serve(script: Scripted) -> (Arc<Mutex<Scripted>>, String, TaskTracker) 
 }
 
 fn arguments(url: &str, file: PathBuf) -> ImportArgs {
-    ImportArgs {
-        collection: "posts".to_owned(),
-        file,
-        id: "userId".to_owned(),
-        sort: Some("id".to_owned()),
-        batch: 10,
-        concurrency: 4,
-        create: false,
-        no_create: false,
-        target: crate::cli::Target { router: url.to_owned(), token: None, ca: None },
-    }
+    let flags = "--id userId --sort id --batch 10 --concurrency 4";
+    read::tests::arguments(&format!("posts {} {flags} --router {url}", file.display()))
 }
 
 fn posts(dir: &std::path::Path, count: u64) -> (PathBuf, Vec<String>) {
@@ -320,63 +204,43 @@ async fn a_refused_document_is_reported_and_the_others_are_written() {
     let (file, _) = posts(dir.path(), 70);
     let (script, url, _tasks) = serve(Scripted { hated: Some("3".to_owned()), ..Scripted::default() }).await;
     let error = run(arguments(&url, file)).await.unwrap_err();
-    assert!(error.to_string().contains("10 lines"), "{error:#}");
+    assert!(error.to_string().contains("10 rows"), "{error:#}");
     assert_eq!(script.lock().unwrap().documents.len(), 60);
 }
 
-#[tokio::test]
-async fn an_import_that_stops_within_a_window_says_what_it_will_write_again() {
+/// Runs an import of 100 rows that fails after five requests, applies `change`, and runs it again.
+async fn resumed(
+    hated: Option<&str>,
+    change: impl FnOnce(&mut Scripted, &mut ImportArgs),
+) -> (Scripted, Result<()>) {
     let dir = tempfile::tempdir().unwrap();
-    let (file, _) = posts(dir.path(), 205);
-    let (script, url, _tasks) = serve(Scripted { welcome: Some(5), ..Scripted::default() }).await;
-    let error = format!("{:#}", run(arguments(&url, file)).await.unwrap_err());
-    let written = script.lock().unwrap().documents.len();
-    assert!(written > 0 && error.contains("stopped after line 0;"), "{error}");
-    assert!(error.contains(&format!(", and writes {written} documents from behind it again")), "{error}");
-}
-
-/// What a run leaves beside the file that was stopped after 40 lines.
-fn stopped(args: &ImportArgs, lines: &[String]) {
-    let (_, mut ledger) = open(args, "").unwrap();
-    let offset = lines.iter().take(40).map(|line| line.len() as u64 + 1).sum();
-    ledger.acknowledge(0, Acknowledged { end: Position { offset, line: 40 }, written: 39, bad: 1 });
-    ledger.save().unwrap();
-}
-
-#[tokio::test]
-async fn a_later_run_goes_on_where_the_first_one_stopped() {
-    let dir = tempfile::tempdir().unwrap();
-    let (file, lines) = posts(dir.path(), 100);
-    let (script, url, _tasks) = serve(Scripted {
-        collections: [("posts".to_owned(), true)].into(),
-        documents: [(("0".to_owned(), Some("0".to_owned())), lines[0].clone())].into(),
-        ..Scripted::default()
-    })
-    .await;
-    let args = arguments(&url, file.clone());
-    stopped(&args, &lines);
-    let error = run(args).await.unwrap_err();
-    assert!(error.to_string().contains("1 line was not"), "the first run's bad line still counts: {error:#}");
-    assert_eq!(script.lock().unwrap().items, 60);
-    // Other options are another import.
+    let (file, _) = posts(dir.path(), 100);
+    let hated = hated.map(str::to_owned);
+    let (script, url, _tasks) = serve(Scripted { welcome: Some(5), hated, ..Scripted::default() }).await;
     let mut args = arguments(&url, file);
-    args.collection = "others".to_owned();
-    run(args).await.unwrap();
-    assert_eq!(script.lock().unwrap().items, 160);
+    let error = run(args.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("run the same command to resume"), "{error:#}");
+    script.lock().unwrap().welcome = None;
+    change(&mut script.lock().unwrap(), &mut args);
+    let result = run(args).await;
+    (std::mem::take(&mut script.lock().unwrap()), result)
 }
 
 #[tokio::test]
-async fn a_collection_that_was_deleted_meanwhile_gets_the_whole_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let (file, lines) = posts(dir.path(), 100);
-    // Deleted, or made anew by somebody else.
-    for collections in [BTreeMap::new(), [("posts".to_owned(), true)].into()] {
-        let (script, url, _tasks) = serve(Scripted { collections, ..Scripted::default() }).await;
-        let args = arguments(&url, file.clone());
-        stopped(&args, &lines);
-        run(args).await.unwrap();
-        assert_eq!(script.lock().unwrap().documents.len(), 100);
-    }
+async fn a_resumed_import_sends_only_unfinished_rows_and_keeps_its_counts() {
+    let (script, result) = resumed(Some("3"), |_, _| {}).await;
+    assert_eq!((script.items, script.documents.len()), (100, 86));
+    assert_eq!(result.unwrap_err().to_string(), "14 rows could not be imported");
+}
+
+#[tokio::test]
+async fn an_emptied_collection_or_other_options_start_the_import_over() {
+    let (script, result) = resumed(None, |script, _| script.documents.clear()).await;
+    assert_eq!((script.documents.len(), result.is_ok()), (100, true));
+    let (script, _) = resumed(None, |script, _| *script = Scripted::default()).await;
+    assert_eq!(script.documents.len(), 100);
+    let (script, _) = resumed(None, |script, args| (script.items, args.if_absent) = (0, true)).await;
+    assert_eq!(script.items, 100);
 }
 
 #[tokio::test]
@@ -384,13 +248,16 @@ async fn a_collection_of_the_other_kind_and_a_missing_one_are_refused_before_any
     let dir = tempfile::tempdir().unwrap();
     let (file, _) = posts(dir.path(), 10);
     let (script, url, _tasks) = serve(Scripted::default()).await;
-    let error = run(ImportArgs { no_create: true, ..arguments(&url, file.clone()) }).await.unwrap_err();
+    let mut args = arguments(&url, file.clone());
+    args.no_create = true;
+    let error = run(args.clone()).await.unwrap_err();
     assert!(error.to_string().contains("no such collection"), "{error:#}");
     script.lock().unwrap().collections.insert("posts".to_owned(), false);
     let error = run(arguments(&url, file.clone())).await.unwrap_err();
     assert!(error.to_string().contains("--sort"), "{error:#}");
     script.lock().unwrap().collections.insert("posts".to_owned(), true);
-    let error = run(ImportArgs { sort: None, ..arguments(&url, file) }).await.unwrap_err();
+    (args.id, args.sort) = ("id".to_owned(), None);
+    let error = run(args).await.unwrap_err();
     assert!(error.to_string().contains("--sort"), "{error:#}");
     assert_eq!(script.lock().unwrap().items, 0);
 }

@@ -194,7 +194,7 @@ async fn interrupted(cluster: &Cluster) -> anyhow::Result<()> {
             continue;
         }
         check_eq!(ended.code(), Some(1), "exit code: {}", import.stderr());
-        ensure!(import.stderr().contains("interrupted after line "), "it says: {}", import.stderr());
+        ensure!(import.stderr().contains("borough: interrupted"), "it says: {}", import.stderr());
         good(&router.http, &["import", &collection, &file]).await?;
         check_eq!(good(&router.http, &["export", &collection]).await?.lines().count(), LINES);
         return Ok(());

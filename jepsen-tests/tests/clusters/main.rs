@@ -26,4 +26,5 @@ mod relay;
 mod replicas;
 mod rest_contract;
 mod size;
+mod transfer;
 mod unavailable;

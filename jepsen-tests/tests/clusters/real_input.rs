@@ -231,7 +231,7 @@ async fn killed(cluster: &Cluster) -> anyhow::Result<()> {
     let progress = cluster.dir().join("photos-killed.ndjson.borough-import");
     until(LIMIT, "the import to keep its progress", || async {
         let kept: Value = serde_json::from_slice(&std::fs::read(&progress)?)?;
-        ensure!(kept["lines"].as_u64() > Some(0), "{kept}: {}", process.stderr());
+        ensure!(kept["created"].as_u64() > Some(0), "{kept}: {}", process.stderr());
         Ok(())
     })
     .await?;
@@ -241,7 +241,7 @@ async fn killed(cluster: &Cluster) -> anyhow::Result<()> {
     let args = import_args(&http, "photos-killed", &file, "albumId", Some("id"));
     let output = run(&args, &[], b"", LIMIT).await?;
     let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && told.contains("going on after line "), "{}: {told}", output.status);
+    ensure!(output.status.success() && told.contains("resuming after "), "{}: {told}", output.status);
     same(&export(&http, "photos-killed").await?, &expected)
 }
 
@@ -252,13 +252,13 @@ async fn bad_lines(cluster: &Cluster) -> anyhow::Result<()> {
     for (text, line) in [
         ("{\"id\":1}\n{\"id\":2\n{\"id\":3}\n", "2"),
         ("{\"id\":1}\n{\"name\":\"no id\"}\n", "2"),
-        ("[]\n", "1"),
+        ("[7]\n", "1"),
     ] {
         std::fs::write(&path, text)?;
         let output = run(&import_args(&http, "bad-lines", &path, "id", None), &[], b"", LIMIT).await?;
         let told = String::from_utf8_lossy(&output.stderr);
         check_eq!(output.status.code(), Some(1), "exit code for {text:?}: {told}");
-        ensure!(told.contains(line), "line {line} is not named: {told}");
+        ensure!(told.contains(&format!("line {line}:")), "line {line} is not named: {told}");
     }
     Ok(())
 }

@@ -1,0 +1,45 @@
+//! The full export format: a header, each collection followed by its records, and an end marker with counts.
+//!
+//! Each line is an object with one member that names its kind. Readers reject unknown kinds and fields, so later
+//! additions, such as index definitions, are never dropped silently.
+
+use std::collections::BTreeMap;
+
+use borough_proto::http_api::{Collection, CollectionOptions, Record};
+use serde::{Deserialize, Serialize};
+
+pub const VERSION: u64 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum Line {
+    BoroughExport {
+        version: u64,
+        /// Whether it was written by `--all`. A name given to `import` then selects a collection instead of renaming it.
+        all: bool,
+    },
+    Collection {
+        name: String,
+        options: CollectionOptions,
+    },
+    Record(Record),
+    End {
+        collections: u64,
+        documents: u64,
+    },
+}
+
+/// The format version, if `line` is the header of any version.
+pub fn version(line: &[u8]) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Header {
+        version: u64,
+    }
+    let members: BTreeMap<String, Header> = serde_json::from_slice(line).ok()?;
+    Some(members.get("boroughExport")?.version)
+}
+
+pub fn options(collection: &Collection) -> CollectionOptions {
+    let Collection { name: _, sort_key, default_ttl, require_preconditions } = collection.clone();
+    CollectionOptions { sort_key, default_ttl, require_preconditions }
+}

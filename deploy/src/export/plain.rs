@@ -1,0 +1,280 @@
+//! Plain export: one document per line, with its key in its own fields.
+//!
+//! A document that lacks its key gets it as the first field. Items of a sorted collection may use `id` and `sort` for
+//! their own data; the key is then looked for in other fields.
+
+use std::borrow::Cow;
+
+use anyhow::{Context, Result, bail, ensure};
+use borough_client::{Client, Json, Keyed};
+use borough_proto::http_api::Record;
+use serde_json::{Map, Value};
+
+use super::output::Output;
+use super::{PAGE, router_lacks_records};
+use crate::cli::ExportArgs;
+use crate::documents::listing;
+
+/// Writes the collection in hash order. Returns warnings about what the output omits.
+pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Output) -> Result<Vec<String>> {
+    let mut pages = Pages { client, name, args, token: None, old_router: false, expiring: 0 };
+    // The first documents decide which fields hold the keys.
+    let mut documents = pages.next().await?;
+    while documents.len() < PAGE as usize && pages.token.is_some() {
+        documents.extend(pages.next().await?);
+    }
+    let sorted = documents.first().is_some_and(|document| document.sort.is_some());
+    let fields = match Fields::given(args) {
+        Some(fields) => fields,
+        None => Fields::find(documents.get(..PAGE as usize).unwrap_or(&documents))?,
+    };
+    loop {
+        for document in &documents {
+            out.line(&one_line(&fields.line(document)?))?;
+        }
+        if pages.token.is_none() {
+            break;
+        }
+        documents = pages.next().await?;
+    }
+    let mut warnings = Vec::new();
+    if sorted || !fields.usual() {
+        let sort = fields.sort.filter(|_| sorted).map(|sort| format!(" --sort {sort}"));
+        warnings.push(format!("to import this again: --id {}{}", fields.id, sort.unwrap_or_default()));
+    }
+    let omitted = pages.omitted().await;
+    if !omitted.is_empty() {
+        warnings
+            .push(format!("warning: this export omits {}; use --full for a backup", omitted.join(" and ")));
+    }
+    Ok(warnings)
+}
+
+/// Reads pages and counts the expiry times that it drops.
+struct Pages<'a> {
+    client: &'a Client,
+    name: &'a str,
+    args: &'a ExportArgs,
+    token: Option<String>,
+    /// Checked on every page: during an upgrade one address can lead to routers of both versions.
+    old_router: bool,
+    expiring: usize,
+}
+
+impl Pages<'_> {
+    async fn next(&mut self) -> Result<Vec<Keyed<Json>>> {
+        let token = self.token.take();
+        let request = || {
+            let request = listing(self.client, self.name, self.args.partition.as_deref()).page_size(PAGE);
+            match &token {
+                Some(token) => request.page_token(token),
+                None => request,
+            }
+        };
+        let page = match request().records().page().await {
+            Err(error) if router_lacks_records(&error) => {
+                let page = request().stored().keyed().page().await?;
+                (self.token, self.old_router) = (page.next, true);
+                return Ok(page.items);
+            }
+            page => page?,
+        };
+        self.token = page.next;
+        self.expiring += page.items.iter().filter(|record| record.expires_ms.is_some()).count();
+        let keyed =
+            |Record { id, sort, text, .. }| Ok(Keyed { id, sort, document: serde_json::from_str(&text)? });
+        page.items.into_iter().map(keyed).collect()
+    }
+
+    async fn omitted(&self) -> Vec<String> {
+        let mut omitted = Vec::new();
+        match self.expiring {
+            _ if self.old_router => omitted.push("any expiry times".to_owned()),
+            0 => {}
+            1 => omitted.push("1 expiry time".to_owned()),
+            count => omitted.push(format!("{count} expiry times")),
+        }
+        match self.client.admin().collection(self.name).await {
+            Ok(Some(found))
+                if found.sort_key || found.default_ttl.is_some() || found.require_preconditions =>
+            {
+                omitted.push("the collection's options".to_owned());
+            }
+            Ok(_) => {}
+            // Reading options needs the `admin` right, which a plain export does not.
+            Err(_) => omitted.push("any collection options".to_owned()),
+        }
+        omitted
+    }
+}
+
+/// The fields that hold the key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Fields {
+    id: String,
+    /// Of sorted collections.
+    sort: Option<String>,
+}
+
+impl Fields {
+    fn given(args: &ExportArgs) -> Option<Self> {
+        (args.id.is_some() || args.sort.is_some()).then(|| Self {
+            id: args.id.clone().unwrap_or_else(|| "id".to_owned()),
+            sort: Some(args.sort.clone().unwrap_or_else(|| "sort".to_owned())),
+        })
+    }
+
+    fn usual(&self) -> bool {
+        self.id == "id" && self.sort.as_ref().is_none_or(|sort| sort == "sort")
+    }
+
+    /// Fields that hold the keys of all `documents`, or `id` and `sort` if nothing else stands there.
+    fn find(documents: &[Keyed<Json>]) -> Result<Self> {
+        let usual = |sorted: bool| Self { id: "id".to_owned(), sort: sorted.then(|| "sort".to_owned()) };
+        let Some(first) = documents.first() else { return Ok(usual(false)) };
+        if first.sort.is_none() {
+            return Ok(usual(false));
+        }
+        let bodies = documents.iter().map(|document| Ok((document, members(&document.document)?)));
+        let bodies: Vec<(&Keyed<Json>, Map<String, Value>)> = bodies.collect::<Result<_>>()?;
+        // Whether all of them hold their id, or sort key, in the field.
+        let all = |field: &str, key: fn(&Keyed<Json>) -> Option<&str>| {
+            bodies.iter().all(|(document, body)| text(body.get(field)).as_deref() == key(document))
+        };
+        let names = || bodies.iter().take(1).flat_map(|(_, body)| body.keys());
+        let holder = |preferred: &str, other: Option<&str>, key: fn(&Keyed<Json>) -> Option<&str>| {
+            let mut names: Vec<&String> = names().collect();
+            names.sort_by_key(|name| name.as_str() != preferred);
+            names.into_iter().find(|name| other != Some(name.as_str()) && all(name, key)).cloned()
+        };
+        if let Some(id) = holder("id", None, |document| Some(&document.id))
+            && let Some(sort) = holder("sort", Some(&id), |document| document.sort.as_deref())
+        {
+            return Ok(Self { id, sort: Some(sort) });
+        }
+        let usual = usual(true);
+        for (document, body) in &bodies {
+            usual.missing(document, body)?;
+        }
+        Ok(usual)
+    }
+
+    /// The members of the key that the document lacks.
+    fn missing(&self, document: &Keyed<Json>, body: &Map<String, Value>) -> Result<Vec<(&str, String)>> {
+        let keys = [(Some(&self.id), Some(&document.id)), (self.sort.as_ref(), document.sort.as_ref())];
+        let mut missing = Vec::new();
+        for (field, key) in keys.into_iter().filter_map(|(field, key)| Some((field?, key?))) {
+            match body.get(field) {
+                None => missing.push((field.as_str(), key.clone())),
+                held => ensure!(
+                    text(held).as_ref() == Some(key),
+                    "{} holds another value in `{field}`: use --full, or name other fields for its key with --id and --sort",
+                    name(document)
+                ),
+            }
+        }
+        Ok(missing)
+    }
+
+    /// The document with its key.
+    fn line<'a>(&self, document: &'a Keyed<Json>) -> Result<Cow<'a, str>> {
+        let json = document.document.get();
+        let missing = self.missing(document, &members(&document.document)?)?;
+        if missing.is_empty() {
+            return Ok(json.into());
+        }
+        let Some((_, rest)) = json.split_once('{') else { bail!("{} is not a JSON object", name(document)) };
+        let mut line = String::with_capacity(json.len() + 64);
+        for (field, key) in missing {
+            line.push(if line.is_empty() { '{' } else { ',' });
+            line.push_str(&format!("{}:{}", Value::from(field), Value::from(key)));
+        }
+        if !rest.trim_start().starts_with('}') {
+            line.push(',');
+        }
+        line.push_str(rest);
+        Ok(line.into())
+    }
+}
+
+fn members(document: &Json) -> Result<Map<String, Value>> {
+    serde_json::from_str(document.get()).context("read a document")
+}
+
+/// A string's text or an integer's decimal form: what can be a key.
+fn text(value: Option<&Value>) -> Option<String> {
+    match value? {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) if number.is_i64() || number.is_u64() => Some(number.to_string()),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+fn name(document: &Keyed<Json>) -> String {
+    match &document.sort {
+        None => format!("document {:?}", document.id),
+        Some(sort) => format!("item {:?}/{sort:?}", document.id),
+    }
+}
+
+/// A document may have been written with line ends between its tokens (inside strings they are always
+/// escaped); a blank there means the same and keeps it on one line.
+pub fn one_line(document: &str) -> Cow<'_, str> {
+    if document.contains(['\n', '\r']) { document.replace(['\n', '\r'], " ").into() } else { document.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn item(id: &str, sort: Option<&str>, document: &str) -> Keyed<Json> {
+        let document = serde_json::value::RawValue::from_string(document.to_owned()).unwrap();
+        Keyed { id: id.to_owned(), sort: sort.map(str::to_owned), document }
+    }
+
+    fn lines(documents: &[Keyed<Json>]) -> Result<Vec<String>> {
+        let fields = Fields::find(documents)?;
+        documents.iter().map(|document| Ok(fields.line(document)?.into_owned())).collect()
+    }
+
+    #[test]
+    fn an_exported_document_is_one_line_with_the_same_meaning() {
+        assert_eq!(one_line("{\"a\":\"x\\ny\"}"), "{\"a\":\"x\\ny\"}");
+        assert_eq!(one_line("{\r\n  \"a\": 1.0\n}"), "{    \"a\": 1.0 }");
+    }
+
+    #[test]
+    fn documents_have_their_key_and_are_otherwise_as_they_were_sent() {
+        let documents =
+            [item("a\"b", None, "{}"), item("2", None, r#"{ "n" : 1.0}"#), item("3", None, r#"{"id":3 }"#)];
+        let expected = [r#"{"id":"a\"b"}"#, r#"{"id":"2", "n" : 1.0}"#, r#"{"id":3 }"#];
+        assert_eq!(lines(&documents).unwrap(), expected);
+    }
+
+    #[test]
+    fn items_that_were_imported_by_other_fields_are_as_they_were() {
+        let sent = [r#"{"userId":1,"id":1,"title":"x"}"#, r#"{"userId":7,"id":61,"title":"y"}"#];
+        let documents = [item("1", Some("1"), sent[0]), item("7", Some("61"), sent[1])];
+        assert_eq!(lines(&documents).unwrap(), sent);
+        let fields = Fields::find(&documents).unwrap();
+        assert_eq!(
+            (fields.id.as_str(), fields.sort.as_deref(), fields.usual()),
+            ("userId", Some("id"), false)
+        );
+        // One that lacks them gets its key where the others have theirs.
+        let other = item("7", Some("2026"), r#"{"title":"z"}"#);
+        assert_eq!(fields.line(&other).unwrap(), r#"{"userId":"7","id":"2026","title":"z"}"#);
+    }
+
+    #[test]
+    fn items_without_keys_get_them_and_foreign_values_are_told() {
+        let documents = [item("7", Some("a"), r#"{"title":"x"}"#), item("7", Some("b"), r#"{"sort":"b"}"#)];
+        let expected = [r#"{"id":"7","sort":"a","title":"x"}"#, r#"{"id":"7","sort":"b"}"#];
+        assert_eq!(lines(&documents).unwrap(), expected);
+        let foreign = [item("7", Some("a"), r#"{"id":8}"#)];
+        let error = lines(&foreign).unwrap_err().to_string();
+        assert!(error.contains("item \"7\"/\"a\" holds another value in `id`"), "{error}");
+        let given = Fields { id: "user".to_owned(), sort: Some("at".to_owned()) };
+        assert_eq!(given.line(&foreign[0]).unwrap(), r#"{"user":"7","at":"a","id":8}"#);
+    }
+}

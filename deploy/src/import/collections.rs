@@ -1,0 +1,77 @@
+//! Checks, creates and configures the collections that an import writes to.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use borough_client::{Client, Error};
+
+use super::rows::Destination;
+use super::send::STALL_MAX;
+use crate::cli::ImportArgs;
+use crate::export::format;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Makes the collection ready for its rows. May return a note for the user.
+pub async fn prepare(
+    client: &Client,
+    args: &ImportArgs,
+    destination: &Destination,
+) -> Result<Option<String>> {
+    let Destination { name, options, restore } = destination;
+    let found = match client.admin().collection(name).await {
+        // The collection must exist, and the writes will show whether it has a sort key.
+        Err(Error::Forbidden(_)) => {
+            if let Err(Error::CollectionNotFound(_)) = client.raw(name).list().page_size(1).page().await {
+                bail!("no such collection: {name}; creating it needs a token with the `admin` right");
+            }
+            return Ok(restore.then(|| {
+                format!("warning: skipped the options of {name}: the token lacks the `admin` right")
+            }));
+        }
+        found => found?,
+    };
+    let Some(found) = found.as_ref().map(format::options) else {
+        ensure!(!args.verify && (args.create || !args.no_create), "no such collection: {name}");
+        client.admin().put_collection(name, options).await?;
+        return Ok(None);
+    };
+    let remedy = "import into a new collection, or delete this one first";
+    match (found.sort_key, options.sort_key, restore) {
+        (true, false, false) => bail!("{name} has a sort key: name its field with --sort"),
+        (false, true, false) => {
+            bail!("{name} has no sort key, so it holds one document per id; to use --sort, {remedy}")
+        }
+        (true, false, true) => bail!("{name} has a sort key but the export has none: {remedy}"),
+        (false, true, true) => bail!("{name} has no sort key but the export has one: {remedy}"),
+        (true, true, _) | (false, false, _) => {}
+    }
+    if !restore || found == *options {
+        return Ok(None);
+    }
+    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(options)?);
+    ensure!(!args.verify, "{name} has the options {old} but the export has {new}");
+    if args.if_absent {
+        return Ok(Some(format!("warning: {name} keeps its options {old}; the export has {new}")));
+    }
+    client.admin().put_collection(name, options).await?;
+    Ok(Some(format!("changed the options of {name} from {old} to {new}")))
+}
+
+/// Whether the collection is missing or has no documents.
+pub async fn is_empty(client: &Client, name: &str) -> Result<bool> {
+    let started = Instant::now();
+    loop {
+        match client.raw(name).list().page_size(1).page().await {
+            Ok(page) => return Ok(page.items.is_empty() && page.next.is_none()),
+            Err(Error::CollectionNotFound(_)) => return Ok(true),
+            // A write-only token cannot check.
+            Err(Error::Forbidden(_)) => return Ok(false),
+            // The outage that stopped the previous run may not be over.
+            Err(error) if error.is_retryable() && started.elapsed() < STALL_MAX => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            Err(error) => return Err(error).context("check what the previous run wrote"),
+        }
+    }
+}

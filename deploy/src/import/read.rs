@@ -1,0 +1,65 @@
+//! Turns input of any supported format into windows of rows. It never touches the network.
+//!
+//! [`decode`] yields UTF-8 and [`detect`] picks the format. Its reader cuts out one JSON text per row, [`fields`] finds
+//! the key in it, and the [`sink`] collects the rows. A bad row is rejected and reading continues. Damage that hides
+//! where the next row starts is an error.
+
+use std::io::{BufReader, Cursor, Read};
+
+use anyhow::{Context, Result, ensure};
+use borough_proto::limits::DOCUMENT_BYTES_MAX;
+
+use crate::cli::{Format, ImportArgs};
+
+mod columns;
+mod csv;
+mod decode;
+mod detect;
+mod duplicates;
+mod fields;
+mod full;
+mod json;
+mod lines;
+mod members;
+mod mongodb;
+mod sink;
+mod table;
+
+pub use sink::Sink;
+
+/// The most input that is held for one row. Escapes and wrappers can make a row larger than its document.
+const ROW_BYTES_MAX: usize = 3 * DOCUMENT_BYTES_MAX;
+
+/// Reads `input` to its end, or until the windows' receiver is gone.
+pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Result<()> {
+    let result = read_rows(input, args, &mut sink);
+    sink.finish(result)
+}
+
+fn read_rows(input: Box<dyn Read>, args: &ImportArgs, sink: &mut Sink) -> Result<()> {
+    let mut input = decode::to_utf8(input)?;
+    let head = detect::head(&mut input).context("read the input")?;
+    let format =
+        args.format.filter(|&format| format != Format::Mongodb).unwrap_or_else(|| detect::format(&head));
+    ensure!(
+        format == Format::Full || !args.all,
+        "--all needs a file written by `borough export --all` or `--full`"
+    );
+    ensure!(
+        matches!(format, Format::Csv | Format::Tsv)
+            || head.is_empty()
+            || (args.columns.is_empty() && args.null.is_none()),
+        "--columns and --null apply to CSV, but the input is JSON"
+    );
+    let input = BufReader::with_capacity(256 << 10, Cursor::new(&head).chain(input));
+    match format {
+        Format::Full => full::read(lines::Lines::new(input, &head), args, sink),
+        Format::Ndjson | Format::Mongodb => lines::read(lines::Lines::new(input, &head), sink),
+        Format::Json => json::read(input, sink),
+        Format::JsonCsv => table::read_json_column(input, sink),
+        Format::Csv | Format::Tsv => table::read(input, &head, args, sink),
+    }
+}
+
+#[cfg(test)]
+pub mod tests;

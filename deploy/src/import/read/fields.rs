@@ -1,0 +1,149 @@
+//! Validates one JSON row and finds its key and expiry time.
+
+use std::borrow::Cow;
+
+use borough_proto::document::{self, DocumentError, KeyField};
+use borough_proto::http_api::parse_time;
+use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+
+use super::members::{Members, whole_number};
+use super::mongodb;
+use crate::cli::{Format, ImportArgs};
+use crate::import::rows::{Body, Item, excerpt};
+
+pub const NOT_UTF8: &str =
+    "the text is not UTF-8: convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`";
+
+/// The row as an item, or why it is rejected.
+pub fn item(row: &[u8], args: &ImportArgs) -> Result<Item, String> {
+    let text = std::str::from_utf8(row).map_err(|_| NOT_UTF8)?;
+    let own_id = document::inspect(row).map_err(|error| explain(text, &error))?.id;
+    let from_mongodb = args.format == Some(Format::Mongodb);
+    // The common case needs no second look at the fields.
+    if let (KeyField::Text(id), "id", None, None, None, false) =
+        (&own_id, args.id.as_str(), &args.sort, &args.expires, &args.rename_id, from_mongodb)
+    {
+        return Ok(Item { id: checked("id", id.to_string(), ID_BYTES_MAX)?, sort: None, body: plain(text)? });
+    }
+    let members = Members::parse(text)?;
+    if from_mongodb || members.find(&args.id).is_some_and(|id| id.starts_with('{')) {
+        let text = mongodb::unwrap(text)?;
+        return keyed(&text, Members::parse(&text)?, args);
+    }
+    keyed(text, members, args)
+}
+
+fn keyed<'a>(text: &str, mut members: Members<'a>, args: &'a ImportArgs) -> Result<Item, String> {
+    let id = key(&members, &args.id, "--id", ID_BYTES_MAX)?;
+    let sort = args.sort.as_ref().map(|field| key(&members, field, "--sort", SORT_BYTES_MAX)).transpose()?;
+    let expires = args.expires.as_ref().map(|field| expiry(&members, field)).transpose()?;
+    if let Some(name) = args.rename_id.as_ref().filter(|name| members.get(name).is_some()) {
+        return Err(format!("--rename-id: the row already has a field `{name}`"));
+    }
+    let mut text = Cow::from(text);
+    if let Some((name, value)) = members.0.iter_mut().find(|(name, _)| name == "id") {
+        if let Some(new_name) = &args.rename_id {
+            *name = new_name.into();
+            text = members.to_json().into();
+        } else if sort.is_none() {
+            // Without a sort key, the cluster requires `id` to be the key, as a string or an integer.
+            if key_text(value).as_ref() != Some(&id) {
+                return Err(format!(
+                    "field `id` is {} but the key is {id:?}: keep it under another name with --rename-id NAME",
+                    excerpt(value)
+                ));
+            }
+            if let Some(integer) = whole_number(value).filter(|integer| integer != value) {
+                *value = integer.to_owned().into();
+                text = members.to_json().into();
+            }
+        }
+    }
+    let body = match expires {
+        Some(expires_ms) => Body::Timed { text: text.into_owned(), expires_ms },
+        None => plain(&text)?,
+    };
+    Ok(Item { id, sort, body })
+}
+
+fn plain(text: &str) -> Result<Body, String> {
+    serde_json::from_str(text).map(Body::Plain).map_err(|error| format!("malformed JSON: {error}"))
+}
+
+fn explain(text: &str, error: &DocumentError) -> String {
+    let hint = match error {
+        DocumentError::Malformed { .. } if text.starts_with("//") => " (JSON does not allow comments)",
+        DocumentError::Malformed { .. } if text.starts_with("```") => " (remove the Markdown code fence)",
+        DocumentError::Malformed { .. } if text == "{" || text.ends_with("},") => " (try --format json)",
+        DocumentError::Malformed { .. } if text.contains(r#"\\""#) => {
+            " (if PostgreSQL's COPY wrote this, add its CSV option)"
+        }
+        DocumentError::Malformed { .. } if text.contains("NaN") || text.contains("Infinity") => {
+            " (JSON has no NaN or Infinity)"
+        }
+        _ => "",
+    };
+    format!("{error}{hint}")
+}
+
+fn required<'a>(members: &'a Members<'_>, field: &str, flag: &str) -> Result<&'a str, String> {
+    members.find(field).ok_or_else(|| {
+        if members.get("boroughExport").is_some() {
+            return "this is a full export that was edited or reformatted: import the original file"
+                .to_owned();
+        }
+        let names: Vec<_> = members.0.iter().take(10).map(|(name, _)| excerpt(name)).collect();
+        let nested = members.0.iter().any(|(_, value)| value.starts_with("[{") || value.starts_with('{'));
+        let hint = if nested && flag == "--id" {
+            ", or extract nested documents first, as with `jq '.NAME[]'`"
+        } else {
+            ""
+        };
+        format!("no field `{field}` (found: {}); name another with {flag}{hint}", names.join(", "))
+    })
+}
+
+fn key(members: &Members<'_>, field: &str, flag: &str, bytes_max: usize) -> Result<String, String> {
+    let value = required(members, field, flag)?;
+    let text = key_text(value)
+        .ok_or_else(|| format!("field `{field}` must be a string or an integer, not {}", excerpt(value)))?;
+    checked(field, text, bytes_max)
+}
+
+fn key_text(json: &str) -> Option<String> {
+    if json.starts_with('"') {
+        serde_json::from_str(json).ok()
+    } else {
+        whole_number(json).map(str::to_owned)
+    }
+}
+
+fn checked(field: &str, key: String, bytes_max: usize) -> Result<String, String> {
+    if key.is_empty() || key.len() > bytes_max {
+        return Err(format!("field `{field}` has {} bytes; a key must have 1 to {bytes_max}", key.len()));
+    }
+    Ok(key)
+}
+
+/// Milliseconds since the Unix epoch, or `None` for never. A missing field is an error: a misspelt name must not make
+/// sessions permanent.
+fn expiry(members: &Members<'_>, field: &str) -> Result<Option<u64>, String> {
+    let json = required(members, field, "--expires")?;
+    let text: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    // Databases write "never" as infinity or as their last date.
+    if json == "null" || text == "infinity" || text.starts_with("9999-12-31") {
+        return Ok(None);
+    }
+    // Both ranges span the years 1973 to 5138. Smaller numbers are more likely durations.
+    let time = match text.parse::<f64>() {
+        Ok(seconds @ 1e8..1e11) => Some((seconds * 1000.0).round() as u64),
+        Ok(millis @ 1e11..1e14) => Some(millis as u64),
+        Ok(_) | Err(_) => parse_time(&text),
+    };
+    time.map(Some).ok_or_else(|| {
+        format!(
+            "field `{field}` is {}; expected a time with a time zone (2030-01-31T12:00:00Z), Unix seconds or milliseconds, or null",
+            excerpt(json)
+        )
+    })
+}

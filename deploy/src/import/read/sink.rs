@@ -1,0 +1,168 @@
+//! Numbers the rows and collects them into windows of bounded size.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
+use borough_proto::http_api::CollectionOptions;
+use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use tokio::sync::mpsc;
+
+use super::duplicates::{Duplicates, SortedExport};
+use super::fields;
+use crate::cli::ImportArgs;
+use crate::import::progress::RowSet;
+use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window};
+
+/// Requests per window: enough that each request covers a narrow range of hashes, and so few shards.
+const WINDOW_REQUESTS: usize = 512;
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+const WINDOW_SETTLED_MAX: usize = 1000;
+/// A window that can fill one request is sent at this age, so that slow input is not held back.
+const WINDOW_AGE_MAX: Duration = Duration::from_millis(200);
+
+pub struct Sink {
+    args: ImportArgs,
+    /// Rows that an earlier run finished.
+    done: RowSet,
+    sender: mpsc::Sender<Window>,
+    note: Box<dyn Fn(&str) + Send>,
+    destination: Arc<Destination>,
+    rows: u64,
+    sent_any: bool,
+    hasher: RandomState,
+    duplicates: Duplicates,
+    sorted_export: SortedExport,
+    pub(super) age_max: Duration,
+    window: Window,
+    keys: HashSet<u64>,
+    bytes: usize,
+    opened: Instant,
+}
+
+impl Sink {
+    pub fn new(
+        args: &ImportArgs,
+        done: RowSet,
+        sender: mpsc::Sender<Window>,
+        note: impl Fn(&str) + Send + 'static,
+    ) -> Self {
+        let name = args.collection().unwrap_or_default().to_owned();
+        let options = CollectionOptions { sort_key: args.sort.is_some(), ..CollectionOptions::default() };
+        Self {
+            args: args.clone(),
+            done,
+            sender,
+            note: Box::new(note),
+            destination: Arc::new(Destination { name, options, restore: false }),
+            rows: 0,
+            sent_any: false,
+            hasher: RandomState::new(),
+            duplicates: Duplicates::default(),
+            sorted_export: SortedExport::new(args),
+            age_max: WINDOW_AGE_MAX,
+            window: Window::default(),
+            keys: HashSet::new(),
+            bytes: 0,
+            opened: Instant::now(),
+        }
+    }
+
+    pub fn note(&self, text: &str) {
+        (self.note)(text);
+    }
+
+    /// Sends the following rows to `destination`, which is created even if none follow.
+    pub fn start_collection(&mut self, destination: Destination) -> Result<()> {
+        self.flush()?;
+        self.destination = Arc::new(destination);
+        self.window.destination = Some(Arc::clone(&self.destination));
+        Ok(())
+    }
+
+    /// Adds a row whose key is in its own fields.
+    pub fn json(&mut self, line: u64, json: &[u8]) -> Result<()> {
+        let item = fields::item(json, &self.args);
+        if let Ok(item) = &item {
+            self.sorted_export.check(line, item)?;
+        }
+        self.row(line, item)
+    }
+
+    /// Rejects a row at once, because skipping the rest of it may take long.
+    pub fn oversized(&mut self, line: u64) -> Result<()> {
+        self.row(line, Err(format!("the document is too large; the limit is {DOCUMENT_BYTES_MAX} bytes")))?;
+        self.flush()
+    }
+
+    pub fn row(&mut self, line: u64, item: Result<Item, String>) -> Result<()> {
+        let place = Place { row: self.rows, line };
+        self.rows += 1;
+        let item = match item {
+            Ok(item) => item,
+            Err(reason) => return self.settle(place, Status::Rejected(reason)),
+        };
+        let key_hash = self.hasher.hash_one((&self.destination.name, &item.id, &item.sort));
+        let in_window = self.keys.contains(&key_hash);
+        self.duplicates.add(key_hash, in_window, line, &item);
+        if has_expired(&item) {
+            return self.settle(place, Status::Expired);
+        }
+        if self.done.contains(place.row) {
+            return Ok(());
+        }
+        let (count, batch) = (self.window.documents.len(), usize::from(self.args.batch));
+        // A repeated key starts a new window, which waits for the earlier write.
+        if in_window
+            || count >= batch * WINDOW_REQUESTS
+            || self.bytes + item.bytes() > WINDOW_BYTES_MAX
+            || (count >= batch && self.opened.elapsed() >= self.age_max)
+        {
+            self.flush()?;
+        }
+        if self.window.documents.is_empty() {
+            self.opened = Instant::now();
+            self.window.destination = Some(Arc::clone(&self.destination));
+        }
+        self.bytes += item.bytes();
+        self.keys.insert(key_hash);
+        self.window.documents.push(Document { place, key_hash, item });
+        Ok(())
+    }
+
+    fn settle(&mut self, place: Place, status: Status) -> Result<()> {
+        if !self.done.contains(place.row) {
+            self.window.settled.push((place, status));
+        }
+        if self.window.settled.len() >= WINDOW_SETTLED_MAX { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.keys.clear();
+        (self.bytes, self.sent_any) = (0, true);
+        self.sender
+            .blocking_send(std::mem::take(&mut self.window))
+            .map_err(|_| anyhow!("the import has stopped"))
+    }
+
+    /// Sends the last window, unless the input proved unreadable before anything was sent.
+    pub fn finish(mut self, result: Result<()>) -> Result<()> {
+        if !self.sent_any && result.is_err() {
+            return result;
+        }
+        if !self.sent_any && self.rows == 0 && !self.args.all {
+            self.note("warning: the input has no rows");
+            self.window.destination = Some(Arc::clone(&self.destination));
+        }
+        self.flush()?;
+        self.duplicates.warnings(&self.args).iter().for_each(|warning| self.note(warning));
+        result
+    }
+}
+
+fn has_expired(item: &Item) -> bool {
+    let Body::Timed { expires_ms: Some(expires_ms), .. } = item.body else { return false };
+    std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| u128::from(expires_ms) <= now.as_millis())
+}

@@ -1,0 +1,156 @@
+//! Writes or verifies one batch, retrying until every document has a result.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use borough_client::{Client, Error, ItemKey, Json};
+use borough_proto::http_api::Record;
+
+use super::compare::compare;
+use super::rows::{Body, Destination, Document, Item, Status};
+use crate::cli::ImportArgs;
+use crate::export::{explain, router_lacks_records};
+
+/// A batch that makes no progress for this long ends the import.
+pub const STALL_MAX: Duration = Duration::from_secs(120);
+/// Time for a new collection to become known everywhere.
+const CREATED_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PRECONDITION_REQUIRED: Option<u16> = Some(428);
+
+pub struct Sender<'a> {
+    pub client: &'a Client,
+    pub args: &'a ImportArgs,
+    pub destination: &'a Destination,
+}
+
+#[derive(Clone, Copy)]
+enum Condition {
+    None,
+    Absent,
+    Present,
+}
+
+struct Task<'a> {
+    item: &'a Item,
+    condition: Condition,
+    status: Option<Status>,
+}
+
+type Results = Result<Vec<Result<Status, Error>>, Error>;
+
+impl Sender<'_> {
+    /// The status of each document, and the error that left some without one.
+    pub async fn send(&self, documents: &[Document]) -> (Vec<Option<Status>>, Result<()>) {
+        let condition = if self.args.if_absent { Condition::Absent } else { Condition::None };
+        let tasks = documents.iter().map(|document| Task { item: &document.item, condition, status: None });
+        let mut tasks: Vec<_> = tasks.collect();
+        let result = self.complete(&mut tasks).await;
+        (tasks.into_iter().map(|task| task.status).collect(), result)
+    }
+
+    async fn complete(&self, tasks: &mut [Task<'_>]) -> Result<()> {
+        let (mut pause, mut progressed, mut batch) = (PAUSE_MIN, Instant::now(), tasks.len());
+        loop {
+            let mut pending: Vec<_> =
+                tasks.iter_mut().filter(|task| task.status.is_none()).take(batch).collect();
+            if pending.is_empty() {
+                return Ok(());
+            }
+            let results =
+                if self.args.verify { self.verify(&pending).await } else { self.write(&pending).await };
+            let results = match results {
+                Ok(results) => results,
+                Err(error) if router_lacks_records(&error) => return Err(explain(error)),
+                // One document may be the cause, and it must not keep the others out.
+                Err(Error::Invalid(_)) if pending.len() > 1 => {
+                    batch = 1;
+                    continue;
+                }
+                Err(error) if is_transient(&error) || matches!(error, Error::Invalid(_)) => vec![Err(error)],
+                Err(error) => return Err(error.into()),
+            };
+            let mut fault = None;
+            for (task, result) in pending.iter_mut().zip(results) {
+                fault = self.settle(task, result).or(fault);
+            }
+            if pending.iter().any(|task| task.status.is_some()) {
+                (pause, progressed) = (PAUSE_MIN, Instant::now());
+            }
+            let Some(fault) = fault else { continue };
+            let limit = if matches!(fault, Error::CollectionNotFound(_)) { CREATED_MAX } else { STALL_MAX };
+            if progressed.elapsed() > limit {
+                return Err(anyhow::Error::new(fault).context(format!("no progress for {limit:?}")));
+            }
+            tokio::time::sleep(fault.retry_after().unwrap_or_default().max(pause)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Applies one result to its task. Returns the error if the next attempt should wait.
+    fn settle(&self, task: &mut Task<'_>, result: Result<Status, Error>) -> Option<Error> {
+        match result {
+            Ok(status) => task.status = Some(status),
+            Err(error) if is_transient(&error) => return Some(error),
+            Err(Error::AlreadyExists { .. }) if self.args.if_absent => task.status = Some(Status::Kept),
+            // Where preconditions are required, a restore tries to create and then to replace.
+            Err(error) if error.status() == PRECONDITION_REQUIRED && self.destination.restore => {
+                task.condition = Condition::Absent
+            }
+            Err(Error::AlreadyExists { .. }) => task.condition = Condition::Present,
+            Err(error @ Error::PreconditionFailed { .. }) => {
+                task.condition = Condition::Absent;
+                return Some(error);
+            }
+            Err(error) if error.status() == PRECONDITION_REQUIRED => {
+                let reason = format!("{} requires preconditions: use --if-absent", self.destination.name);
+                task.status = Some(Status::Rejected(reason));
+            }
+            Err(error) => task.status = Some(Status::Rejected(error.to_string())),
+        }
+        None
+    }
+
+    async fn write(&self, tasks: &[&mut Task<'_>]) -> Results {
+        let mut batch = self.client.raw(&self.destination.name).batch_write();
+        for task in tasks {
+            let Item { id, sort, body } = task.item;
+            batch = match (body, sort) {
+                (Body::Plain(json), None) => batch.put(id.as_str(), json),
+                (Body::Plain(json), Some(sort)) => batch.put(ItemKey::from((id, sort)), json),
+                (Body::Timed { text, expires_ms }, _) => {
+                    batch.restore(Record::new(id.clone(), sort.clone(), text.clone(), *expires_ms))
+                }
+            };
+            batch = match task.condition {
+                Condition::None => batch,
+                Condition::Absent => batch.if_absent(),
+                Condition::Present => batch.if_match("*"),
+            };
+        }
+        let status = |created| if created { Status::Created } else { Status::Replaced };
+        Ok(batch.await?.into_iter().map(|result| result.map(|written| status(written.created))).collect())
+    }
+
+    async fn verify(&self, tasks: &[&mut Task<'_>]) -> Results {
+        let Destination { name, options, restore } = self.destination;
+        let items = || tasks.iter().map(|task| task.item);
+        let request = if options.sort_key {
+            let keys = items().map(|item| (&item.id, item.sort.as_deref().unwrap_or_default()));
+            self.client.sorted::<Json>(name).batch_get(keys)
+        } else {
+            self.client.raw(name).batch_get(items().map(|item| &item.id))
+        };
+        let stored = request.records().await?;
+        Ok(items()
+            .zip(stored)
+            .map(|(item, stored)| stored.map(|stored| compare(item, stored, *restore)))
+            .collect())
+    }
+}
+
+/// Includes a missing collection, because a new one may not be known everywhere yet.
+fn is_transient(error: &Error) -> bool {
+    error.is_retryable() || matches!(error, Error::CollectionNotFound(_))
+}

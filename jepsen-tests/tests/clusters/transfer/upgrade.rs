@@ -1,0 +1,39 @@
+//! With routers or nodes of the first release, exports and restores work exactly or fail with a message.
+
+use anyhow::{Context, Result};
+use jepsen_tests::check_eq;
+
+use super::{LIMIT, borough, expires, single_node};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+async fn old_routers_and_nodes_lose_nothing_silently() -> Result<()> {
+    let released = jepsen_tests::binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
+    let mut cluster = single_node().await?;
+    let time = "2100-01-01T00:00:00.123Z";
+    borough(&cluster.http(), "import a - --expires at", &format!("id,at\n1,{time}"), 0).await?;
+    let backup = borough(&cluster.http(), "export a --full", "", 0).await?.out;
+
+    // After a crash, the old build replays the log that the new one wrote.
+    let node = cluster.nodes.first_mut().context("no node")?;
+    node.kill()?;
+    node.binary = Some(released.clone());
+    node.launch().await?;
+    cluster.wait_whole(LIMIT).await?;
+    let http = &cluster.http();
+    check_eq!(borough(http, "export a --full", "", 0).await?.out, backup);
+    check_eq!(expires(http, "/v1/a/1").await?.as_deref(), Some(time));
+    borough(http, "import b -", &backup, 1).await?.says("upgrade all nodes")?;
+
+    cluster.router.kill()?;
+    cluster.router.binary = Some(released);
+    cluster.router.launch().await?;
+    cluster.wait_whole(LIMIT).await?;
+    let http = &cluster.http();
+    for command in ["export a --full", "import b -", "import a - --verify"] {
+        borough(http, command, &backup, 1).await?.says("router is too old")?;
+    }
+    let plain = borough(http, "export a", "", 0).await?.says("omits any expiry times")?;
+    borough(http, "import b -", &plain.out, 0).await?.says("1 created")?;
+    Ok(())
+}
