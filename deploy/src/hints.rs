@@ -37,6 +37,7 @@ fn hint(error: &Error, text: &str) -> Option<&'static str> {
         Error::Invalid(refusal) => match refusal.problem.status {
             404 if text.contains("not sorted") => "leave out --sort",
             404 => "check the path in the router address; usually it has none",
+            400 if text.contains("only to partitions") => "leave out --partition",
             405 if text.contains("is sorted") => "add --sort",
             _ => return None,
         },

@@ -69,8 +69,7 @@ impl DataDir {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => {
                 return Err(fail(
-                    "another process uses it; stop that one, or give this node a directory of its own"
-                        .to_owned(),
+                    "in use by another process; stop that process or choose another --data-dir".to_owned(),
                 ));
             }
             Err(fs::TryLockError::Error(error)) => return Err(fail(format!("lock it: {error}"))),
@@ -104,7 +103,7 @@ impl DataDir {
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             self.error(format!(
-                "{IDENTITY} is damaged ({error}); restore it from the status document, or empty the directory to join as a new node"
+                "{IDENTITY} is damaged ({error}); rewrite it with the ids from `borough cluster status`, or empty the directory to join as a new node"
             ))
         })
     }
@@ -130,7 +129,7 @@ impl DataDir {
     /// Takes back what [`Self::keep_runtime`] said: the node has ended gracefully.
     pub fn forget_runtime(&self) {
         if let Err(error) = fs::remove_file(self.path.join(RUNTIME)) {
-            tracing::debug!(%error, "runtime.json was not removed");
+            tracing::debug!(%error, "failed to remove runtime.json");
         }
     }
 

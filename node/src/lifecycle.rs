@@ -97,7 +97,7 @@ async fn serve(
         }
         None => listen(node).await?,
     };
-    tracing::info!(ms = opening.elapsed().as_millis(), "opened");
+    tracing::info!(ms = opening.elapsed().as_millis(), "opened the data directory");
     tokio::select! {
         result = &mut server => return result,
         error = Box::pin(supervise::run(node)) => return Err(error),

@@ -53,7 +53,7 @@ impl Registry {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| DataDirError {
                 path: dir.path().to_owned(),
                 detail: format!(
-                    "{FILE} is damaged ({error}): it tells which replicas have votes here. Restore it, or remove \
+                    "{FILE} is damaged ({error}), so this node's replicas are unknown. Remove \
                      this node from the cluster and start it with an empty directory"
                 ),
             })?,

@@ -116,7 +116,7 @@ pub enum ShardReadError {
     Barrier(#[from] ReadError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the shard's time could not be moved on: {0}")]
+    #[error("failed to advance the shard's time: {0}")]
     Time(String),
 }
 

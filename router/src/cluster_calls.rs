@@ -128,7 +128,7 @@ impl ClusterCalls {
                             }
                             Err(_) => {
                                 tainted |= changes;
-                                last = format!("{addr} did not answer in time");
+                                last = format!("timed out waiting for {addr}");
                             }
                         }
                     }

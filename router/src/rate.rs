@@ -83,7 +83,7 @@ impl ClientLimit {
             }
             Err(not_until) => {
                 let pause = not_until.wait_time_from(self.clock.now());
-                let detail = format!("more than {} requests a second from one client", self.per_second);
+                let detail = format!("rate limit of {} requests per second exceeded", self.per_second);
                 let mut refusal = Refusal::new(ProblemType::TooManyRequests, detail).retry_after(pause);
                 refusal.headers_mut().extend(self.headers(0, pause));
                 Err(refusal)

@@ -109,7 +109,9 @@ async fn create(load: Load) {
             wire::InitRequest { shards: load.shards, replicas: load.replicas, ..Default::default() };
         match asked(1, async |mut client| client.init(request.clone()).await).await {
             Ok(_) => break,
-            Err(error) if error.contains("created once") => break,
+            Err(error) if error.contains("already belongs") || error.contains("already being created") => {
+                break;
+            }
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }

@@ -67,7 +67,7 @@ async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> 
             Some(kept) if *kept == identity => {}
             Some(kept) => {
                 return Err(format!(
-                    "the data directory belongs to node {} of cluster {}, the seeds to cluster {}",
+                    "the data directory belongs to node {} of cluster {}, but the --join addresses belong to cluster {}",
                     kept.node.get(),
                     kept.cluster_id,
                     identity.cluster_id
@@ -75,7 +75,7 @@ async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> 
             }
             None => {
                 node.dir.keep_identity(&identity).map_err(|error| error.to_string())?;
-                tracing::info!(node = %identity.node, cluster = %identity.cluster_id, "joined");
+                tracing::info!(node = %identity.node, cluster = %identity.cluster_id, "joined the cluster");
                 // Only here and in init, both under the same lock.
                 let _ = node.identity.set(identity);
             }

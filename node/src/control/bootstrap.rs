@@ -52,7 +52,7 @@ async fn check_seeds(node: &Node, sure: bool) -> Result<(), Status> {
                 }
                 if Instant::now() >= deadline {
                     return Err(Status::unavailable(format!(
-                        "{seed} does not answer: it may belong to a cluster, which this node would join"
+                        "no response from {seed} (in --join); cannot confirm that no cluster exists"
                     )));
                 }
                 tokio::time::sleep(SEED_RETRY).await;
@@ -60,7 +60,7 @@ async fn check_seeds(node: &Node, sure: bool) -> Result<(), Status> {
             };
             if !cluster_id.is_empty() {
                 return Err(Status::already_exists(format!(
-                    "{seed} belongs to cluster {cluster_id}, which this node joins; a cluster is created once"
+                    "{seed} already belongs to cluster {cluster_id}; this node will join it"
                 )));
             }
             // It may be this node by another name.
@@ -69,7 +69,7 @@ async fn check_seeds(node: &Node, sure: bool) -> Result<(), Status> {
             }
             if creating < own || Instant::now() >= deadline {
                 return Err(Status::already_exists(format!(
-                    "a cluster is being created at {creating}, which this node joins; a cluster is created once"
+                    "a cluster is already being created at {creating}; this node will join it"
                 )));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -90,11 +90,8 @@ async fn ask_seed(node: &Node, seed: &str, own: &str) -> Option<wire::InitReply>
 /// # Errors
 /// `AlreadyExists` when this node or one of its seeds belongs to a cluster.
 pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<String, Status> {
-    let exists = |cluster: &str| {
-        Status::already_exists(format!(
-            "this node belongs to cluster {cluster} already; a cluster is created once"
-        ))
-    };
+    let exists =
+        |cluster: &str| Status::already_exists(format!("this node already belongs to cluster {cluster}"));
     if !(1..=limits::SHARDS_MAX).contains(&request.shards) {
         return Err(Status::invalid_argument(format!("shards: must be 1 to {}", limits::SHARDS_MAX)));
     }

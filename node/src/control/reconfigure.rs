@@ -18,7 +18,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         return waits(format!("no replica of group {} here", request.group), None);
     };
     if !group.is_leader() {
-        return waits("this replica is not the leader".to_owned(), group.leader_node());
+        return waits("this replica does not lead".to_owned(), group.leader_node());
     }
     // A meta leader that was paused must not bring back what the next one has undone (I6).
     if node.meta_term.fetch_max(request.term, Ordering::SeqCst) > request.term {

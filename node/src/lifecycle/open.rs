@@ -144,7 +144,9 @@ async fn recover_log(
     map: &ClusterMap,
 ) -> Result<Wal, RunError> {
     let unusable = |cause: String| {
-        dir.error(format!("log: {cause}; restore the file, or start this node with an empty directory"))
+        dir.error(format!(
+            "log: {cause}; start this node with an empty directory to rebuild it from its peers"
+        ))
     };
     let path = dir.path().join(LOG_DIR);
     let opening = crate::blocking::spawn(move || Wal::open_with(&path, options)).await;

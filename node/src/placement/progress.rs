@@ -111,9 +111,9 @@ fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: 
             let repairs = operation.kind() == OperationKind::Rebalance
                 && observed.outlook().is_some_and(plan::Outlook::repairs);
             return Some(match silent.first() {
-                _ if repairs => "missing replicas are being rebuilt first".to_owned(),
+                _ if repairs => "missing replicas are made anew first".to_owned(),
                 _ if !plan::moving_groups(catalog).is_empty() => {
-                    "other operations are moving its remaining shards".to_owned()
+                    "other operations are moving the shards that it has left".to_owned()
                 }
                 Some(node) => format!("node {} is silent", node.get()),
                 None => match plan::full_members(map, observed).first() {

@@ -45,7 +45,7 @@ async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) ->
     if let Some(replica) = wanted.replica {
         groups.retain(|group| group.replica.get() == replica);
         if groups.is_empty() {
-            return (StatusCode::NOT_FOUND, format!("replica {replica} is not here\n")).into_response();
+            return (StatusCode::NOT_FOUND, format!("this node has no replica {replica}\n")).into_response();
         }
     }
     let contents = if wanted.hash {
@@ -97,7 +97,7 @@ async fn hashes(replicas: &Replicas, groups: Vec<Arc<Group>>) -> Result<Vec<Cont
     };
     match tokio::task::spawn_blocking(hashing).await {
         Ok(hashed) => hashed.map_err(|error| error.to_string()),
-        Err(error) => Err(format!("hash of replicas: {error}")),
+        Err(error) => Err(format!("failed to hash replicas: {error}")),
     }
 }
 

@@ -134,7 +134,7 @@ impl Spares {
             Ok(_) | Err(_) => std::fs::remove_file(&path),
         };
         if let Err(error) = result {
-            tracing::warn!(path = %path.display(), %error, "freeing a log segment failed; it is retried at the next start");
+            tracing::warn!(path = %path.display(), %error, "failed to free a log segment; will retry at the next start");
         }
     }
 

@@ -132,7 +132,7 @@ fn held_up(
     if operation.state() == OperationState::Paused {
         Some("the operation is paused".to_owned())
     } else if !traffic.allows(step) {
-        Some("waiting for other moves to finish".to_owned())
+        Some("other moves are under way".to_owned())
     } else if step.to != 0 && !observed.is_up(NodeId(step.to)) {
         Some(format!("node {} is not up", step.to))
     } else if group.shard().is_some_and(|shard| observed.leader(shard).is_none()) {

@@ -30,7 +30,7 @@ impl Group {
         self.read_index().await.map_err(|error| error.to_string())?;
         let view = self.view();
         if !view.is_leader {
-            return Err("this replica is not the leader".to_owned());
+            return Err("this replica does not lead".to_owned());
         }
         // Otherwise two leaders could continue from one joint membership in different ways.
         if self.applied().is_none_or(|(term, _)| term != view.term) {
@@ -42,7 +42,7 @@ impl Group {
         if current == wanted && !view.joint {
             // In the log they count already, but a leader that lacks them may still be elected.
             if !view.committed {
-                return Err("the membership change is not committed yet".to_owned());
+                return Err("the new members are not committed yet".to_owned());
             }
             // A learner that is no longer wanted: its move was taken back.
             return if known.is_empty() {
@@ -70,11 +70,11 @@ impl Group {
                 // Only newcomers are to stay: they vote first, then one of them leads.
                 let both = wanted.into_iter().chain([self.replica.get()]).collect();
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
-                return Err("the new replica is a voter; the old one is not removed yet".to_owned());
+                return Err("the new replica votes, the old one is still to go".to_owned());
             };
             self.transfer_leader(heir).await?;
             crash::reached("leadership-handed-over");
-            return Err(format!("transferring leadership to replica {heir} first"));
+            return Err(format!("the leadership moves to replica {heir} first"));
         }
         self.change(ChangeMembers::ReplaceAllVoters(wanted)).await
     }
@@ -94,7 +94,7 @@ impl Group {
             match matching {
                 Some(index) if self.lags_little(*replica, index, last) => None,
                 Some(index) => Some(format!("{CATCHING_UP}replica r{replica} is at entry {index} of {last}")),
-                None => Some(format!("{CATCHING_UP}replica r{replica} is receiving its data")),
+                None => Some(format!("{CATCHING_UP}replica r{replica} is being sent its data")),
             }
         })
     }
