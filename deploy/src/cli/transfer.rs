@@ -49,6 +49,9 @@ pub struct ImportArgs {
     /// CSV value that means null, such as '\N'
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Option<String>,
+    /// Treat quotes in a table as ordinary text, as in TSV from sqlite3 or mysql
+    #[arg(long)]
+    pub no_quotes: bool,
     /// Keep existing documents and write only the missing ones
     #[arg(long)]
     pub if_absent: bool,

@@ -109,9 +109,11 @@ fn fingerprint(args: &ImportArgs, cluster: &str) -> std::io::Result<String> {
     let metadata = file.metadata()?;
     let mut head = Vec::new();
     file.take(HEAD_BYTES).read_to_end(&mut head)?;
-    let ImportArgs { id, sort, rename_id, expires, format, columns, null, if_absent, .. } = args;
-    let options =
-        format!("{:?}", (args.collection(), id, sort, rename_id, expires, format, columns, null, if_absent));
+    let ImportArgs { id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent, .. } = args;
+    let options = format!(
+        "{:?}",
+        (args.collection(), id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent)
+    );
     let mut hasher = DefaultHasher::new();
     (metadata.len(), metadata.modified().ok(), head, cluster, options).hash(&mut hasher);
     Ok(format!("{:016x}", hasher.finish()))

@@ -37,7 +37,17 @@ impl Row {
     }
 }
 
+/// What a quote at the start of a field means. Spreadsheets quote TSV fields; database tools do not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Quotes {
+    Enclose,
+    /// As `Enclose`, but a field that may have swallowed whole rows is an error.
+    Unknown,
+    Literal,
+}
+
 pub struct Reader<R> {
+    pub quotes: Quotes,
     input: R,
     separator: u8,
     line: u64,
@@ -48,7 +58,7 @@ pub struct Reader<R> {
 
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R, separator: u8) -> Self {
-        Self { input, separator, line: 1, start: 1, bytes: 0 }
+        Self { quotes: Quotes::Enclose, input, separator, line: 1, start: 1, bytes: 0 }
     }
 
     /// The line that will be read next.
@@ -85,11 +95,12 @@ impl<R: BufRead> Reader<R> {
         while self.bytes <= ROW_BYTES_MAX && self.skip(b' ')? {
             field.raw.push(b' ');
         }
-        if !self.skip(b'"')? {
+        if self.quotes == Quotes::Literal || !self.skip(b'"')? {
             return self.until(self.separator, &mut field.raw);
         }
         let (opened, mut text, mut rest) = (self.line, Vec::new(), Vec::new());
-        let unclosed = || format!("line {opened}: a quoted field is not closed");
+        let unclosed =
+            || format!("line {opened}: a quoted field is not closed; if quotes are text, use --no-quotes");
         loop {
             let byte = self.until(b'"', &mut text)?.ok_or_else(|| anyhow::Error::msg(unclosed()))?;
             if byte == b'"' && !self.skip(b'"')? {
@@ -98,6 +109,11 @@ impl<R: BufRead> Reader<R> {
             self.line += u64::from(byte == b'\r' || (byte == b'\n' && text.last() != Some(&b'\r')));
             text.push(byte);
         }
+        ensure!(
+            self.quotes == Quotes::Enclose || self.line == opened || !text.contains(&self.separator),
+            "line {opened}: a quote joins several rows into one field; use --no-quotes if quotes are text, \
+             or --format csv if they enclose fields"
+        );
         let end = self.until(self.separator, &mut rest)?;
         if rest.trim_ascii().is_empty() {
             *field = Field { raw: text, quoted: true };

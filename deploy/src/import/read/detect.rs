@@ -37,6 +37,13 @@ pub fn format(head: &[u8]) -> Format {
     if version(first.as_bytes()).is_some() {
         return Format::Full;
     }
+    // Two whole objects without a comma between them cannot continue a first line that was cut off.
+    if after_value(first).is_none()
+        && second.is_some_and(is_object)
+        && lines.get(2).is_some_and(|line| is_object(line))
+    {
+        return Format::Ndjson;
+    }
     if first.starts_with('{') {
         return match after_value(first) {
             // Several objects on a line, or the inside of an array.
@@ -47,10 +54,13 @@ pub fn format(head: &[u8]) -> Format {
             Some(_) | None => Format::Ndjson,
         };
     }
-    // A title such as "[Report]" is not an array.
-    if first
-        .strip_prefix('[')
-        .is_some_and(|rest| !rest.starts_with(char::is_alphabetic) || rest.starts_with("null"))
+    // A title such as "[Report]" or "[2024] Report" is not an array.
+    let labelled = !first.contains(['{', '"'])
+        && first.split_once(']').is_some_and(|(_, rest)| rest.trim().starts_with(char::is_alphabetic));
+    if !labelled
+        && first
+            .strip_prefix('[')
+            .is_some_and(|rest| !rest.starts_with(char::is_alphabetic) || rest.starts_with("null"))
     {
         let stray_line = after_value(first).is_some() && second.is_some_and(is_object);
         return if stray_line { Format::Ndjson } else { Format::Json };

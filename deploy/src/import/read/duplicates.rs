@@ -44,7 +44,7 @@ impl Duplicates {
                 counted(self.count, "duplicate key"),
                 self.examples.join(", "),
                 if self.count > EXAMPLES_MAX as u64 { ", ..." } else { "" },
-                if args.if_absent { "first" } else { "last" },
+                if args.if_absent { "first" } else if args.expires.is_some() { "last unexpired" } else { "last" },
             ));
         }
         if self.seen.len() >= KEYS_MAX {

@@ -1,12 +1,13 @@
 //! Reads CSV and TSV tables: finds the separator and the header, then turns each row into a JSON object.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::io::BufRead;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::columns::{Column, Role};
-use super::csv::{Field, Reader, Row};
+use super::csv::{Field, Quotes, Reader, Row};
 use super::decode::BOM;
 use super::detect::is_column_name;
 use super::fields::NOT_UTF8;
@@ -24,9 +25,18 @@ pub fn read(input: impl BufRead, head: &[u8], args: &ImportArgs, sink: &mut Sink
     if head.is_empty() {
         return Ok(());
     }
+    ensure!(
+        !matches!(head.get(257..263), Some(b"ustar\0" | b"ustar ")) || !head.contains(&0),
+        "the input is a tar archive: pipe it through `tar -xO`"
+    );
     let (separator, line) = find_header(head, args)?;
     sink.note(&format!("format: CSV separated by {:?}, header on line {line}", char::from(separator)));
     let mut reader = Reader::new(input, separator);
+    if args.no_quotes {
+        reader.quotes = Quotes::Literal;
+    } else if separator == b'\t' && args.format != Some(Format::Csv) {
+        reader.quotes = Quotes::Unknown;
+    }
     let mut rows = std::iter::from_fn(|| reader.next().transpose())
         .skip_while(|row| row.as_ref().is_ok_and(|row| row.line < line))
         .fuse();
@@ -74,26 +84,41 @@ pub fn read_json_column(input: impl BufRead, sink: &mut Sink) -> Result<()> {
 
 /// The separator and line of the header: the first row that names the id column and stands out from the rows above,
 /// by more values or by a blank line. That keeps a data row with the value "ID" from being taken for the header.
+/// A row that says "ID" for `id` and has no table right below it may be a title, so it gives way to an exact match.
 fn find_header(head: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
     let separators: &[u8] = if args.format == Some(Format::Tsv) { b"\t" } else { b",;\t|" };
     let (mut best, mut widest) = (None, Vec::new());
     for &separator in separators {
         let (mut reader, mut above, mut previous_line) = (Reader::new(head, separator), 0_usize, 0);
         // The head may end in the middle of a row.
-        while let Ok(Some(row)) = reader.next() {
+        let mut rows = std::iter::from_fn(|| Some((reader.next().ok()??, reader.line()))).peekable();
+        let mut only_prose_above = true;
+        while let Some((row, next_line)) = rows.next() {
             let names = row.fields.iter().map(|field| String::from_utf8_lossy(&field.raw).trim().to_owned());
             let names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
             let count = names.len();
-            let after_blank = std::mem::replace(&mut previous_line, reader.line()) < row.line;
+            let after_blank = std::mem::replace(&mut previous_line, next_line) < row.line;
             // A data row has more values than a header with unnamed columns, but those usually hold numbers.
             let wider =
                 count > above && (after_blank || above == 0 || !names.iter().any(|name| is_number(name)));
-            let stands_out = wider || above == 1 || (after_blank && count == above);
+            let exact = names.contains(&args.id);
+            // "Customers, March 2024" has a space after each comma.
+            let prose = row.fields.iter().skip(1).all(|field| field.raw.starts_with(b" "));
+            let below_title = exact && (count > above || (only_prose_above && !prose));
+            only_prose_above &= prose;
+            let stands_out = wider || below_title || above == 1 || (after_blank && count == above);
             if stands_out && names.iter().any(|name| name.eq_ignore_ascii_case(&args.id)) {
-                if best.is_none_or(|(most, _, line)| row.line < line || (row.line == line && count > most)) {
-                    best = Some((count, separator, row.line));
+                let table_below =
+                    rows.peek().is_some_and(|(next, _)| next.line == next_line && next.fields.len() >= count);
+                let first = best.is_none_or(|((_, line, _), _)| row.line <= line);
+                let doubtful = !(exact || (table_below && first));
+                let rank = (doubtful, row.line, Reverse(count));
+                if best.is_none_or(|(other, _)| rank < other) {
+                    best = Some((rank, separator));
                 }
-                break;
+                if !doubtful {
+                    break;
+                }
             }
             above = above.max(count);
             if count > widest.len() && (widest.is_empty() || wider) {
@@ -101,7 +126,7 @@ fn find_header(head: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
             }
         }
     }
-    if let Some((_, separator, line)) = best {
+    if let Some(((_, line, _), separator)) = best {
         return Ok((separator, line));
     }
     ensure!(!head.contains(&0), "the input is binary data, not JSON or CSV");
@@ -175,7 +200,10 @@ impl Table {
             ));
         }
         let same = |(field, name): (&Field, &Field)| {
-            field.value().strip_prefix(BOM).unwrap_or(field.value()) == name.value()
+            // In concatenated files, a byte order mark hides the quotes of the first field.
+            let value = field.value().strip_prefix(BOM).unwrap_or(field.value());
+            value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value)
+                == name.value()
         };
         if expected > 1 && row.fields.iter().zip(&self.header.fields).all(same) {
             return Err("the row repeats the header".to_owned());

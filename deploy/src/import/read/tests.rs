@@ -86,6 +86,11 @@ fn every_format_encoding_and_line_ending_gives_the_same_documents() {
         format!("id,name\n7,{name}\n8,007"),
         format!("[Report], May\n\nID;name;\n7.0;{name};\n;;\n8.0;007;\n"),
         format!("Exported,today\n\nid,name\n7,{name}\n8,007"),
+        format!("Sales\nID,4711\n\nid,name\n7,{name}\n8,007"),
+        format!("Customers, March 2024\nid,name\n7,{name}\n8,007"),
+        format!("Exported,today\nid,name,2024\n7,{name},\n8,007,"),
+        format!("[2024] Report\nid,name\n7,{name}\n8,007"),
+        format!("By name, ID, city\nid;name\n7;{name}\n8;007"),
         format!("sep=|\nId | name\n7 | {name}\n  \n8 | 007\n"),
         "id\tname\n7\tZoë, \"🦀\" }\n8\t007\n".to_owned(),
     ] {
@@ -99,6 +104,32 @@ fn every_format_encoding_and_line_ending_gives_the_same_documents() {
             }
         }
     }
+}
+
+#[test]
+fn quotes_in_tsv_never_swallow_rows_silently() {
+    let text = "id\ttitle\n1\t\"Heroes\n2\tLow\n3\tSingle 12\"\n";
+    assert!(failure(text, "").contains("--no-quotes"));
+    assert_eq!(documents(text, "--no-quotes").len(), 3);
+    assert_eq!(documents(text, "--format csv").len(), 1);
+}
+
+#[test]
+fn stray_lines_are_rejected_and_the_rest_is_read() {
+    for text in [
+        "{\"id\":1,\"a\":[\n{\"id\":2}\n{\"id\":3}\n",
+        "[2024-01-01 10:00] start\n{\"id\":2}\n{\"id\":3}\n",
+        "\"id\",\"n\"\n1,a\n\u{feff}\"id\",\"n\"\n2,b\n",
+    ] {
+        let (documents, errors) = rows(text, "");
+        assert_eq!((documents.len(), errors.len()), (2, 1), "{text}");
+    }
+}
+
+#[test]
+fn a_tar_archive_is_refused() {
+    let header = format!("{:\0<257}{:\0<255}", "a.csv", "ustar");
+    assert!(failure(header + "name,id\na,1\n", "").contains("tar archive"));
 }
 
 #[test]
