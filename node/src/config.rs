@@ -230,6 +230,11 @@ impl Default for LimitsConfig {
 }
 
 impl Config {
+    /// The address that others are told, as far as it is known before binding.
+    pub fn own_address(&self) -> String {
+        if self.advertise.is_empty() { self.listen.to_string() } else { self.advertise.clone() }
+    }
+
     /// The `join` addresses without `own`: all nodes usually get the same list.
     pub fn seeds_besides(&self, own: &str) -> Vec<String> {
         self.join.iter().filter(|&seed| seed != own).cloned().collect()

@@ -204,6 +204,19 @@ async fn moved_nodes_report_the_outage_and_find_each_other_through_one_seed() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_staging_copy_of_a_stopped_node_stays_out_of_the_live_cluster() -> Result<()> {
+    let mut live = Live::start().await?;
+    let copy = live.pause_and_copy("staging").await?;
+    live.victim()?.kill()?;
+    let staging_peer = std::net::TcpListener::bind(ANY_PORT)?;
+    let seed = staging_peer.local_addr()?.to_string();
+    exits(&mut *live.run(&copy, ANY_PORT, &["--join", &seed])?, 74, "a copy for a second cluster").await?;
+    live.victim()?.launch().await?;
+    reports(&live.victim()?.data_dir, "ready").await?;
+    live.serves().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_task_ends_the_process() -> Result<()> {
     // In a background loop, and in one of Raft's own tasks.
     for place in ["replica-opened", "joint-applied"] {

@@ -7,6 +7,7 @@ use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 
 use crate::control::meta_leader;
+use crate::fencing::seeds;
 use crate::identity::Identity;
 use crate::node::{Advertised, Node};
 
@@ -25,12 +26,13 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
             let change = wire::catalog_command::Change::Join(node.join_request(advertised));
             let command = wire::CatalogCommand { change: Some(change) };
             match meta_leader::propose(node, command, Instant::now() + CALL_MAX).await {
-                Ok(reply) if reply.refused.is_empty() => return Ok(()),
+                Ok(reply) if reply.refused.is_empty() => break,
                 Ok(reply) => return Err(reply.refused),
                 Err(error) => tracing::debug!(%error, "not registered yet"),
             }
         } else if let Some(reply) = ask_seeds(node, advertised).await? {
-            return joined(node, reply).await;
+            joined(node, reply).await?;
+            break;
         } else if !std::mem::replace(&mut logged, true) {
             tracing::info!(
                 "waiting for an initialised cluster among the seeds, or for `borough cluster init`"
@@ -38,6 +40,8 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
         }
         tokio::time::sleep(RETRY).await;
     }
+    seeds::store(&node.dir, &node.config.join);
+    Ok(())
 }
 
 async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::JoinReply>, String> {

@@ -31,7 +31,11 @@ pub async fn run(node: Arc<Node>) -> Refusal {
             return Refusal::Superseded { node: identity.node.get() };
         }
         let seeds = node.config.seeds_besides(&own.addr);
-        let addresses = if admitted {
+        // While the map works, a node follows it alone, so that it never replicates to a copy that is not admitted.
+        let no_meta_leader =
+            node.meta().is_some_and(|meta| meta.is_leaderless(node.config.raft.suspect_after));
+        let searching = node.has_moved() || no_meta_leader;
+        let addresses = if !searching {
             node.peer_addresses()
         } else {
             let known = probe::start_addresses(&map, identity.node, &seeds);
@@ -43,12 +47,17 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         let refusal = if admitted || node.is_admitted() {
             survey.refusal_once_admitted()
         } else {
-            // An admitted node follows the map alone, so it never replicates to a copy that is not admitted.
-            survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&map, peer, addr));
-            survey.refusal_at_start(identity, &seeds)
+            let suspect = fencing::seeds::may_be_second_cluster(&node.config, &node.dir, &map, identity.node);
+            let second_cluster =
+                survey.refusal_to_move(&map, &answers, &node.config.join).filter(|_| suspect);
+            survey.refusal_at_start(identity, &seeds).or(second_cluster)
         };
         if let Some(refusal) = refusal.filter(|_| fencing::is_enabled()) {
             return refusal;
+        }
+        node.addresses.forget_silent(&survey.found);
+        if searching {
+            survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&map, peer, addr));
         }
         note_unreachable(&node, &map, &survey, &mut silent_since);
         hints = survey.hints;
@@ -76,7 +85,7 @@ fn note_unreachable(
         silent.map(|peer| (peer, silent_since.get(&peer).copied().unwrap_or_else(Instant::now))).collect();
     let overdue = silent_since.iter().filter(|(_, since)| since.elapsed() >= node.config.raft.suspect_after);
     let now: BTreeMap<NodeId, String> =
-        overdue.filter_map(|(&peer, _)| Some((peer, node.peers.address(peer).ok()?))).collect();
+        overdue.filter_map(|(&peer, _)| Some((peer, map.node(peer)?.addr.clone()))).collect();
     let before = std::mem::replace(&mut *node.unreachable.lock(), now.clone());
     for (peer, addr) in now.iter().filter(|(peer, _)| !before.contains_key(peer)) {
         match survey.foreign.get(addr) {

@@ -87,8 +87,16 @@ async fn decide(
     }
     let answer = probe::ask(&node.peers, &record.addr, &wire::Probe::default()).await;
     if let Some(answer) = answer.filter(|answer| answer.cluster_id == node.map.get().cluster_id()) {
-        let answering = answer.probe.and_then(|reply| Some(reply.runs.parse::<Lineage>().ok()?.current()));
-        if answering == recorded {
+        // The original wins even if it has just restarted and is not admitted yet.
+        let holds = match answer.probe {
+            None => recorded.is_none(),
+            Some(reply) => reply.runs.parse::<Lineage>().is_ok_and(|theirs| {
+                let run = Some(theirs.current());
+                run == recorded
+                    || (reply.node == record.id && run != joining && theirs.descends_from(recorded))
+            }),
+        };
+        if holds {
             return Decision::Refuse(Refusal::AlreadyRunning { node: record.id, addr: record.addr.clone() });
         }
     }

@@ -1,11 +1,12 @@
 //! One identity, one process (I11): detects copied and outdated data directories, and finds nodes that moved.
 //!
-//! `runs` stores the directory's lineage, `probe` asks addresses who they are, `survey` draws conclusions from
+//! `runs` stores the directory's lineage, `seeds` its `join` list, `probe` asks addresses who they are, `survey` draws conclusions from
 //! the answers, and `addresses` remembers where peers were found. The meta leader's part is `control::admission`.
 
 pub mod addresses;
 pub mod probe;
 pub mod runs;
+pub mod seeds;
 pub mod survey;
 
 use borough_proto::{ReplicaId, wire};
@@ -37,6 +38,12 @@ pub enum Refusal {
          --join, or start with an empty directory to join that cluster"
     )]
     OtherCluster { own: String, other: String },
+    #[error(
+        "this directory's cluster is already running at {addr}, but this node has a new address and new \
+         --join addresses that do not lead there, so it looks like a copy for a second cluster. Run copies \
+         on an isolated network. If you are moving this node, add {addr} to --join"
+    )]
+    SecondCluster { addr: String },
 }
 
 const REPLACE: &str = "Start the node from its current directory if that still exists, or else with an empty \

@@ -55,7 +55,10 @@ impl Survey {
                 continue;
             }
             if node == own {
-                survey.twin = Some(addr.clone());
+                // A twin anywhere else has no better claim than this process; the meta leader picks one.
+                if recorded == Some(own) || Some(theirs.current()) == Run::recorded(map, own) {
+                    survey.twin = Some(addr.clone());
+                }
             } else if !lineage.descends_from(reply.recorded_run.parse().ok()) {
                 survey.rejecting.insert(node);
             } else {
@@ -82,6 +85,18 @@ impl Survey {
         let other = self.foreign.get(seeds.first()?)?;
         (self.found.is_empty() && seeds.iter().all(|seed| self.foreign.contains_key(seed)))
             .then(|| Refusal::OtherCluster { own: identity.cluster_id.clone(), other: other.clone() })
+    }
+
+    /// For a node with a new address and new `seeds`: refuses it if peers still run at their recorded addresses
+    /// and no seed leads to them. A copy whose original is stopped would otherwise join the live cluster.
+    pub fn refusal_to_move(&self, map: &ClusterMap, answers: &Answers, seeds: &[String]) -> Option<Refusal> {
+        let stayed = || {
+            self.found.iter().filter(|(node, addr)| map.node(**node).is_some_and(|info| info.addr == **addr))
+        };
+        let runs = |addr: &String| Some(answers.get(addr)?.probe.as_ref().map(|reply| &reply.runs));
+        let leads_there = |seed: &String| stayed().any(|(_, addr)| runs(addr) == runs(seed));
+        let (_, addr) = stayed().next()?;
+        (!seeds.iter().any(leads_there)).then(|| Refusal::SecondCluster { addr: addr.clone() })
     }
 
     /// Why an admitted process must exit. It takes most of its peers: a node of a copied cluster at a reused
@@ -142,6 +157,7 @@ mod tests {
             ("silence", vec![], None),
             ("itself", vec![("n1", node(1, "2-1,3-a", "2-1"))], None),
             ("twin", vec![("n1", node(1, "2-1", "2-1"))], twin.clone()),
+            ("a copy that starts at the same time", vec![("x", node(1, "2-1,3-b", "2-1"))], None),
             ("twin without fencing", vec![("n1", unfenced("c"))], twin),
             ("superseded", vec![("n2", node(2, "2-2", "3-b"))], Some(Refusal::Superseded { node: 1 })),
             ("tie", vec![("n2", node(2, "2-2", "3-b")), ("n3", node(3, "2-3", "2-1"))], None),

@@ -18,7 +18,7 @@ use crate::cache::Cache;
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
-use crate::fencing::runs;
+use crate::fencing::{runs, seeds};
 use crate::identity::{DataDir, Identity};
 use crate::map::{self, MapCell};
 use crate::node::Node;
@@ -54,7 +54,7 @@ pub(crate) async fn build(
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
     let lineage = runs::next(&dir, admitted, config.take_identity)?;
     let channel = ChannelSettings { connector: environment.connector, ..config.channel() };
-    let survey = preflight::check(&config, channel, identity.as_ref(), &lineage, &stored).await;
+    let survey = preflight::check(&config, &dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
     runs::store(&dir, &lineage)?;
     let registry = Registry::open(&dir)?;
@@ -73,6 +73,9 @@ pub(crate) async fn build(
     }
     let node = assemble(config, channel, Opened { dir, identity, lineage, registry, wal, engine })?;
     node.map.offer(Arc::clone(&stored));
+    if seeds::may_be_second_cluster(&node.config, &node.dir, &stored, node.node_id()) {
+        node.addresses.distrust(Arc::clone(&stored));
+    }
     survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&stored, peer, addr));
     survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
     Ok(node)

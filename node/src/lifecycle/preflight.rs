@@ -10,14 +10,15 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::fencing::survey::Survey;
-use crate::fencing::{self, Refusal, probe};
-use crate::identity::Identity;
+use crate::fencing::{self, Refusal, probe, seeds};
+use crate::identity::{DataDir, Identity};
 use crate::map::MapCell;
 use crate::raft::Peers;
 
 /// Probes the recorded addresses and the seeds once. Silence is no objection: the others may start later.
 pub(super) async fn check(
     config: &Config,
+    dir: &DataDir,
     channel: ChannelSettings,
     identity: Option<&Identity>,
     lineage: &Lineage,
@@ -29,8 +30,12 @@ pub(super) async fn check(
     let addresses = probe::start_addresses(map, identity.node, &config.join);
     let answers = probe::ask_all(&peers, addresses, &identity.probe()).await;
     let survey = Survey::new(identity, lineage, map, &answers);
-    let own = if config.advertise.is_empty() { config.listen.to_string() } else { config.advertise.clone() };
-    if let Some(refusal) = survey.refusal_at_start(identity, &config.seeds_besides(&own)) {
+    if let Some(refusal) = survey.refusal_at_start(identity, &config.seeds_besides(&config.own_address())) {
+        return Err(refusal);
+    }
+    if seeds::may_be_second_cluster(config, dir, map, identity.node)
+        && let Some(refusal) = survey.refusal_to_move(map, &answers, &config.join)
+    {
         return Err(refusal);
     }
     for (addr, cluster) in &survey.foreign {
