@@ -15,8 +15,10 @@ use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(50);
 
-fn dev_args(dir: &Path) -> Vec<String> {
-    ["dev", "--port", "0", "--shards", "2", "--data-dir", &dir.to_string_lossy()].map(str::to_owned).to_vec()
+fn dev_args(dir: &Path, shards: &str) -> Vec<String> {
+    ["dev", "--port", "0", "--shards", shards, "--data-dir", &dir.to_string_lossy()]
+        .map(str::to_owned)
+        .to_vec()
 }
 
 /// Listens on `addr` and never responds.
@@ -31,7 +33,7 @@ async fn dev_keeps_its_data_when_one_or_all_of_its_ports_are_taken() -> anyhow::
     for (round, taken) in [0, 1, 7].into_iter().enumerate() {
         let _listeners =
             futures::future::try_join_all(addrs.iter().take(taken).map(|addr| occupy(addr))).await?;
-        let mut dev = Process::start("dev", dir.path(), &dev_args(dir.path()), &[])?;
+        let mut dev = Process::start("dev", dir.path(), &dev_args(dir.path(), "2"), &[])?;
         let url = dev.line("ready: ", LIMIT).await?;
         ensure!(dev.line("  export BOROUGH_ROUTER=", LIMIT).await? == url, "{}", dev.stdout());
         ensure!(dev.stderr().matches("is in use; using").count() >= taken, "{}", dev.stderr());
@@ -65,7 +67,8 @@ async fn dev_says_why_a_child_cannot_start() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let script = format!("{setup}; exec \"$0\" \"$@\"");
         let mut args = vec!["-c".to_owned(), script, binary::path()?.display().to_string()];
-        args.extend(dev_args(dir.path()));
+        // Each shard has a file open, so these cannot fit the limit.
+        args.extend(dev_args(dir.path(), "32"));
         let mut dev = Process::start_as(Some(Path::new("/bin/sh")), "dev", dir.path(), &args, &[])?;
         let status = dev.wait_end(LIMIT).await.with_context(|| dev.log_tail(20))?;
         let stderr = dev.stderr();
