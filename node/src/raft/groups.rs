@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::commits::Commits;
 use super::confirm::Confirmer;
 use super::drains::Drains;
 use super::group::Group;
@@ -83,7 +82,6 @@ pub struct Groups {
     engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
-    commits: Arc<Commits>,
     pub receiver: SnapshotReceiver,
     sender: Arc<SnapshotSender>,
     settings: Arc<RaftSettings>,
@@ -143,7 +141,6 @@ impl Groups {
             wal,
             engine,
             confirmer: Confirmer::new(Arc::clone(&peers), peers.tasks()),
-            commits: Commits::new(Arc::clone(&peers), peers.tasks()),
             peers,
             receiver: SnapshotReceiver::default(),
             sender: SnapshotSender::new(
@@ -248,7 +245,6 @@ impl Groups {
             peers: Arc::clone(&self.peers),
             state: Arc::clone(&state),
             snapshots: Arc::clone(&self.sender),
-            commits: Arc::clone(&self.commits),
             acknowledged: HashMap::new(),
         };
         let raft = Raft::new(

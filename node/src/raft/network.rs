@@ -11,13 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
-use futures::{Stream, StreamExt};
-use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
@@ -25,12 +22,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::raft_frame::Body;
 
-use super::commits::Commits;
 use super::peers::{Peers, STALL};
 use super::snapshot::{MOVED_BYTES, SendError, SnapshotSender};
 use super::state_machine::{ReplicaState, SnapshotData};
 use super::types::{
-    LogId, Member, TypeConfig, Vote, encode_payload, log_id_from_wire, log_id_to_wire, parts, vote_from_wire,
+    Member, TypeConfig, Vote, encode_payload, log_id_from_wire, log_id_to_wire, parts, vote_from_wire,
     vote_to_wire,
 };
 
@@ -45,7 +41,6 @@ pub struct NetworkFactory {
     pub peers: Arc<Peers>,
     pub state: Arc<ReplicaState>,
     pub snapshots: Arc<SnapshotSender>,
-    pub commits: Arc<Commits>,
     /// By follower; shared by its replication and heartbeat connections.
     pub acknowledged: HashMap<u64, HighWater>,
 }
@@ -55,7 +50,6 @@ pub struct Network {
     peers: Arc<Peers>,
     state: Arc<ReplicaState>,
     snapshots: Arc<SnapshotSender>,
-    commits: Arc<Commits>,
     acknowledged: HighWater,
     group: GroupId,
     from: ReplicaId,
@@ -88,7 +82,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             peers: Arc::clone(&self.peers),
             state: Arc::clone(&self.state),
             snapshots: Arc::clone(&self.snapshots),
-            commits: Arc::clone(&self.commits),
             group: self.state.group,
             from: self.state.id,
             to: ReplicaId(target),
@@ -141,14 +134,6 @@ impl Network {
             .await?;
         *self.acknowledged.lock() = None;
         Ok(())
-    }
-
-    /// What is committed is told when there is occasion; a leader that keeps silent tells nothing.
-    fn tell_committed(&self, rpc: &AppendEntriesRequest<TypeConfig>) {
-        if !*self.state.deaf.borrow() {
-            let frame = self.frame(Body::Append(append_request(rpc, Vec::new())));
-            self.commits.tell(self.node, self.to, frame);
-        }
     }
 
     /// Whether the other one is a new replica, which does not vote yet. The catalog's are never kept waiting: the catalog is
@@ -252,50 +237,6 @@ fn append_request(
     }
 }
 
-/// A stream of requests that are answered one after the other, each with the position that it reaches.
-struct Appending<'s, S> {
-    network: &'s mut Network,
-    requests: S,
-    option: RPCOption,
-    /// What the other one has acknowledged in this stream.
-    acknowledged: Option<LogId>,
-}
-
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appending<'_, S> {
-    /// The next answer, and whether more may follow.
-    async fn step(&mut self) -> Option<(Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>, bool)> {
-        loop {
-            let request = self.requests.next().await?;
-            let (previous, entries) = (request.prev_log_id, request.entries.len());
-            if entries == 0 && is_word(previous, self.acknowledged) {
-                self.network.tell_committed(&request);
-                continue;
-            }
-            let last = request.entries.last().map_or(previous, |entry| Some(entry.log_id));
-            return Some(match self.network.append_entries(request, self.option.clone()).await {
-                Ok(response) => {
-                    let whole = match &response {
-                        AppendEntriesResponse::Success => true,
-                        AppendEntriesResponse::PartialSuccess(matching) => *matching == last,
-                        AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
-                    };
-                    if whole {
-                        self.acknowledged = last;
-                    }
-                    (Ok(response.into_stream_result(previous, last)), whole)
-                }
-                Err(error) => (Err(error), false),
-            });
-        }
-    }
-}
-
-/// Whether a request without entries behind `previous` needs no answer: the other one has acknowledged that position in the same
-/// stream, so it is only to hear what is committed. One that stands alone asks whether it has the position, or is a heartbeat.
-fn is_word(previous: Option<LogId>, acknowledged: Option<LogId>) -> bool {
-    previous.is_some() && previous == acknowledged
-}
-
 fn vote_request(rpc: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&rpc.vote)),
@@ -316,7 +257,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let silent = AnyError::error("the leader lost contact with its quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&silent)));
         }
-        let word = (!rpc.entries.is_empty()).then(|| self.commits.overtaken(self.node, self.to));
         let mut entries: Vec<_> = rpc
             .entries
             .iter()
@@ -340,9 +280,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
         match self.call(Body::Append(request), patience).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
-                if let Some(word) = word.filter(|_| reply.kind() == Kind::Success) {
-                    word.arrived();
-                }
                 if newcomer {
                     self.arrived(bytes, paced);
                 }
@@ -371,30 +308,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
             other => Err(unexpected(Some(&other))),
         }
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        requests: S,
-        option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    {
-        let appending = Appending { network: self, requests, option, acknowledged: None };
-        let answers = futures::stream::unfold(Some(appending), async |appending| {
-            let mut appending = appending?;
-            let (answer, more) = appending.step().await?;
-            Some((answer, more.then_some(appending)))
-        });
-        let answers: BoxStream<'s, _> = Box::pin(answers);
-        Box::pin(async move { Ok(answers) })
     }
 
     async fn vote(
@@ -461,21 +374,5 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // Short at first: a new replica is often opened just after its leader's first message.
         let millis = [5, 5, 10, 10, 20, 50].into_iter().chain(std::iter::repeat(100));
         Some(Backoff::new(millis.map(Duration::from_millis)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::types::log_id;
-
-    #[test]
-    fn only_what_follows_acknowledged_entries_needs_no_answer() {
-        let (third, fourth) = (Some(log_id(2, 3)), Some(log_id(2, 4)));
-        assert!(is_word(fourth, fourth));
-        assert!(!is_word(fourth, None), "a heartbeat, or a probe");
-        assert!(!is_word(fourth, third));
-        assert!(!is_word(third, fourth));
-        assert!(!is_word(None, None), "of an empty log nothing was acknowledged");
     }
 }

@@ -19,7 +19,6 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 use crate::map::MapCell;
-use crate::raft::commits::Commits;
 use crate::raft::confirm::Confirmer;
 use crate::raft::groups::REST;
 use crate::raft::log_storage::LogStorage;
@@ -57,7 +56,6 @@ async fn start(
         peers: Arc::clone(&peers),
         state: Arc::clone(&state),
         snapshots: SnapshotSender::new(1 << 20, true),
-        commits: Commits::new(Arc::clone(&peers), peers.tasks()),
         acknowledged: Default::default(),
     };
     let log = LogStorage::new(Arc::clone(&state));

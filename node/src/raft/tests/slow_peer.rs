@@ -20,7 +20,6 @@ use wire::raft_server::{Raft, RaftServer};
 
 use super::*;
 use crate::raft::Peers;
-use crate::raft::commits::Commits;
 use crate::raft::network::NetworkFactory;
 use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
@@ -100,12 +99,10 @@ fn entries_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let peers =
             Peers::new(Arc::new(At(address)), ChannelSettings::default(), tasks.clone(), stop.clone());
-        let commits = Commits::new(Arc::clone(&peers), tasks);
         let mut factory = NetworkFactory {
             peers,
             state,
             snapshots: SnapshotSender::new(1 << 20, true),
-            commits,
             acknowledged: Default::default(),
         };
         let mut network = factory.new_client(2, &Member { node: NodeId(2) }).await;
