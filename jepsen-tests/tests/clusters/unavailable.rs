@@ -61,14 +61,14 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     for id in &standing {
         http.put(&path(id), &json!({"n": 0})).expect(201).await?;
     }
+    // Leaders move until they are even, and a former leader needs that time too, once it follows.
+    let status = cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     let written = Instant::now();
     until(HEAL_LIMIT, "replicas that know how stale they are", || async {
         ensure!(written.elapsed() > PROOFS, "not yet");
         Ok(())
     })
     .await?;
-    // Leaders move until they are even, so look them up only then, just before the kill.
-    let status = cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     // Who leads the catalog is who can tell how the others are.
     let survivor = until(HEAL_LIMIT, "a leader of the catalog", || cluster.meta_leader()).await?;
     let led = |own: bool| {
