@@ -16,6 +16,7 @@ pub mod key;
 pub mod limits;
 #[cfg(feature = "exchange")]
 pub mod listen;
+pub mod metrics;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;

@@ -1,0 +1,111 @@
+//! Every metric of nodes and routers. HELP lines come from this table, and tests compare it with the
+//! manual, the dashboard and a running cluster.
+//!
+//! No label may hold a collection, id, token or shard: their number is unbounded, and ids can be personal data.
+
+/// The processes that export a metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Process {
+    Router,
+    Node,
+    Both,
+}
+
+/// A Prometheus metric type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+/// One row of [`ALL`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Metric {
+    pub process: Process,
+    pub kind: Kind,
+    pub name: &'static str,
+    pub labels: &'static [&'static str],
+    pub help: &'static str,
+}
+
+macro_rules! table {
+    ($($process:ident $kind:ident $name:literal [$($label:ident)*] $help:literal;)*) => {
+        &[$(Metric {
+            process: Process::$process,
+            kind: Kind::$kind,
+            name: $name,
+            labels: &[$(stringify!($label)),*],
+            help: $help,
+        }),*]
+    };
+}
+
+/// All metrics.
+pub const ALL: &[Metric] = table! {
+    Router Counter "borough_router_requests_total" [route status] "Requests answered";
+    Router Histogram "borough_router_request_duration_seconds" [route] "Time until the response was ready";
+    Router Gauge "borough_router_requests_in_flight" [] "Requests being served";
+    Router Counter "borough_router_refusals_total" [reason] "Requests refused for load; none was applied";
+    Router Counter "borough_router_auth_refusals_total" [reason] "Requests refused because of their token";
+    Router Gauge "borough_router_limit_used_ratio" [limit] "Fraction of a limit in use";
+    Router Histogram "borough_router_node_call_duration_seconds" [node] "Time until a node answered a call, except batch reads";
+    Router Counter "borough_router_node_faults_total" [node fault] "Calls that a node did not answer with a result";
+    Router Gauge "borough_router_node_breaker_open" [node] "1 while calls avoid an unreachable or silent node";
+    Router Counter "borough_router_retries_total" [result] "Further attempts of calls to nodes";
+    Router Counter "borough_router_hedges_total" [result] "Slow reads repeated on a second replica";
+    Router Counter "borough_router_shared_reads_total" [] "Reads of hot keys that shared another read's call";
+    Router Gauge "borough_router_nodes_connected" [] "Nodes to which the router has a connection";
+    Router Gauge "borough_router_map_epoch" [] "Version of the router's cluster map";
+    Router Gauge "borough_router_jwks_age_seconds" [issuer] "Age of the keys that verify JWTs";
+
+    Node Gauge "borough_cluster_shards" [state] "Shards by state";
+    Node Gauge "borough_cluster_nodes" [state] "Nodes by state";
+    Node Gauge "borough_cluster_moves" [state] "Unfinished replica moves";
+    Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation";
+    Node Gauge "borough_meta_leader" [] "1 on the leader of the meta group, while it has a quorum";
+    Node Gauge "borough_leaders" [] "Groups led, including the meta group";
+    Node Gauge "borough_replicas" [] "Replicas held, including the meta group";
+    Node Gauge "borough_replicas_behind" [] "Replicas that are catching up or being rebuilt";
+    Node Counter "borough_elections_total" [] "Elections started because a leader fell silent";
+    Node Gauge "borough_peer_silence_seconds" [peer] "Time for which a peer has not answered probes";
+    Node Counter "borough_requests_total" [kind result] "Data requests answered";
+    Node Histogram "borough_request_duration_seconds" [kind] "Time that a data request took on this node";
+    Node Counter "borough_data_faults_total" [] "Requests answered with a fault, including those that routers retry";
+    Node Counter "borough_data_relayed_total" [] "Requests relayed to a leader that their sender could not reach";
+    Node Histogram "borough_log_flush_duration_seconds" [] "Duration of the write-ahead log's fsync";
+    Node Counter "borough_log_written_bytes_total" [] "Bytes written to the write-ahead log";
+    Node Gauge "borough_limit_used_ratio" [limit] "Fraction of a limit in use";
+    Node Gauge "borough_proposed_bytes" [] "Size of writes proposed but not yet applied";
+    Node Gauge "borough_disk_free_bytes" [] "Free space on the data volume";
+    Node Gauge "borough_disk_full" [] "1 while the node rejects writes for lack of space";
+    Node Gauge "borough_log_disk_bytes" [] "Size of the write-ahead log";
+    Node Gauge "borough_engine_disk_bytes" [] "Size of the storage engine's files";
+    Node Gauge "borough_documents" [] "Documents in the shards that this node leads";
+    Node Gauge "borough_document_bytes" [] "Size of the documents in the shards that this node leads";
+    Node Gauge "borough_cache_bytes" [] "Size of the document cache";
+    Node Gauge "borough_cache_entries" [] "Entries in the document cache";
+    Node Counter "borough_cache_hits_total" [] "Lookups answered by the document cache";
+    Node Counter "borough_cache_misses_total" [] "Lookups that read the storage engine";
+    Node Counter "borough_cache_warmed_total" [] "Entries loaded because a leadership was transferred to this node";
+    Node Counter "borough_moved_bytes_total" [way] "Bytes sent to new replicas";
+    Node Gauge "borough_snapshot_rate_share" [] "Fraction of the configured transfer rate currently allowed";
+    Node Counter "borough_swept_documents_total" [] "Documents removed after they expired or their collection was deleted";
+    Node Counter "borough_idempotency_evicted_total" [] "Idempotency records evicted before their 24 hours were up";
+    Node Gauge "borough_clock_offset_seconds" [] "Wall clock minus the time used for expiry";
+
+    Both Gauge "borough_queue_delay_seconds" [] "Recent mean latency above the latency under light load";
+    Both Gauge "borough_admitted_ratio" [] "Fraction of new requests admitted while the queue is long";
+    Both Gauge "borough_build_info" [version commit] "Always 1; the labels identify the build";
+    Both Gauge "borough_exposed" [] "1 while other machines can reach the process without TLS";
+    Both Gauge "borough_tls_certificate_expiry_timestamp_seconds" [use] "Unix time at which a certificate expires";
+    Both Counter "borough_tls_reload_failures_total" [] "Failed attempts to reload certificates";
+    Both Counter "process_cpu_seconds_total" [] "User and system CPU time";
+    Both Gauge "process_resident_memory_bytes" [] "Resident memory (Linux)";
+    Both Gauge "process_open_fds" [] "Open file descriptors (Linux)";
+    Both Gauge "process_max_fds" [] "Limit on open file descriptors";
+    Both Gauge "process_start_time_seconds" [] "Unix time at which the process started";
+};
