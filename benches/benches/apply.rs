@@ -63,8 +63,17 @@ impl Shard {
             action: Some(action(index)),
             ..wire::Op::default()
         };
-        let units = vec![wire::Unit { ops: vec![op], idempotency: None }];
-        (index, wire::Command { stamp_ms: 1_000_000 + index, session: Some(session), units, sweep: None })
+        let units = vec![wire::Unit { ops: vec![op], idempotency: None, ..Default::default() }];
+        (
+            index,
+            wire::Command {
+                stamp_ms: 1_000_000 + index,
+                session: Some(session),
+                units,
+                sweep: None,
+                ..Default::default()
+            },
+        )
     }
 
     fn apply(&mut self, commands: &[(u64, wire::Command)]) {

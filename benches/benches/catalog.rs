@@ -37,6 +37,7 @@ fn cluster(nodes: u64, shards: u32) -> wire::Catalog {
         replicas: REPLICAS,
         node: Some(join(1)),
         meta_replica: 1,
+        ..Default::default()
     }));
     for node in 2..=nodes {
         apply(Change::Join(join(node)));
@@ -68,6 +69,7 @@ fn reports(map: &wire::ClusterMap) -> Vec<wire::NodeReport> {
         voters: info.replicas.iter().map(|replica| replica.id).collect(),
         learners: Vec::new(),
         meta: false,
+        ..Default::default()
     };
     let mut reports: Vec<wire::NodeReport> =
         map.nodes.iter().map(|node| wire::NodeReport { node: node.id, ..Default::default() }).collect();

@@ -205,6 +205,13 @@ impl Cluster for Fixed {
         not_here()
     }
 
+    async fn change_index(
+        &self,
+        _: Request<wire::IndexChange>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("indexes need a real node"))
+    }
+
     async fn delete_collection(
         &self,
         _: Request<wire::DeleteCollectionRequest>,

@@ -93,9 +93,14 @@ impl Node {
         self.identity.get().map_or(NodeId(0), |identity| identity.node)
     }
 
-    /// `VERSION+RUN`, as the catalog records it.
+    /// `VERSION+fFORMAT.RUN`, as the catalog records it.
     pub fn version(&self) -> String {
-        format!("{}+{}", env!("CARGO_PKG_VERSION"), self.lineage.current())
+        format!(
+            "{}+f{}.{}",
+            env!("CARGO_PKG_VERSION"),
+            borough_proto::format::CURRENT,
+            self.lineage.current()
+        )
     }
 
     /// Whether the map records this process as the holder of its identity.

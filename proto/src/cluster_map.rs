@@ -37,6 +37,7 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
 
     fn try_from(mut wire: wire::ClusterMap) -> Result<Self, MapError> {
         wire.shards.sort_by_key(|shard| shard.first);
+        wire.indexes.sort_by_key(|index| index.id);
         let mut next = Some(0_u64);
         for shard in &wire.shards {
             if next != Some(shard.first) || shard.last < shard.first {
@@ -101,6 +102,22 @@ impl ClusterMap {
         self.collection_ids.get(&id)
     }
 
+    pub fn index(&self, id: u32) -> Option<&wire::IndexInfo> {
+        self.wire.indexes.get(self.wire.indexes.binary_search_by_key(&id, |index| index.id).ok()?)
+    }
+
+    /// The indexes of a collection, oldest first.
+    pub fn indexes_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
+        self.wire.indexes.iter().filter(move |index| index.collection == collection)
+    }
+
+    /// Whether `id` belonged to a collection or an index that was deleted.
+    pub fn is_deleted(&self, id: u32) -> bool {
+        id < self.wire.next_collection
+            && self.collection_by_id(CollectionId(id)).is_none()
+            && self.index(id).is_none()
+    }
+
     /// The shard whose range holds `hash`; `None` only for a map without shards.
     pub fn shard_of_hash(&self, hash: u64) -> Option<&wire::ShardInfo> {
         self.wire.shards.get(self.position_of_hash(hash)?)
@@ -109,6 +126,11 @@ impl ClusterMap {
     /// The shard of a document's id.
     pub fn shard_of_id(&self, id: &str) -> Option<&wire::ShardInfo> {
         self.shard_of_hash(hash_id(id))
+    }
+
+    /// Whether `unit`, whose first operation belongs to `shard`, has operations in other shards.
+    pub fn spans_shards(&self, shard: ShardId, unit: &wire::Unit) -> bool {
+        unit.ops.iter().skip(1).any(|op| self.shard_of_id(&op.id).is_some_and(|info| info.id != shard.get()))
     }
 
     /// Position in [`Self::shards`] of the shard that holds `hash`.
@@ -149,8 +171,14 @@ impl ClusterMap {
             .map(|info| info.id)
             .filter(|&id| self.collection_by_id(CollectionId(id)).is_none())
             .collect();
+        let indexes = self.wire.indexes.iter().filter(|index| old.index(index.id) != Some(index));
+        let removed_indexes =
+            old.wire.indexes.iter().map(|index| index.id).filter(|&id| self.index(id).is_none());
         wire::MapUpdate {
             full: None,
+            format: self.wire.format,
+            indexes: indexes.cloned().collect(),
+            removed_indexes: removed_indexes.collect(),
             since: old.epoch(),
             epoch: self.epoch(),
             nodes,
@@ -189,6 +217,9 @@ impl ClusterMap {
         replace(&mut wire.shards, update.shards, |shard| u64::from(shard.id));
         wire.collections.retain(|info| !update.removed_collections.contains(&info.id));
         replace(&mut wire.collections, update.collections, |info| u64::from(info.id));
+        wire.indexes.retain(|index| !update.removed_indexes.contains(&index.id));
+        replace(&mut wire.indexes, update.indexes, |index| u64::from(index.id));
+        wire.format = update.format;
         wire.meta = update.meta;
         wire.next_collection = update.next_collection;
         Self::try_from(wire)
@@ -234,6 +265,7 @@ mod tests {
             collections: vec![users],
             meta: None,
             next_collection: 2,
+            ..Default::default()
         })
         .unwrap()
     }

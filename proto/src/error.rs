@@ -63,6 +63,8 @@ impl wire::Fault {
             | Code::UnknownCollection
             | Code::DiskFull
             | Code::Invalid
+            | Code::OutdatedNode
+            | Code::Contended
             | Code::ShuttingDown => wire::Outcome::NotApplied,
         };
         Self {
@@ -99,10 +101,29 @@ impl wire::Fault {
             }
             Code::WrongEpoch | Code::UnknownCollection => Retry::RefreshMap,
             Code::Busy => Retry::After(pause.max(Duration::from_millis(10))),
-            Code::DeadlineExceeded | Code::DiskFull | Code::Invalid | Code::Internal | Code::Unspecified => {
-                Retry::Never
-            }
+            Code::DeadlineExceeded
+            | Code::DiskFull
+            | Code::Invalid
+            | Code::OutdatedNode
+            | Code::Contended
+            | Code::Internal
+            | Code::Unspecified => Retry::Never,
         }
+    }
+}
+
+impl wire::OpReply {
+    /// Whether the operation was applied.
+    pub fn succeeded(&self) -> bool {
+        use wire::OpStatus::{Checked, Created, Deleted, Merged, Replaced};
+        matches!(self.status(), Created | Replaced | Merged | Deleted | Checked)
+    }
+}
+
+impl wire::UnitReply {
+    /// Whether the unit has no outcome yet and may be proposed again.
+    pub fn is_blocked(&self) -> bool {
+        self.ops.first().is_some_and(|op| op.status() == wire::OpStatus::Blocked)
     }
 }
 

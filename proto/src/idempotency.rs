@@ -30,7 +30,11 @@ pub fn claim(collection: u32, key: wire::Idempotency) -> wire::Unit {
         action: Some(wire::op::Action::Check(wire::Check {})),
         ..Default::default()
     };
-    wire::Unit { ops: vec![op], idempotency: Some(wire::Idempotency { position: CLAIM, ..key }) }
+    wire::Unit {
+        ops: vec![op],
+        idempotency: Some(wire::Idempotency { position: CLAIM, ..key }),
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]

@@ -4,14 +4,18 @@
 //! cluster map, documents as they are stored and shown, session tokens, errors with what the
 //! caller may do about them, and the JSON types of the REST API. Only the `exchange` feature uses sockets.
 
+pub mod add;
 pub mod cluster_map;
+pub mod decimal;
 pub mod document;
 pub mod error;
 #[cfg(feature = "exchange")]
 pub mod exchange;
+pub mod format;
 pub mod http_api;
 pub mod id;
 pub mod idempotency;
+pub mod index;
 pub mod key;
 pub mod limits;
 #[cfg(feature = "exchange")]

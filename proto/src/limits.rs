@@ -46,3 +46,19 @@ pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 pub const SESSION_RETENTION: Duration = Duration::from_secs(3600);
 /// Longest deadline a caller may ask for.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+/// Most indexes of a collection.
+pub const INDEXES_MAX: usize = 16;
+/// Most unique indexes of a collection.
+pub const UNIQUE_INDEXES_MAX: usize = 8;
+/// Most fields of an index.
+pub const INDEX_FIELDS_MAX: usize = 4;
+/// Longest index name, in bytes.
+pub const INDEX_NAME_BYTES_MAX: usize = 64;
+/// Largest total size of a document's values in one index, in bytes.
+pub const INDEX_VALUE_BYTES_MAX: usize = 1024;
+/// Longest field path, in bytes.
+pub const FIELD_PATH_BYTES_MAX: usize = 128;
+/// Most digits of an indexed number or a counter.
+pub const NUMBER_DIGITS_MAX: usize = 40;
+/// Most fields of an `add`.
+pub const ADD_FIELDS_MAX: usize = 16;

@@ -59,6 +59,23 @@ pub struct ContentHash {
     pub bytes: u64,
 }
 
+/// The answer of `GET /debug/indexes`: one entry for each shard that the node leads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexCheck {
+    pub shards: Vec<ShardIndexCheck>,
+}
+
+/// A shard's index rows, claims and counts, compared with its documents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardIndexCheck {
+    pub shard: u32,
+    /// Documents of collections that have an index or a count.
+    pub documents: u64,
+    pub rows: u64,
+    /// Empty when everything matches.
+    pub problems: Vec<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -126,6 +126,9 @@ impl State {
                 });
                 data_reply::Result::Read(wire::ReadReply { items: items.collect() })
             }
+            data_request::Op::IndexScan(_) | data_request::Op::Steps(_) => {
+                unreachable!("tested on real nodes")
+            }
             data_request::Op::Scan(scan) => data_reply::Result::Scan(self.scan(request.shard, scan)),
             data_request::Op::Write(write) => {
                 let command = write.command.unwrap();
@@ -194,7 +197,7 @@ impl State {
             None if failed => reply(wire::OpStatus::Aborted, 0),
             None => self.do_it(op),
         });
-        let reply = wire::UnitReply { ops: ops.collect(), replayed: false, note: None };
+        let reply = wire::UnitReply { ops: ops.collect(), replayed: false, note: None, ..Default::default() };
         let Some(key) = unit.idempotency else { return reply };
         let reply = wire::UnitReply { note: key.note, ..reply };
         self.keyed.insert((key.key, key.position), (key.fingerprint, reply.clone()));
@@ -241,6 +244,7 @@ impl State {
                 self.documents.remove(&key);
                 return reply(wire::OpStatus::Deleted, self.index);
             }
+            op::Action::Add(_) | op::Action::Reindex(_) => unreachable!("tested on real nodes"),
             op::Action::Check(_) => {
                 return reply(wire::OpStatus::Checked, self.documents.get(&key).map_or(0, |d| d.version));
             }
@@ -330,6 +334,7 @@ impl Node {
             ],
             meta: None,
             next_collection: 4,
+            ..Default::default()
         }
     }
 }

@@ -135,6 +135,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             voters: view.voters.iter().map(|replica| replica.get()).collect(),
             learners: view.learners.iter().map(|replica| replica.get()).collect(),
             meta: group.group.shard().is_none(),
+            ..Default::default()
         }
     });
     let map = node.map.get();

@@ -129,6 +129,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
             replicas: request.replicas,
             node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),
             meta_replica: FIRST_META_REPLICA.get(),
+            format: borough_proto::format::CURRENT,
         })),
     };
     let deadline = Instant::now() + PATIENCE;

@@ -162,7 +162,15 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
         }
         Step::End { operation } => {
             tracing::info!(operation, "operation ended");
-            record(node, Change::EndOperation(wire::EndOperation { operation, stamp_ms: now_ms() })).await;
+            record(
+                node,
+                Change::EndOperation(wire::EndOperation {
+                    operation,
+                    stamp_ms: now_ms(),
+                    ..Default::default()
+                }),
+            )
+            .await;
         }
         Step::Move { operation, position, act: Act::Wait(why), .. } => {
             node.observed.lock().waits(operation, position, Some(why));

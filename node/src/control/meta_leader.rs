@@ -9,7 +9,9 @@ use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
 
 use super::admission;
+use super::operate::hear_all;
 use crate::node::Node;
+use crate::placement::catalog::format;
 use crate::raft::{Group, ProposeError, Reply, proposal};
 
 /// Between rounds over all members of the meta group.
@@ -99,6 +101,10 @@ pub async fn propose(
     command: wire::CatalogCommand,
     deadline: Instant,
 ) -> Result<wire::CatalogReply, MetaError> {
+    // An old meta leader could not explain why it refuses.
+    if let Some(refusal) = format::refusal(node.map.get().wire(), &command) {
+        return Ok(refusal);
+    }
     ask(node, deadline, |target| {
         let command = command.clone();
         async move {
@@ -142,6 +148,11 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
             None => elsewhere(meta.leader_node()),
         };
     }
+    if meta.is_leader()
+        && let Some(refusal) = refuse_format(node, &meta, command).await
+    {
+        return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
+    }
     match meta.propose(proposal(command)).await {
         Ok((_, Reply::Catalog(reply))) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
         Ok((_, Reply::None | Reply::Shard(_) | Reply::Undecodable)) | Err(ProposeError::Unknown(_)) => {
@@ -149,4 +160,29 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
         }
         Err(ProposeError::NotLeader { leader }) => elsewhere(leader),
     }
+}
+
+/// The format rises only while every node is up with a version that supports it: a node that is down may be in the
+/// middle of a rollback.
+async fn refuse_format(
+    node: &Node,
+    meta: &Group,
+    command: &wire::CatalogCommand,
+) -> Option<wire::CatalogReply> {
+    let map = node.map.get();
+    if !format::is_raised_by(map.wire(), command) {
+        return None;
+    }
+    hear_all(node, meta.view().term, admission::REPORTS_DUE).await;
+    format::refusal(map.wire(), command).or_else(|| {
+        let observed = node.observed.lock();
+        let is_up = |id| observed.is_up(id) && observed.latest(id).is_some_and(|report| !report.leaving);
+        let mut members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
+        let down = members.find(|info| !is_up(NodeId(info.id)))?;
+        let refused = format!(
+            "node {} ({}) is down, so its version cannot be confirmed; start or remove it before first using this feature",
+            down.id, down.addr
+        );
+        Some(wire::CatalogReply { refused, outdated_node: true, ..Default::default() })
+    })
 }

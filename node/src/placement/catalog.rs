@@ -6,6 +6,8 @@ use borough_proto::http_api::valid_collection_name;
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
+pub mod format;
+pub mod indexes;
 pub mod operations;
 
 /// The collection that exists from the start.
@@ -16,7 +18,12 @@ const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 
 /// Applies `command`; an unknown one of a newer build changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
+    if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
+        return refusal;
+    }
     let reply = match command.change {
+        Some(Change::RaiseFormat(_)) => changed(),
+        Some(Change::Index(change)) => indexes::change(catalog, change),
         Some(Change::Init(init)) => initialize(catalog, init),
         Some(Change::Join(join)) => join_node(catalog, &join),
         Some(Change::PutCollection(put)) => put_collection(catalog, put.collection.unwrap_or_default()),
@@ -31,6 +38,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),
     };
+    indexes::reconcile(catalog);
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }
 }
@@ -79,6 +87,8 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
         collections: vec![users],
         meta: Some(meta),
         next_collection: 2,
+        format: init.format,
+        ..Default::default()
     });
     wire::CatalogReply { node, ..changed() }
 }
@@ -100,6 +110,12 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
         return refuse(format!(
             "the node belongs to cluster {}, but this is cluster {}",
             join.cluster_id, map.cluster_id
+        ));
+    }
+    if borough_proto::format::supported_by(&join.version) < map.format {
+        return refuse(format!(
+            "this version is too old for the cluster's data format {}; upgrade the node",
+            map.format
         ));
     }
     let known = catalog.incarnations.get(&join.incarnation).copied();

@@ -395,6 +395,7 @@ fn is_shorter_anew(catalog: &wire::Catalog, observed: &Observed, missing: &[wire
 /// Operations whose moves have all ended and that have nothing else to wait for.
 fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> Vec<Step> {
     let over = |operation: &&wire::Operation| match operation.state() {
+        _ if operation.kind() == OperationKind::Index => false,
         OperationState::Running if operation.kind() == OperationKind::Drain => {
             !holds_replicas(map, operation.node)
         }

@@ -62,6 +62,7 @@ pub fn status(
     let kind = match operation.kind() {
         OperationKind::Rebalance | OperationKind::Unspecified => "rebalance",
         OperationKind::Drain => "drain",
+        OperationKind::Index => "index",
         OperationKind::Repair => "repair",
     };
     let state = match operation.state() {

@@ -132,6 +132,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         }))
     }
 
+    async fn change_index(
+        &self,
+        request: Request<wire::IndexChange>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        let change = wire::IndexChange { stamp_ms: crate::clock::now_ms(), ..request.into_inner() };
+        self.propose(Change::Index(change)).await.map(Response::new)
+    }
+
     async fn status(
         &self,
         request: Request<wire::StatusRequest>,

@@ -311,7 +311,7 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
         Some(Op::Read(read)) => read.keys.iter().all(|key| here(&key.id)),
         Some(Op::Write(write)) => ops(write).all(|op| here(&op.id)),
         Some(Op::Scan(scan)) => scan.partition.as_deref().is_none_or(here),
-        None => true,
+        Some(Op::IndexScan(_) | Op::Steps(_)) | None => true,
     };
     if !all_here {
         return Err(refused(epoch, format!("an id in the request does not belong to shard {id}")));
@@ -360,7 +360,9 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
                 Err(unknown_collection())
             }
         }
-        None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
+        Some(Op::IndexScan(_) | Op::Steps(_)) | None => {
+            Err(Fault::new(FaultCode::Invalid, "the request has no operation"))
+        }
     };
     match result {
         Ok((answer, index)) => {
@@ -368,7 +370,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
                 Answer::Read(_) => node.groups.answered(false, arrived.elapsed()),
                 Answer::Write(_) => node.groups.answered(true, arrived.elapsed()),
                 // How long a listing takes says how much it listed.
-                Answer::Scan(_) | Answer::Fault(_) => {}
+                Answer::Scan(_) | Answer::IndexScan(_) | Answer::Fault(_) => {}
             }
             Served { answer, epoch, index }
         }

@@ -141,7 +141,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Some(version) => self.apply_op(version, op)?,
                 None => status(OpStatus::Unspecified),
             };
-            let failed = !succeeded(reply.status());
+            let failed = !reply.succeeded();
             ops.push(reply);
             if failed {
                 self.overlay.end_unit(false);
@@ -149,11 +149,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let failing = ops.len() - 1;
                 ops.iter_mut().take(failing).for_each(|op| *op = status(OpStatus::Aborted));
                 ops.resize(unit.ops.len(), status(OpStatus::Aborted));
-                return Ok(wire::UnitReply { ops, replayed: false, note: None });
+                return Ok(wire::UnitReply { ops, replayed: false, note: None, ..Default::default() });
             }
         }
         self.overlay.end_unit(true);
-        Ok(wire::UnitReply { ops, replayed: false, note: None })
+        Ok(wire::UnitReply { ops, replayed: false, note: None, ..Default::default() })
     }
 
     fn apply_op(&mut self, version: u64, op: &wire::Op) -> Result<wire::OpReply, StoreError> {
@@ -209,6 +209,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Ok(status(OpStatus::Deleted))
             }
             (Action::Merge(_) | Action::Delete(_), None) => Ok(status(OpStatus::NotFound)),
+            (Action::Add(_) | Action::Reindex(_), _) => Ok(status(OpStatus::Unspecified)),
             (Action::Check(_), standing) => {
                 let mut reply = status(OpStatus::Checked);
                 if let Some(standing) = standing {
@@ -285,25 +286,16 @@ fn refusal(precondition: &wire::Precondition, standing: Option<&Record>) -> Opti
     Some(reply)
 }
 
-fn succeeded(status: OpStatus) -> bool {
-    match status {
-        OpStatus::Created | OpStatus::Replaced | OpStatus::Merged | OpStatus::Deleted | OpStatus::Checked => {
-            true
-        }
-        OpStatus::Unspecified
-        | OpStatus::NotFound
-        | OpStatus::Exists
-        | OpStatus::PreconditionFailed
-        | OpStatus::Aborted
-        | OpStatus::KeyReused
-        | OpStatus::TooLarge
-        | OpStatus::InvalidMerge => false,
-    }
-}
-
 /// A reply that says nothing but its status.
 pub(super) fn status(status: OpStatus) -> wire::OpReply {
-    wire::OpReply { status: status.into(), version: 0, expires_ms: None, document: Bytes::new(), flags: 0 }
+    wire::OpReply {
+        status: status.into(),
+        version: 0,
+        expires_ms: None,
+        document: Bytes::new(),
+        flags: 0,
+        ..Default::default()
+    }
 }
 
 /// Lengths in memory always fit.

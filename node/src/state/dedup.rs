@@ -43,6 +43,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 ops: vec![status(OpStatus::KeyReused); ops],
                 replayed: false,
                 note: None,
+                ..Default::default()
             }));
         }
         let mut reply = record.reply.unwrap_or_default();

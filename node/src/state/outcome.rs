@@ -74,6 +74,6 @@ fn merged_bytes<V: View + ?Sized>(
             documents.insert(key, merged);
             Ok(merged)
         }
-        Some(Action::Delete(_) | Action::Check(_)) | None => Ok(0),
+        Some(Action::Delete(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_)) | None => Ok(0),
     }
 }

@@ -43,7 +43,7 @@ fn payload(op: &wire::Op) -> usize {
     match &op.action {
         Some(Action::Put(put)) => put.document.len(),
         Some(Action::Merge(merge)) => merge.patch.len(),
-        Some(Action::Delete(_) | Action::Check(_)) | None => 0,
+        Some(Action::Delete(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_)) | None => 0,
     }
 }
 
@@ -97,7 +97,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         // Whether it can be applied depends on the document: that is an outcome, not a fault.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
         Some(Action::Delete(_) | Action::Check(_)) => Ok(()),
-        None => Err("missing or unsupported action".to_owned()),
+        Some(Action::Add(_) | Action::Reindex(_)) | None => Err("missing or unsupported action".to_owned()),
     }
 }
 

@@ -39,10 +39,11 @@ pub struct Run {
 pub struct BadRun;
 
 impl Run {
-    /// Splits `VERSION+RUN`. The catalog keeps the run in a node's version, which every release copies
+    /// Splits `VERSION+fFORMAT.RUN`. The catalog keeps the run in a node's version, which every release copies
     /// verbatim; a field of its own would make old and new catalog replicas differ (I5).
     pub fn split_version(text: &str) -> (&str, Option<Self>) {
-        text.rsplit_once('+').map_or((text, None), |(version, run)| (version, run.parse().ok()))
+        let Some((version, build)) = text.rsplit_once('+') else { return (text, None) };
+        (version, build.rsplit('.').next().and_then(|run| run.parse().ok()))
     }
 
     /// The run that `map` records for `node`.

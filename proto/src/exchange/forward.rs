@@ -16,8 +16,8 @@ use super::tries::Tries;
 use super::watch::MapWatch;
 use crate::error::Outcome;
 use crate::id::{NodeId, ShardId};
-use crate::idempotency;
 use crate::wire::{self, data_reply, data_request};
+use crate::{format, idempotency};
 
 mod many;
 #[cfg(test)]
@@ -69,6 +69,10 @@ pub enum Why {
     Internal,
     /// The shard knows the write's sequence as answered or given up long ago.
     Forgotten,
+    /// The request needs a newer version on the node that `detail` names.
+    OutdatedNode,
+    /// Transactions kept a document locked.
+    Contended,
 }
 
 /// No answer.
@@ -148,7 +152,27 @@ impl Forwarder {
         }
     }
 
-    /// Applies `units` to one shard, each atomically by itself, in order, in one command.
+    /// Sends steps of two-phase commit. They need no session: repeating one is harmless.
+    ///
+    /// # Errors
+    /// [`ForwardError`].
+    pub async fn steps(
+        &self,
+        shard: ShardId,
+        steps: wire::Steps,
+        deadline: Instant,
+    ) -> Result<Answer<wire::CommandReply>, ForwardError> {
+        let mut tries = Tries::new(self, shard, false, deadline);
+        let reply = tries.send(|| data_request::Op::Steps(steps.clone())).await?;
+        match reply.result {
+            Some(data_reply::Result::Write(body)) if body.units.len() == steps.units.len() => {
+                Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
+            }
+            Some(_) | None => Err(tries.misanswered()),
+        }
+    }
+
+    /// Applies `units`, each atomically by itself, in order. The first operation of each belongs to `shard`.
     ///
     /// # Errors
     /// [`ForwardError`]; its outcome is `Unknown` unless no attempt can have been proposed.
@@ -162,11 +186,15 @@ impl Forwarder {
         let ticket = self.sessions.begin(shard);
         let mut tries = Tries::new(self, shard, false, deadline);
         tries.writes = true;
+        if let Err(detail) = self.check_format(shard, &units) {
+            return Err(tries.error(Why::OutdatedNode, &detail));
+        }
         let command = || wire::Command {
             stamp_ms: 0,
             session: Some(ticket.session()),
             units: units.clone(),
             sweep: None,
+            ..Default::default()
         };
         let reply = tries.send(|| data_request::Op::Write(wire::Write { command: Some(command()) })).await?;
         match reply.result {
@@ -174,11 +202,24 @@ impl Forwarder {
                 tries.tainted = true;
                 Err(tries.error(Why::Forgotten, "the shard no longer has the result of this write"))
             }
+            // An earlier attempt may still apply the units that this one could not.
+            Some(data_reply::Result::Write(body))
+                if tries.tainted && body.units.iter().any(wire::UnitReply::is_blocked) =>
+            {
+                Err(tries.error(Why::DeadlineExceeded, "a document stayed locked until the deadline"))
+            }
             Some(data_reply::Result::Write(body)) if body.units.len() == units.len() => {
                 Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
             }
             Some(_) | None => Err(tries.misanswered()),
         }
+    }
+
+    /// An old leader could not explain why it refuses a newer feature, so the sender checks too.
+    fn check_format(&self, shard: ShardId, units: &[wire::Unit]) -> Result<(), String> {
+        let topology = self.watch.topology();
+        let map = topology.map();
+        if format::must_rise(map, shard, units) { format::check_nodes(map.wire()) } else { Ok(()) }
     }
 }
 

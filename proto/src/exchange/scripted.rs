@@ -196,6 +196,13 @@ impl wire::cluster_server::Cluster for Node {
     ) -> Result<Response<wire::PutCollectionReply>, Status> {
         Err(Status::unimplemented("scripted"))
     }
+    async fn change_index(
+        &self,
+        _: Request<wire::IndexChange>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("indexes need a real node"))
+    }
+
     async fn delete_collection(
         &self,
         _: Request<wire::DeleteCollectionRequest>,

@@ -279,6 +279,11 @@ impl<'a> Tries<'a> {
             }
             FaultCode::DeadlineExceeded => self.expired(),
             FaultCode::Invalid => self.error(Why::Invalid, &fault.detail),
+            FaultCode::OutdatedNode => self.error(Why::OutdatedNode, &fault.detail),
+            FaultCode::Contended if self.tainted => self.error(Why::DeadlineExceeded, &fault.detail),
+            FaultCode::Contended => {
+                ForwardError { retry_after: Some(RETRY_AFTER), ..self.error(Why::Contended, &fault.detail) }
+            }
             FaultCode::Internal
             | FaultCode::Unspecified
             | FaultCode::NotLeader

@@ -233,7 +233,7 @@ fn unit(
     let ttl_ms = if kind == "put" { ttl_ms.or(info.default_ttl_ms) } else { ttl_ms };
     let op =
         wire::Op { collection: info.id, id, sort, action: Some(action), precondition, ttl_ms, expires_ms };
-    Ok(wire::Unit { ops: vec![op], idempotency })
+    Ok(wire::Unit { ops: vec![op], idempotency, ..Default::default() })
 }
 
 /// The text of a JSON value, without a copy.

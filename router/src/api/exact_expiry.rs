@@ -97,7 +97,8 @@ mod tests {
             }))
         };
         let ops = vec![wire::Op { expires_ms: Some(5000), ..Default::default() }];
-        let answer = write(vec![wire::Unit { ops, idempotency: None }], send).await.unwrap();
+        let answer =
+            write(vec![wire::Unit { ops, idempotency: None, ..Default::default() }], send).await.unwrap();
         (answer.body.units[0].ops[0].clone(), conditions.into_inner())
     }
 

@@ -72,7 +72,7 @@ pub fn settle(reply: &OpReply, named: Named<'_>) -> Result<u16, Refusal> {
         OpStatus::Aborted => {
             Err(Refusal::new(ProblemType::PreconditionFailed, "another operation of the transaction failed"))
         }
-        OpStatus::Unspecified => Err(Refusal::new(
+        _ => Err(Refusal::new(
             ProblemType::Internal,
             "a node returned an unknown status; it may be newer than this router",
         )

@@ -54,7 +54,7 @@ pub async fn transact(call: &Call<'_>, body: &mut Body, id: &str) -> Result<Resp
     let idempotency = call.idempotency(position_of(&[id]), &[b"transact", id.as_bytes(), &body])?;
     // Its documents have been copied, and the write may take long.
     drop(body);
-    let unit = wire::Unit { ops, idempotency };
+    let unit = wire::Unit { ops, idempotency, ..Default::default() };
     let mut answer = call.app.forwarder.write(shard_of(&map, id)?, vec![unit], call.deadline).await?;
     let mut trace = call.trace();
     trace.note(&answer);
@@ -115,19 +115,7 @@ fn conclude(
 }
 
 fn failed(reply: &wire::OpReply) -> bool {
-    match reply.status() {
-        OpStatus::Created | OpStatus::Replaced | OpStatus::Merged | OpStatus::Deleted | OpStatus::Checked => {
-            false
-        }
-        OpStatus::NotFound
-        | OpStatus::Exists
-        | OpStatus::PreconditionFailed
-        | OpStatus::Aborted
-        | OpStatus::KeyReused
-        | OpStatus::TooLarge
-        | OpStatus::InvalidMerge
-        | OpStatus::Unspecified => true,
-    }
+    !reply.succeeded()
 }
 
 fn plan(map: &ClusterMap, id: &str, op: TransactOp) -> Result<wire::Op, Refusal> {

@@ -160,7 +160,7 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
     let shard = shard_of(&*call.map().await?, &edit.id)?;
     let put = match &edit.action {
         Action::Put(put) => Some(put.clone()),
-        Action::Merge(_) | Action::Delete(_) | Action::Check(_) => None,
+        Action::Merge(_) | Action::Delete(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_) => None,
     };
     let op = wire::Op {
         collection: edit.info.id,
@@ -171,7 +171,7 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
         ttl_ms: edit.ttl_ms,
         expires_ms: None,
     };
-    let unit = wire::Unit { ops: vec![op], idempotency: edit.idempotency };
+    let unit = wire::Unit { ops: vec![op], idempotency: edit.idempotency, ..Default::default() };
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
     let mut trace = call.trace();
     trace.note(&answer);

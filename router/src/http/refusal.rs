@@ -124,7 +124,7 @@ impl From<ForwardError> for Refusal {
             Why::Internal => ProblemType::Internal,
             // 503 promises that nothing was applied; whatever came last, an earlier attempt may have been.
             _ if unknown => ProblemType::DeadlineExceeded,
-            Why::Unavailable => ProblemType::Unavailable,
+            Why::Unavailable | Why::OutdatedNode | Why::Contended => ProblemType::Unavailable,
             Why::Overloaded | Why::DiskFull => ProblemType::Overloaded,
             Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded,
             Why::UnknownCollection => ProblemType::CollectionNotFound,

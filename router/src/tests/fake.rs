@@ -74,6 +74,9 @@ impl FakeNode {
                 data_request::Op::Write(write) => {
                     data_reply::Result::Write(store.write(write.command.unwrap()))
                 }
+                data_request::Op::IndexScan(_) | data_request::Op::Steps(_) => {
+                    unreachable!("tested on real nodes")
+                }
                 data_request::Op::Scan(scan) => {
                     let (first, last) = ranges(SHARDS)[shard as usize];
                     data_reply::Result::Scan(store.scan(scan, first, last))
@@ -112,6 +115,7 @@ fn first_map(addr: &str) -> wire::ClusterMap {
         collections: vec![users, posts],
         meta: None,
         next_collection: 0,
+        ..Default::default()
     }
 }
 
@@ -174,7 +178,7 @@ impl Store {
             }
         }
         let note = unit.idempotency.as_ref().and_then(|key| key.note.clone());
-        let reply = wire::UnitReply { ops, replayed: false, note };
+        let reply = wire::UnitReply { ops, replayed: false, note, ..Default::default() };
         if let Some(key) = &unit.idempotency {
             self.keyed.insert((key.key.clone(), key.position), (key.fingerprint, reply.clone()));
         }
@@ -230,7 +234,14 @@ impl Store {
                 let body = bytes::Bytes::from(serde_json::to_vec(&value).unwrap());
                 self.documents.insert(key, wire::Document { flags: old.flags, body: body.clone(), ..new });
                 let status = OpStatus::Merged.into();
-                wire::OpReply { status, version: self.version, expires_ms, document: body, flags: old.flags }
+                wire::OpReply {
+                    status,
+                    version: self.version,
+                    expires_ms,
+                    document: body,
+                    flags: old.flags,
+                    ..Default::default()
+                }
             }
             Action::Delete(_) => match self.documents.remove(&key) {
                 Some(_) => wire::OpReply {
@@ -240,6 +251,7 @@ impl Store {
                 },
                 None => failed(OpStatus::NotFound, 0),
             },
+            Action::Add(_) | Action::Reindex(_) => unreachable!("tested on real nodes"),
             Action::Check(_) => {
                 wire::OpReply { status: OpStatus::Checked.into(), version, ..Default::default() }
             }
@@ -307,6 +319,13 @@ impl wire::cluster_server::Cluster for FakeNode {
         reply.collection = Some(info);
         Ok(Response::new(reply))
     }
+    async fn change_index(
+        &self,
+        _: Request<wire::IndexChange>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("indexes need a real node"))
+    }
+
     async fn delete_collection(
         &self,
         request: Request<wire::DeleteCollectionRequest>,

@@ -131,6 +131,7 @@ impl Direct {
         let mut unit = wire::Unit {
             ops: Vec::with_capacity(ops.len()),
             idempotency: ops::idempotency(call, position_of(&[id]), "TRANSACT", id, &content),
+            ..Default::default()
         };
         let mut items = Vec::with_capacity(ops.len());
         for (position, op) in ops.into_iter().enumerate() {
@@ -168,7 +169,7 @@ impl Way<'_> {
         let position = u32::try_from(position).unwrap_or(u32::MAX);
         let content = format!("{key:?} {action:?} {rule:?}");
         let idempotency = ops::idempotency(self.call, position, "BATCH", &content, &[]);
-        Ok(wire::Unit { ops: vec![op], idempotency })
+        Ok(wire::Unit { ops: vec![op], idempotency, ..Default::default() })
     }
 }
 

@@ -163,7 +163,7 @@ impl Way<'_> {
             Action::Delete => ("DELETE", &[][..]),
         };
         let idempotency = ops::idempotency(self.call, position, method, &format!("{key:?} {rule:?}"), body);
-        let unit = wire::Unit { ops: vec![op], idempotency };
+        let unit = wire::Unit { ops: vec![op], idempotency, ..Default::default() };
         let reply = self.write_one(&key.id, unit).await?;
         let reply = reply.ops.into_iter().next().ok_or_else(|| self.misanswered())?;
         ops::written(reply, &key.id, key.sort.as_deref()).map_err(|refused| refused.of(self.call))
@@ -277,7 +277,7 @@ impl Way<'_> {
             Why::Internal => Kind::Internal,
             // 503 promises that nothing was applied; after an attempt that may have been, it is 504.
             _ if error.outcome == Outcome::Unknown => Kind::DeadlineExceeded,
-            Why::Unavailable => Kind::Unavailable,
+            Why::Unavailable | Why::OutdatedNode | Why::Contended => Kind::Unavailable,
             Why::Overloaded | Why::DiskFull => Kind::Overloaded,
             Why::DeadlineExceeded | Why::Forgotten => Kind::DeadlineExceeded,
             Why::UnknownCollection => Kind::CollectionNotFound,

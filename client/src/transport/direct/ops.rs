@@ -165,6 +165,11 @@ pub(super) fn written(reply: wire::OpReply, id: &str, sort: Option<&str>) -> Res
         | Status::KeyReused
         | Status::TooLarge
         | Status::InvalidMerge
+        | Status::Blocked
+        | Status::Taken
+        | Status::BadValue
+        | Status::OutOfBounds
+        | Status::NotANumber
         | Status::Unspecified => return Err(refused(&reply)),
     };
     Ok(RawWritten {
@@ -192,7 +197,7 @@ fn refused(reply: &wire::OpReply) -> Refused {
                 .with_outcome(Outcome::Applied);
         }
         // A newer node's status is no failure that this build understands.
-        Status::Unspecified => {
+        _ => {
             return Refused::new(Kind::Internal, "the node returned an unknown status; upgrade the client")
                 .with_outcome(Outcome::Unknown);
         }

@@ -107,7 +107,7 @@ impl Shard {
                 data_reply::Result::Scan(wire::ScanReply { items, more })
             }
             Some(data_request::Op::Write(write)) => data_reply::Result::Write(self.write(write, complaint)),
-            None => {
+            Some(data_request::Op::IndexScan(_) | data_request::Op::Steps(_)) | None => {
                 *complaint = Some("a request without an operation".to_owned());
                 data_reply::Result::Fault(wire::Fault::new(wire::FaultCode::Invalid, "no operation"))
             }
@@ -153,6 +153,7 @@ fn map(addr: &str) -> wire::ClusterMap {
         collections: (1..).zip(["users", "posts", "strict", "short"]).map(collection).collect(),
         meta: None,
         next_collection: 5,
+        ..Default::default()
     }
 }
 
@@ -198,6 +199,13 @@ impl wire::cluster_server::Cluster for Node {
             epoch: 1,
             ..Default::default()
         }))
+    }
+
+    async fn change_index(
+        &self,
+        _: Request<wire::IndexChange>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("indexes need a real node"))
     }
 
     async fn delete_collection(

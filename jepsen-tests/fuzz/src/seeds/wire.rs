@@ -55,7 +55,7 @@ fn put(json: &'static str) -> Action {
 }
 
 fn commands() -> Vec<wire::Command> {
-    let unit = |ops| wire::Unit { ops, idempotency: None };
+    let unit = |ops| wire::Unit { ops, idempotency: None, ..Default::default() };
     let key = wire::Idempotency {
         key: "k".to_owned(),
         position: 3,
@@ -82,8 +82,22 @@ fn commands() -> Vec<wire::Command> {
         },
         wire::Command { session: session(1, 0), ..command(11, vec![unit(vec![op("a", None, put("{}"))])]) },
         command(12, vec![unit(vec![op("a", None, patch), ttl(op("b", Some("s"), put("{}")), 5)])]),
-        command(13, vec![wire::Unit { ops: vec![op("c", None, put("{}"))], idempotency: Some(key.clone()) }]),
-        command(14, vec![wire::Unit { ops: vec![op("c", None, put("{}"))], idempotency: Some(key) }]),
+        command(
+            13,
+            vec![wire::Unit {
+                ops: vec![op("c", None, put("{}"))],
+                idempotency: Some(key.clone()),
+                ..Default::default()
+            }],
+        ),
+        command(
+            14,
+            vec![wire::Unit {
+                ops: vec![op("c", None, put("{}"))],
+                idempotency: Some(key),
+                ..Default::default()
+            }],
+        ),
         command(15, vec![unit(vec![op("d", None, put("{}")), conditional])]),
         wire::Command {
             session: session(66, 64),
@@ -129,7 +143,7 @@ fn changes() -> Vec<wire::CatalogCommand> {
         control(wire::Control::Resume),
         control(wire::Control::Cancel),
         Change::UndoMove(wire::UndoMove { operation: 1, r#move: 1, undone: true, epoch: 1 }),
-        Change::EndOperation(wire::EndOperation { operation: 1, stamp_ms: 9 }),
+        Change::EndOperation(wire::EndOperation { operation: 1, stamp_ms: 9, ..Default::default() }),
         start(wire::OperationKind::Drain, 3, vec![step(0, 3, 2)]),
         Change::Undrain(wire::Undrain { node: 3 }),
         Change::RemoveNode(wire::RemoveNode { node: 3 }),
@@ -151,6 +165,7 @@ fn map() -> wire::ClusterMap {
         collections: vec![users],
         meta: None,
         next_collection: 2,
+        ..Default::default()
     }
 }
 

@@ -45,6 +45,7 @@ pub fn init() -> wire::CatalogCommand {
         replicas: 3,
         node: Some(node),
         meta_replica: 1,
+        ..Default::default()
     };
     wire::CatalogCommand { change: Some(Change::Init(init)) }
 }

@@ -87,19 +87,15 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
     if moves.is_empty() && !start.asked && kind != OperationKind::Drain {
         return wire::CatalogReply::default();
     }
+    let (node, remove, started_ms) = (start.node, start.remove, start.stamp_ms);
+    add(catalog, wire::Operation { kind: kind.into(), node, remove, moves, started_ms, ..Default::default() })
+}
+
+/// Starts `operation` under the next id, and forgets the oldest ones that have ended.
+pub(super) fn add(catalog: &mut wire::Catalog, operation: wire::Operation) -> wire::CatalogReply {
     let id = catalog.next_operation.max(1);
     catalog.next_operation = id + 1;
-    catalog.operations.push(wire::Operation {
-        id,
-        kind: kind.into(),
-        state: OperationState::Running.into(),
-        node: start.node,
-        remove: start.remove,
-        moves,
-        started_ms: start.stamp_ms,
-        ended_ms: 0,
-        reason: String::new(),
-    });
+    catalog.operations.push(wire::Operation { id, state: OperationState::Running.into(), ..operation });
     let ended = catalog.operations.iter().filter(|operation| !is_open(operation)).count();
     let mut forget = ended.saturating_sub(ENDED_MAX);
     catalog.operations.retain(|operation| {
@@ -253,7 +249,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
             if operation.kind() == OperationKind::Drain {
                 let node = operation.node;
                 reinstate(catalog, node);
-            } else {
+            } else if operation.kind() != OperationKind::Index {
                 catalog.balance_held = true;
             }
             done(true)
@@ -338,6 +334,7 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     if let Some(operation) = operation_mut(catalog, id) {
         operation.state = state.into();
         operation.ended_ms = end.stamp_ms;
+        operation.bytes = end.bytes;
     }
     wire::CatalogReply { operation: id, ..changed() }
 }

@@ -24,6 +24,7 @@ fn initialized() -> wire::Catalog {
         replicas: 3,
         node: Some(join("first", 0)),
         meta_replica: 1,
+        ..Default::default()
     };
     assert!(apply(&mut catalog, command(Change::Init(init.clone()))).changed);
     let again = apply(&mut catalog, command(Change::Init(init)));
@@ -134,7 +135,10 @@ fn control(catalog: &mut wire::Catalog, operation: u64, control: wire::Control) 
 }
 
 fn end(catalog: &mut wire::Catalog, operation: u64) -> wire::CatalogReply {
-    apply(catalog, command(Change::EndOperation(wire::EndOperation { operation, stamp_ms: 9 })))
+    apply(
+        catalog,
+        command(Change::EndOperation(wire::EndOperation { operation, stamp_ms: 9, ..Default::default() })),
+    )
 }
 
 #[test]
@@ -290,7 +294,7 @@ proptest! {
                 5 | 6 => Change::FinishMove(wire::FinishMove { operation, r#move: position, epoch }),
                 7 => Change::UndoMove(wire::UndoMove { operation, r#move: position, undone: epoch % 2 == 0, epoch: epoch / 2 }),
                 8 => Change::ControlOperation(wire::ControlOperation { operation, control: i32::try_from(epoch % 4).unwrap() }),
-                9 => Change::EndOperation(wire::EndOperation { operation, stamp_ms: 1 }),
+                9 => Change::EndOperation(wire::EndOperation { operation, stamp_ms: 1, ..Default::default() }),
                 _ => if epoch % 2 == 0 { Change::Undrain(wire::Undrain { node }) } else { Change::RemoveNode(wire::RemoveNode { node }) },
             };
             let before = catalog.clone();

@@ -32,6 +32,7 @@ fn cluster(nodes: u64, shards: u32) -> wire::Catalog {
         replicas: 3,
         node: Some(join(1)),
         meta_replica: 1,
+        ..Default::default()
     };
     let mut apply = |change| catalog::apply(&mut catalog, wire::CatalogCommand { change: Some(change) });
     apply(wire::catalog_command::Change::Init(init));
@@ -75,7 +76,9 @@ impl Told {
 fn recorded(step: Step) -> Option<Change> {
     Some(match step {
         Step::Start(start) => Change::StartOperation(start),
-        Step::End { operation } => Change::EndOperation(wire::EndOperation { operation, stamp_ms: 1 }),
+        Step::End { operation } => {
+            Change::EndOperation(wire::EndOperation { operation, stamp_ms: 1, ..Default::default() })
+        }
         Step::Move { operation, position, epoch, act, .. } => match act {
             Act::Begin => Change::BeginMove(wire::BeginMove { operation, r#move: position, epoch }),
             Act::Switch { .. } => Change::FinishMove(wire::FinishMove { operation, r#move: position, epoch }),

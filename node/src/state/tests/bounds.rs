@@ -131,7 +131,11 @@ fn an_outcome_that_is_only_told_again_fits() {
     let session = |sequence| Some(wire::Session { id: 7, sequence, acknowledged: 0 });
     let keyed = |key: &str| {
         let idempotency = wire::Idempotency { key: key.to_owned(), ..Default::default() };
-        vec![wire::Unit { ops: vec![merge("a", "{}"); 100], idempotency: Some(idempotency) }]
+        vec![wire::Unit {
+            ops: vec![merge("a", "{}"); 100],
+            idempotency: Some(idempotency),
+            ..Default::default()
+        }]
     };
     let mut shard = Shard::default();
     shard.op(1, put("a", "{}"));

@@ -128,11 +128,11 @@ impl Shard {
 }
 
 pub fn command(stamp_ms: u64, units: Vec<wire::Unit>) -> wire::Command {
-    wire::Command { stamp_ms, session: None, units, sweep: None }
+    wire::Command { stamp_ms, session: None, units, sweep: None, ..Default::default() }
 }
 
 pub fn unit(ops: Vec<wire::Op>) -> wire::Unit {
-    wire::Unit { ops, idempotency: None }
+    wire::Unit { ops, idempotency: None, ..Default::default() }
 }
 
 pub fn op(id: &str, action: Action) -> wire::Op {
@@ -264,7 +264,7 @@ fn unit_strategy() -> impl Strategy<Value = wire::Unit> {
             note: note.map(|note| Bytes::from_static(note.as_bytes())),
         });
     (proptest::collection::vec(op_strategy(), 0..4), prop::option::weighted(0.3, idempotency))
-        .prop_map(|(ops, idempotency)| wire::Unit { ops, idempotency })
+        .prop_map(|(ops, idempotency)| wire::Unit { ops, idempotency, ..Default::default() })
 }
 
 fn sweep_strategy() -> impl Strategy<Value = wire::Sweep> {
@@ -332,7 +332,13 @@ pub fn log_strategy(entries_max: usize) -> impl Strategy<Value = Vec<wire::Comma
                             acknowledged: sequence.saturating_sub(1 + behind),
                         }
                     });
-                    log.push(wire::Command { stamp_ms: clock_ms as u64, session, units, sweep });
+                    log.push(wire::Command {
+                        stamp_ms: clock_ms as u64,
+                        session,
+                        units,
+                        sweep,
+                        ..Default::default()
+                    });
                 }
             }
         }

@@ -94,7 +94,7 @@ impl Model {
             }
         }
         let note = unit.idempotency.as_ref().and_then(|idempotency| idempotency.note.clone());
-        let reply = wire::UnitReply { ops, replayed: false, note };
+        let reply = wire::UnitReply { ops, replayed: false, note, ..Default::default() };
         if let Some(key) = key {
             self.keys.insert(key, (self.time_ms, fingerprint, reply.clone()));
         }
@@ -159,6 +159,7 @@ impl Model {
                 (reply.version, reply.expires_ms) = (0, None);
                 OpStatus::Deleted
             }
+            (Action::Add(_) | Action::Reindex(_), _) => unreachable!("the model does not generate these"),
             (Action::Check(_), standing) => {
                 (reply.version, reply.expires_ms) = (at, standing.and_then(|standing| standing.expires_ms));
                 OpStatus::Checked

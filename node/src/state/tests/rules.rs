@@ -9,7 +9,7 @@ use crate::state::{SESSION_SPAN_MAX, SweepLimits, begin, keys, sweep_due, valida
 
 fn with_key(ops: Vec<wire::Op>, key: &str, fingerprint: u64) -> wire::Unit {
     let idempotency = wire::Idempotency { key: key.to_owned(), position: 0, fingerprint, note: None };
-    wire::Unit { ops, idempotency: Some(idempotency) }
+    wire::Unit { ops, idempotency: Some(idempotency), ..Default::default() }
 }
 
 fn in_session(sequence: u64, acknowledged: u64, ops: Vec<wire::Op>) -> wire::Command {

@@ -1,0 +1,75 @@
+//! Index definitions in the catalog, kept in step with the operations that build them.
+
+use borough_proto::index::definition;
+use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
+
+use super::{changed, operations, refuse};
+
+pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    let wanted = change.index.unwrap_or_default();
+    let is_named =
+        |index: &wire::IndexInfo| index.collection == wanted.collection && index.name == wanted.name;
+    let existing = map.indexes.iter().find(|index| is_named(index));
+    match existing {
+        Some(_) if change.delete => {
+            map.indexes.retain(|index| !is_named(index));
+            map.epoch += 1;
+            changed()
+        }
+        None if change.delete => wire::CatalogReply::default(),
+        Some(index)
+            if (&index.fields, index.unique, index.partition_scope)
+                == (&wanted.fields, wanted.unique, wanted.partition_scope) =>
+        {
+            wire::CatalogReply { operation: index.operation, ..Default::default() }
+        }
+        Some(index) => refuse(format!(
+            "index {} exists with another definition; create the new one under another name, then delete this one",
+            index.name
+        )),
+        None => {
+            if let Err(invalid) = definition::validate(&wanted, map) {
+                return refuse(invalid.to_string());
+            }
+            let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
+            map.indexes.push(wire::IndexInfo { id, operation, state: IndexState::Building.into(), ..wanted });
+            map.next_collection += 1;
+            map.epoch += 1;
+            let kind = OperationKind::Index.into();
+            operations::add(
+                catalog,
+                wire::Operation { kind, index: id, started_ms: change.stamp_ms, ..Default::default() },
+            )
+        }
+    }
+}
+
+/// Runs after every command. An index follows its collection and its operation; a build ends with its index.
+pub(super) fn reconcile(catalog: &mut wire::Catalog) {
+    let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
+    let mut touched = false;
+    map.indexes.retain_mut(|index| {
+        let build = operations.iter().find(|operation| operation.id == index.operation);
+        let state = match build.map(wire::Operation::state) {
+            _ if !map.collections.iter().any(|info| info.id == index.collection) => None,
+            Some(OperationState::Running) => Some(IndexState::Building),
+            Some(OperationState::Paused) => Some(IndexState::Paused),
+            Some(OperationState::Done) | None => Some(IndexState::Ready),
+            Some(_) => None,
+        };
+        touched |= state != Some(index.state());
+        state.inspect(|&state| index.set_state(state)).is_some()
+    });
+    map.epoch += u64::from(touched);
+    for build in operations.iter_mut().filter(|operation| is_open_build(operation)) {
+        if !map.indexes.iter().any(|index| index.id == build.index) {
+            build.set_state(OperationState::Cancelling);
+        }
+    }
+}
+
+/// Whether the operation builds an index and has not ended.
+pub fn is_open_build(operation: &wire::Operation) -> bool {
+    operation.kind() == OperationKind::Index && operations::is_open(operation)
+}

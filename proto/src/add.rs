@@ -1,0 +1,36 @@
+//! Validation of `add` operations, shared by routers, direct clients and nodes.
+
+use crate::decimal::Decimal;
+use crate::index::{Invalid, path};
+use crate::limits::{ADD_FIELDS_MAX, NUMBER_DIGITS_MAX};
+use crate::wire;
+
+/// Checks the paths, amounts and bounds.
+///
+/// # Errors
+/// The first member of the request that is wrong.
+pub fn validate(add: &wire::Add) -> Result<(), Invalid> {
+    if !(1..=ADD_FIELDS_MAX).contains(&add.fields.len()) {
+        let detail = format!("must have 1 to {ADD_FIELDS_MAX} fields, not {}", add.fields.len());
+        return Err(Invalid::new("add", detail).limit(ADD_FIELDS_MAX));
+    }
+    for (position, field) in add.fields.iter().enumerate() {
+        path::validate(&field.path, "add")?;
+        if add.fields.iter().take(position).any(|earlier| earlier.path == field.path) {
+            return Err(Invalid::new("add", format!("{:?} is listed twice", field.path)));
+        }
+        let number = |member: &str, text: &String| {
+            Decimal::parse(text).filter(Decimal::fits_counter).ok_or_else(|| {
+                let detail = format!("must be a number of at most {NUMBER_DIGITS_MAX} digits");
+                Invalid::new(format!("{member}.{}", field.path), detail).limit(NUMBER_DIGITS_MAX)
+            })
+        };
+        number("add", &field.amount)?;
+        let at_least = field.at_least.as_ref().map(|text| number("atLeast", text)).transpose()?;
+        let at_most = field.at_most.as_ref().map(|text| number("atMost", text)).transpose()?;
+        if at_most.is_some() && at_least > at_most {
+            return Err(Invalid::new(format!("atLeast.{}", field.path), "is greater than atMost"));
+        }
+    }
+    Ok(())
+}

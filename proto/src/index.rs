@@ -1,0 +1,28 @@
+//! Secondary indexes: what may be defined, and how documents become rows.
+
+pub mod definition;
+pub mod path;
+pub mod row;
+pub mod value;
+
+/// A member of a request that is not acceptable.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {detail}")]
+#[non_exhaustive]
+pub struct Invalid {
+    pub field: String,
+    pub detail: String,
+    /// The limit that was exceeded, if any.
+    pub limit: Option<usize>,
+}
+
+impl Invalid {
+    pub fn new(field: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { field: field.into(), detail: detail.into(), limit: None }
+    }
+
+    #[must_use]
+    pub fn limit(self, limit: usize) -> Self {
+        Self { limit: Some(limit), ..self }
+    }
+}

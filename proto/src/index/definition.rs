@@ -1,0 +1,61 @@
+//! Validation of index definitions, shared by routers and the catalog.
+
+use super::{Invalid, path};
+use crate::limits::{INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX, UNIQUE_INDEXES_MAX};
+use crate::wire::{self, FieldKind};
+
+/// Checks that `index` may be added to `map`. An existing index of the same name is not compared.
+///
+/// # Errors
+/// The first member of the definition that is wrong.
+pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), Invalid> {
+    validate_name(&index.name)?;
+    validate_fields(&index.fields)?;
+    let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
+        return Err(Invalid::new("collection", "does not exist"));
+    };
+    if index.partition_scope && !collection.sort_key {
+        return Err(Invalid::new("scope", "\"partition\" needs a sorted collection"));
+    }
+    let others =
+        map.indexes.iter().filter(|other| other.collection == index.collection && other.name != index.name);
+    if others.clone().count() >= INDEXES_MAX {
+        let detail = format!("a collection can have at most {INDEXES_MAX} indexes");
+        return Err(Invalid::new("index", detail).limit(INDEXES_MAX));
+    }
+    if index.unique && others.filter(|other| other.unique).count() >= UNIQUE_INDEXES_MAX {
+        let detail = format!("a collection can have at most {UNIQUE_INDEXES_MAX} unique indexes");
+        return Err(Invalid::new("unique", detail).limit(UNIQUE_INDEXES_MAX));
+    }
+    Ok(())
+}
+
+fn validate_name(name: &str) -> Result<(), Invalid> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    let starts_well = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    if starts_well && name.len() <= INDEX_NAME_BYTES_MAX && name.bytes().all(allowed) {
+        return Ok(());
+    }
+    let detail = format!(
+        "the name must be 1 to {INDEX_NAME_BYTES_MAX} letters, digits, _ or -, starting with a letter"
+    );
+    Err(Invalid::new("index", detail).limit(INDEX_NAME_BYTES_MAX))
+}
+
+fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
+    if !(1..=INDEX_FIELDS_MAX).contains(&fields.len()) {
+        let detail = format!("must list 1 to {INDEX_FIELDS_MAX} fields, not {}", fields.len());
+        return Err(Invalid::new("fields", detail).limit(INDEX_FIELDS_MAX));
+    }
+    for (position, field) in fields.iter().enumerate() {
+        let member = |name: &str| format!("fields[{position}].{name}");
+        path::validate(&field.path, &member("field"))?;
+        if fields.iter().take(position).any(|earlier| earlier.path == field.path) {
+            return Err(Invalid::new(member("field"), format!("{:?} is listed twice", field.path)));
+        }
+        if field.ignore_case && field.kind() != FieldKind::String {
+            return Err(Invalid::new(member("ignoreCase"), "applies only to strings"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Indexed values and their order-preserving encoding: null, false, true, numbers, then text by its bytes.
+//!
+//! The encoding is part of data format 2 and must never change.
+
+use std::borrow::Cow;
+
+use crate::decimal::Decimal;
+use crate::wire::FieldKind;
+
+/// The value of one field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// Also stands for a missing field.
+    Null,
+    Boolean(bool),
+    Number(Decimal),
+    Text(Cow<'a, str>),
+}
+
+impl<'a> Value<'a> {
+    /// Parses a JSON literal. `None` for arrays, objects, malformed text and numbers beyond the limits.
+    pub fn from_json(json: &'a str) -> Option<Self> {
+        match json {
+            "null" => Some(Self::Null),
+            "true" => Some(Self::Boolean(true)),
+            "false" => Some(Self::Boolean(false)),
+            _ if !json.starts_with('"') => Decimal::parse(json).map(Self::Number),
+            _ if json.contains('\\') => {
+                serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Owned(text)))
+            }
+            _ => serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Borrowed(text))),
+        }
+    }
+
+    /// `None` for null, which fits every field.
+    pub fn kind(&self) -> Option<FieldKind> {
+        match self {
+            Self::Null => None,
+            Self::Boolean(_) => Some(FieldKind::Boolean),
+            Self::Number(_) => Some(FieldKind::Number),
+            Self::Text(_) => Some(FieldKind::String),
+        }
+    }
+
+    /// Appends the encoding, which is not a prefix of any other value's.
+    pub fn encode(&self, ignore_case: bool, out: &mut Vec<u8>) {
+        match self {
+            Self::Null => out.push(1),
+            Self::Boolean(value) => out.push(2 + u8::from(*value)),
+            Self::Number(number) => {
+                out.push(4);
+                number.encode(out);
+            }
+            Self::Text(text) => {
+                // Only ASCII is folded: Unicode's tables change between compilers.
+                let fold = |byte: u8| if ignore_case { byte.to_ascii_lowercase() } else { byte };
+                out.push(5);
+                // UTF-8 never contains 0xff, so shifting by one frees 0 for the terminator.
+                out.extend(text.bytes().map(|byte| fold(byte) + 1));
+                out.push(0);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn encoded(values: &[Value<'_>], ignore_case: bool) -> Vec<u8> {
+        let mut out = Vec::new();
+        values.iter().for_each(|value| value.encode(ignore_case, &mut out));
+        out
+    }
+
+    #[test]
+    fn the_encoding_is_fixed() {
+        let vectors: [(&str, &[u8]); 7] = [
+            ("null", b"\x01"),
+            ("false", b"\x02"),
+            ("true", b"\x03"),
+            ("-1.5", b"\x04\x00\x7f\xfe\xce\xca\xff"),
+            ("-0.0", b"\x04\x01"),
+            ("1200", b"\x04\x02\x80\x0412\x00"),
+            (r#""A\u0000Ä""#, b"\x05b\x01\xc4\x85\x00"),
+        ];
+        assert!(vectors.is_sorted_by_key(|(_, bytes)| *bytes));
+        for (json, bytes) in vectors {
+            assert_eq!(encoded(&[Value::from_json(json).unwrap()], true), bytes, "{json}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn tuples_of_text_sort_like_their_encodings(texts in prop::array::uniform4("[\0ab\u{10ffff}]{0,3}")) {
+            let values = texts.each_ref().map(|text| Value::Text(text.into()));
+            let bytes = encoded(&values[..2], false).cmp(&encoded(&values[2..], false));
+            prop_assert_eq!(bytes, texts[..2].cmp(&texts[2..]));
+        }
+    }
+}
