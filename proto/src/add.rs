@@ -1,9 +1,35 @@
 //! Validation of `add` operations, shared by routers, direct clients and nodes.
 
 use crate::decimal::Decimal;
+use crate::http_api::{AddRequest, Numbers};
 use crate::index::{Invalid, path};
 use crate::limits::{ADD_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::wire;
+
+/// The validated operation that a request describes.
+///
+/// # Errors
+/// The first member of the request that is wrong.
+pub fn from_request(request: &AddRequest) -> Result<wire::Add, Invalid> {
+    for (member, bounds) in [("atLeast", &request.at_least), ("atMost", &request.at_most)] {
+        if let Some(field) = bounds.keys().find(|&field| !request.add.contains_key(field)) {
+            path::validate(field, member)?;
+            return Err(Invalid::new(format!("{member}.{field}"), "is not a field of \"add\""));
+        }
+    }
+    let fields = request.add.iter().map(|(path, amount)| {
+        let bound = |bounds: &Numbers| bounds.get(path).map(ToString::to_string);
+        let (at_least, at_most) = (bound(&request.at_least), bound(&request.at_most));
+        wire::AddField { path: path.clone(), amount: amount.to_string(), at_least, at_most }
+    });
+    let add = wire::Add { fields: fields.collect() };
+    validate(&add).map(|()| add)
+}
+
+/// The fields that `op` adds to, kept by its sender to explain a refusal. Empty for other operations.
+pub fn fields(op: &wire::Op) -> Vec<wire::AddField> {
+    if let Some(wire::op::Action::Add(add)) = &op.action { add.fields.clone() } else { Vec::new() }
+}
 
 /// Checks the paths, amounts and bounds.
 ///

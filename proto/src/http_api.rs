@@ -7,9 +7,13 @@ use serde_json::value::RawValue;
 
 use crate::wire;
 
+mod index;
 mod record;
+mod transaction;
 
+pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use record::{BatchRestore, Record, parse_time};
+pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
 
 /// Header names of the contract, lower case.
 pub mod headers {
@@ -291,13 +295,13 @@ pub struct ShardStatus {
     pub writes_per_second: f64,
 }
 
-/// An operation that moves replicas (`GET /admin/v1/operations/{id}`).
+/// An operation that moves replicas or builds an index (`GET /admin/v1/operations/{id}`).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
     pub id: String,
-    /// `rebalance`, `drain` or `repair`.
+    /// `rebalance`, `drain`, `repair` or `index`. An index build counts shards as its moves.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::operation_kinds))]
     pub kind: String,
     /// `running`, `paused`, `done`, `failed` or `cancelled`.

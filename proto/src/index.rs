@@ -1,8 +1,11 @@
-//! Secondary indexes: what may be defined, and how documents become rows.
+//! Secondary indexes: what may be defined, how documents become rows, and which rows a query reads.
 
 pub mod definition;
+pub mod filter;
 pub mod path;
+pub mod plan;
 pub mod row;
+mod shape;
 pub mod value;
 
 /// A member of a request that is not acceptable.

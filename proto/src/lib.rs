@@ -24,6 +24,7 @@ pub mod metrics;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;
+pub mod problem;
 pub mod replicas;
 pub mod session;
 

@@ -62,3 +62,7 @@ pub const FIELD_PATH_BYTES_MAX: usize = 128;
 pub const NUMBER_DIGITS_MAX: usize = 40;
 /// Most fields of an `add`.
 pub const ADD_FIELDS_MAX: usize = 16;
+/// Longest `filter` or `orderBy`, in bytes.
+pub const FILTER_BYTES_MAX: usize = 4096;
+/// Most comparisons in a query.
+pub const FILTER_COMPARISONS_MAX: usize = 16;

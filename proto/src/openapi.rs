@@ -4,7 +4,7 @@ use utoipa::openapi::schema::{AdditionalProperties, Object, ObjectBuilder, Schem
 use utoipa::openapi::{RefOr, schema::SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::error::ProblemType;
+use crate::problem::ProblemKind;
 
 /// A document or a merge patch.
 pub struct Document;
@@ -29,7 +29,7 @@ fn one_of<'a>(values: impl IntoIterator<Item = &'a str>) -> Object {
 
 /// `type` of a problem.
 pub(crate) fn problem_types() -> Object {
-    one_of(ProblemType::ALL.iter().map(|kind| kind.urn()))
+    one_of(ProblemKind::all().map(ProblemKind::urn))
 }
 
 /// `state` of a node.
@@ -39,7 +39,7 @@ pub(crate) fn node_states() -> Object {
 
 /// `kind` of an operation.
 pub(crate) fn operation_kinds() -> Object {
-    one_of(["rebalance", "drain", "repair"])
+    one_of(["rebalance", "drain", "repair", "index"])
 }
 
 /// `state` of an operation.

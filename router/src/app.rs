@@ -16,8 +16,10 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use tokio::time::Instant;
 use tracing::error;
 
-use crate::api::call::{Call, REQUEST_ID, panicked};
-use crate::api::{admin, batch_get, batch_write, document, list, operations, preconditions, transact, write};
+use crate::api::call::{Call, REQUEST_ID, check_sort, panicked};
+use crate::api::{
+    admin, batch_get, batch_write, document, indexes, list, operations, preconditions, query, transact, write,
+};
 use crate::auth::{self, Auth, Caller, Denied, Right};
 use crate::capacity::Capacity;
 use crate::catalog::Catalog;
@@ -98,7 +100,7 @@ impl App {
         if head.method == Method::HEAD {
             response = without_body(response);
         }
-        self.name_shard(head.uri.path(), response.headers_mut());
+        self.name_shard(&head, response.headers_mut());
         response.headers_mut().extend(extra);
         // What is left of a body ends its connection; and while the router drains, callers open their next one elsewhere. Told so,
         // they send no request on a connection that is about to close.
@@ -110,12 +112,16 @@ impl App {
     }
 
     /// Names the shard of the id in the path, where no shard was asked: the request was refused before.
-    fn name_shard(&self, path: &str, headers: &mut HeaderMap) {
+    fn name_shard(&self, head: &Parts, headers: &mut HeaderMap) {
         if headers.contains_key(SHARD) {
             return;
         }
-        if let Ok(Target::Document { id, .. } | Target::Item { id, .. } | Target::Transact { id }) =
-            Target::parse(path)
+        if let Ok(
+            Target::Document { id, .. }
+            | Target::Item { id, .. }
+            | Target::Add { id, .. }
+            | Target::Transact { id },
+        ) = Target::of(&head.method, head.uri.path())
             && let Some(shard) = self.forwarder.watch().map().shard_of_id(&id)
         {
             headers.insert(SHARD, HeaderValue::from(shard.id));
@@ -139,7 +145,7 @@ impl App {
         route: &mut Route,
         extra: &mut HeaderMap,
     ) -> Result<Response, Refusal> {
-        let target = Target::parse(head.uri.path());
+        let target = Target::of(&head.method, head.uri.path());
         if let Ok(target) = &target {
             *route = route_of(target, &head.method);
         }
@@ -281,8 +287,28 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
         Target::Transact { id } => {
             post_only(method)?;
             preconditions::check_batch(&call.head.headers)?;
-            Box::pin(transact::transact(call, body, &id)).await
+            Box::pin(transact::transact(call, body, Some(&id))).await
         }
+        Target::Transaction => {
+            post_only(method)?;
+            preconditions::check_batch(&call.head.headers)?;
+            Box::pin(transact::transact(call, body, None)).await
+        }
+        Target::Count { collection: name } => {
+            get_only(call.head)?;
+            let info = call.collection(&name).await?;
+            Box::pin(query::count(call, &info)).await
+        }
+        Target::Add { collection: name, id, sort } => {
+            let info = call.collection(&name).await?;
+            check_sort(&info, sort.as_deref())?;
+            write::change(call, body, &info, &id, sort.as_deref()).await
+        }
+        Target::Indexes { name } => {
+            get_only(call.head)?;
+            Box::pin(indexes::list(call, &name)).await
+        }
+        Target::Index { name, index } => Box::pin(indexes::one(call, body, &name, &index)).await,
         Target::Cluster => {
             get_only(call.head)?;
             Box::pin(admin::cluster(call)).await
@@ -369,10 +395,14 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         Target::Collection { .. } => Route::List,
         Target::BatchGet { .. } => Route::BatchGet,
         Target::BatchWrite { .. } => Route::BatchWrite,
-        Target::Transact { .. } => Route::Transact,
+        Target::Transaction | Target::Transact { .. } => Route::Transact,
+        Target::Add { .. } => Route::Add,
+        Target::Count { .. } => Route::Count,
         Target::Cluster
         | Target::AdminCollections
         | Target::AdminCollection { .. }
+        | Target::Indexes { .. }
+        | Target::Index { .. }
         | Target::Rebalances
         | Target::Operations
         | Target::Operation { .. }

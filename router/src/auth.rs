@@ -237,12 +237,17 @@ pub fn needed(target: &Target<'_>, method: &Method) -> Option<Right> {
         Target::Cluster
         | Target::AdminCollections
         | Target::AdminCollection { .. }
+        | Target::Indexes { .. }
+        | Target::Index { .. }
         | Target::Rebalances
         | Target::Operations
         | Target::Operation { .. }
         | Target::OperationControl { .. }
         | Target::NodeChange { .. } => Some(Right::Admin),
-        Target::BatchGet { .. } => Some(Right::Read),
+        // Each operation is checked once the body is read.
+        Target::Transaction => None,
+        Target::Add { .. } => Some(Right::Write),
+        Target::Count { .. } | Target::BatchGet { .. } => Some(Right::Read),
         // A transaction of checks alone changes nothing, but is ordered like a write and asks for its right.
         Target::BatchWrite { .. } | Target::Transact { .. } => Some(Right::Write),
         Target::Collection { .. } | Target::Document { .. } | Target::Item { .. } => match *method {
@@ -257,14 +262,19 @@ pub fn collection_of<'a>(target: &'a Target<'_>) -> Option<&'a str> {
     match target {
         Target::Collection { collection }
         | Target::BatchGet { collection }
+        | Target::Count { collection }
+        | Target::Add { collection, .. }
         | Target::BatchWrite { collection }
         | Target::Document { collection, .. }
         | Target::Item { collection, .. } => Some(collection),
         // A transaction names its collections in the body; tokens with the right to administer are never confined.
-        Target::Transact { .. }
+        Target::Transaction
+        | Target::Transact { .. }
         | Target::Cluster
         | Target::AdminCollections
         | Target::AdminCollection { .. }
+        | Target::Indexes { .. }
+        | Target::Index { .. }
         | Target::Rebalances
         | Target::Operations
         | Target::Operation { .. }

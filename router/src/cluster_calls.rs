@@ -76,6 +76,19 @@ impl ClusterCalls {
         self.call(true, deadline, call).await
     }
 
+    /// Creates or deletes an index.
+    ///
+    /// # Errors
+    /// 503, or 504 when the outcome is not known.
+    pub async fn change_index(
+        &self,
+        change: wire::IndexChange,
+        deadline: Instant,
+    ) -> Result<wire::CatalogReply, Refusal> {
+        let call = async |mut client: ClusterClient<FencedChannel>| client.change_index(change.clone()).await;
+        self.call(true, deadline, call).await
+    }
+
     /// Plans, starts, shows and controls operations. Asking again is harmless: what is under way already is answered.
     ///
     /// # Errors

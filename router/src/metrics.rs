@@ -36,7 +36,8 @@ macro_rules! routes {
 
 routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
-    BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Admin = "admin", Other = "other",
+    BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact",
+    Add = "add", Count = "count", Admin = "admin", Other = "other",
 }
 
 struct PerRoute {

@@ -16,7 +16,7 @@ use http::StatusCode;
 use utoipa::openapi::schema::AdditionalProperties;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
-use utoipa::{Modify, OpenApi};
+use utoipa::{Modify, OpenApi, PartialSchema as _};
 use utoipa_swagger_ui::SwaggerUi;
 
 use self::headers::Headers;
@@ -27,6 +27,7 @@ mod admin;
 mod collections;
 mod documents;
 mod headers;
+mod indexes;
 mod parameters;
 mod problems;
 
@@ -63,8 +64,9 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     ),
     tags(
         (name = "documents", description = "One document or item."),
-        (name = "collections", description = "Lists and batches."),
+        (name = "collections", description = "Lists, queries, counts and batches."),
         (name = "partitions", description = "Transactions on documents that share an id."),
+        (name = "transactions", description = "Transactions on any documents."),
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
@@ -73,6 +75,8 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         documents::get_document, documents::put_document, documents::patch_document, documents::delete_document,
         documents::get_item, documents::put_item, documents::patch_item, documents::delete_item,
         collections::batch_get, collections::batch_write, collections::transact,
+        collections::count_documents, collections::run_transaction, documents::add_to_document, documents::add_to_item,
+        indexes::list_indexes, indexes::get_index, indexes::put_index, indexes::delete_index,
         admin::cluster_status, admin::list_collections,
         admin::get_collection, admin::put_collection, admin::delete_collection,
         admin::rebalance, admin::list_operations, admin::get_operation,
@@ -80,20 +84,35 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         admin::drain_node, admin::undrain_node, admin::remove_node,
         admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
     ),
-    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore), responses(problems::Problem)),
-    modifiers(&Headers, &Records, &OneMember, &Tokens),
+    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd), responses(problems::Problem)),
+    modifiers(&Headers, &AddedMembers, &OneMember, &Tokens),
 )]
 struct Description;
 
-/// Adds records to the batch schemas. Their Rust types are public and exhaustive, so they cannot gain members.
-struct Records;
+/// Adds members to schemas whose Rust types are public and exhaustive, and so cannot gain them.
+struct AddedMembers;
 
-impl Modify for Records {
+impl Modify for AddedMembers {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
         let schemas = &mut api.components.get_or_insert_default().schemas;
         if let Some(RefOr::T(Schema::OneOf(write))) = schemas.get_mut("BatchWrite") {
             let restore = ObjectBuilder::new().property("restore", Ref::from_schema_name("BatchRestore"));
             write.items.push(restore.required("restore").into());
+            write.items.push(
+                ObjectBuilder::new()
+                    .property("add", Ref::from_schema_name("BatchAdd"))
+                    .required("add")
+                    .into(),
+            );
+        }
+        if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
+            problem.properties.insert("index".to_owned(), String::schema());
+        }
+        if let (Some(RefOr::T(Schema::Object(op))), RefOr::T(Schema::Object(full))) =
+            (schemas.get_mut("TransactOp"), http_api::TransactionOp::schema())
+        {
+            op.description = full.description;
+            op.properties.extend(full.properties.into_iter().filter(|(name, _)| name != "id"));
         }
         if let Some(RefOr::T(Schema::Object(item))) = schemas.get_mut("BatchItem") {
             item.properties.insert("record".to_owned(), Ref::from_schema_name("Record").into());

@@ -14,8 +14,9 @@ use super::pool::{Pool, PoolSettings};
 use super::sequence::Sessions;
 use super::tries::Tries;
 use super::watch::MapWatch;
-use crate::error::Outcome;
+use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
+use crate::problem::ProblemKind;
 use crate::wire::{self, data_reply, data_request};
 use crate::{format, idempotency};
 
@@ -89,6 +90,24 @@ pub struct ForwardError {
     /// When to try again, where that helps.
     pub retry_after: Option<Duration>,
     pub attempts: u32,
+}
+
+impl ForwardError {
+    /// The problem type that callers see.
+    pub fn kind(&self) -> ProblemKind {
+        match self.why {
+            Why::Internal => ProblemType::Internal.into(),
+            // The other types promise that nothing was applied.
+            _ if self.outcome == Outcome::Unknown => ProblemType::DeadlineExceeded.into(),
+            Why::Unavailable => ProblemType::Unavailable.into(),
+            Why::Overloaded | Why::DiskFull => ProblemType::Overloaded.into(),
+            Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded.into(),
+            Why::UnknownCollection => ProblemType::CollectionNotFound.into(),
+            Why::Invalid => ProblemType::BadRequest.into(),
+            Why::OutdatedNode => ProblemKind::OUTDATED_NODE,
+            Why::Contended => ProblemKind::CONTENDED,
+        }
+    }
 }
 
 /// Sends requests to the nodes of one cluster.
@@ -261,7 +280,7 @@ impl Forwarder {
 }
 
 /// Whatever became of a claim, the request behind it was not sent.
-fn nothing_applied(mut error: ForwardError) -> ForwardError {
+pub(super) fn nothing_applied(mut error: ForwardError) -> ForwardError {
     error.outcome = Outcome::NotApplied;
     if matches!(error.why, Why::DeadlineExceeded | Why::Forgotten) {
         error.why = Why::Unavailable;

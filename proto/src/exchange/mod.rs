@@ -11,6 +11,7 @@ pub mod fence;
 pub mod forward;
 pub mod mux;
 pub mod pool;
+pub mod reader;
 mod route;
 mod sequence;
 pub mod topology;

@@ -9,7 +9,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::http_api::{BatchKey, Record};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::{ShardId, error::Problem};
+use borough_proto::{ShardId, problem::FullProblem};
 use bytes::{BufMut as _, BytesMut};
 use http::StatusCode;
 
@@ -25,10 +25,10 @@ use crate::http::refusal::Refusal;
 const READ_KEYS_MAX: usize = 32;
 
 /// What became of one key.
-enum Got {
+pub(super) enum Got {
     Document(wire::Document),
     Absent,
-    Refused(Problem),
+    Refused(FullProblem),
 }
 
 /// 200 with a status for each key, in request order.
@@ -100,14 +100,20 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
         got.iter().map(|got| if let Got::Document(document) = got { document.body.len() + 128 } else { 64 });
     let mut items = Items::new(bytes.sum());
     for (key, got) in keys.iter().zip(got) {
-        items.push(|out| put_item(out, info, key, got, &query));
+        items.push(|out| put_item(out, &info.name, key, got, &query));
     }
     let mut response = json(StatusCode::OK, gathered.hold(items.finish(None)));
     trace.write(response.headers_mut());
     Ok(response)
 }
 
-fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, got: Got, query: &Query) {
+pub(super) fn put_item(
+    out: &mut BytesMut,
+    collection: &str,
+    key: &wire::DocumentKey,
+    got: Got,
+    query: &Query,
+) {
     out.put_slice(b"{\"id\":");
     put_json(out, &key.id);
     if let Some(sort) = &key.sort {
@@ -128,8 +134,7 @@ fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, 
             }
         }
         Got::Absent => {
-            let named =
-                Named { collection: &info.name, id: &key.id, sort: key.sort.as_deref(), create: false };
+            let named = Named { collection, id: &key.id, sort: key.sort.as_deref(), create: false };
             put_problem(out, &not_found(named).into_problem());
         }
         Got::Refused(problem) => put_problem(out, &problem),
@@ -138,7 +143,7 @@ fn put_item(out: &mut BytesMut, info: &CollectionInfo, key: &wire::DocumentKey, 
 }
 
 /// Appends `,"status":…,"problem":{…}`.
-pub fn put_problem(out: &mut BytesMut, problem: &Problem) {
+pub fn put_problem(out: &mut BytesMut, problem: &FullProblem) {
     out.put_slice(b",\"status\":");
     put_json(out, &problem.status);
     out.put_slice(b",\"problem\":");

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::ShardId;
 use borough_proto::document::{etag, flags, inspect};
-use borough_proto::error::{Problem, ProblemType};
+use borough_proto::error::ProblemType;
 use borough_proto::exchange::{Answer, ForwardError};
-use borough_proto::http_api::parse_ttl;
+use borough_proto::http_api::{AddRequest, parse_ttl};
 use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::problem::FullProblem;
 use borough_proto::wire::{self, CollectionInfo, OpStatus, op::Action};
+use borough_proto::{ShardId, add};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use http::StatusCode;
@@ -19,7 +20,7 @@ use serde_json::value::RawValue;
 use super::batch_get::{check_count, check_item, put_problem};
 use super::call::{Call, require_precondition, shard_of};
 use super::exact_expiry;
-use super::settle::{Named, settle};
+use super::settle::{Named, settle_write};
 use crate::http::answer::{Items, json, put_json};
 use crate::http::headers::{Tags, idempotency_key};
 use crate::http::json::{BatchWriteBody, Object, WriteBody, parse};
@@ -30,7 +31,8 @@ use crate::http::refusal::Refusal;
 struct Item {
     id: String,
     sort: Option<String>,
-    done: Result<(u16, u64), Problem>,
+    done: Result<(u16, u64), FullProblem>,
+    added: Vec<wire::AddField>,
 }
 
 /// 200 with a status for each write, in request order.
@@ -55,6 +57,7 @@ pub async fn batch_write(
         let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
         let place = format!("writes[{position}].{}", kind(&write));
         let planned = unit(call, info, position, write).map_err(|refusal| refusal.within(&place));
+        let added = planned.iter().flat_map(|unit| &unit.ops).flat_map(add::fields).collect();
         let planned = planned.and_then(|unit| Ok((shard_of(&map, &id)?, unit)));
         let done = match planned {
             Ok((shard, unit)) => {
@@ -65,7 +68,7 @@ pub async fn batch_write(
             }
             Err(refusal) => Err(refusal.into_problem()),
         };
-        items.push(Item { id, sort, done });
+        items.push(Item { id, sort, done, added });
     }
     if !shards.is_empty() {
         call.claim(info, &[b"batchWrite", info.name.as_bytes(), &body], None).await?;
@@ -85,10 +88,10 @@ pub async fn batch_write(
     });
     for (positions, answer) in join_all(writes).await {
         match &answer {
-            Ok(answer) => trace.note(answer),
+            Ok(answer) => trace.note_write(answer),
             Err(error) => trace.note_failed(error),
         }
-        fill(info, &mut items, positions, answer);
+        fill(call, info, &mut items, positions, answer);
     }
     let mut response = json(StatusCode::OK, render(&items));
     trace.write(response.headers_mut());
@@ -101,6 +104,7 @@ fn kind(write: &WriteBody) -> &'static str {
         WriteBody::Patch(_) => "patch",
         WriteBody::Delete(_) => "delete",
         WriteBody::Restore(_) => "restore",
+        WriteBody::Add(_) => "add",
     }
 }
 
@@ -110,11 +114,13 @@ fn key(write: &WriteBody) -> (&str, Option<&str>) {
         WriteBody::Patch(Object(patch)) => (&patch.id, patch.sort.as_deref()),
         WriteBody::Delete(Object(delete)) => (&delete.id, delete.sort.as_deref()),
         WriteBody::Restore(Object(restore)) => (&restore.record.id, restore.record.sort.as_deref()),
+        WriteBody::Add(Object(add)) => (&add.id, add.sort.as_deref()),
     }
 }
 
 /// Takes what one shard answered into the items that were sent there.
 fn fill(
+    call: &Call<'_>,
     info: &CollectionInfo,
     items: &mut [Item],
     positions: Vec<usize>,
@@ -127,8 +133,11 @@ fn fill(
                 let reply = unit.ops.into_iter().next().unwrap_or_default();
                 let named =
                     Named { collection: &info.name, id: &item.id, sort: item.sort.as_deref(), create: false };
-                let settled = settle(&reply, named).map_err(|refusal| match reply.status() {
-                    OpStatus::InvalidMerge => refusal.within(&format!("writes[{position}].patch.merge")),
+                let settled = settle_write(|| call.app.forwarder.watch().map(), &reply, named, &item.added);
+                let settled = settled.map_err(|refusal| match reply.status() {
+                    OpStatus::InvalidMerge if item.added.is_empty() => {
+                        refusal.within(&format!("writes[{position}].patch.merge"))
+                    }
                     _ => refusal,
                 });
                 item.done = settled.map(|status| (status, reply.version)).map_err(Refusal::into_problem);
@@ -212,6 +221,12 @@ fn unit(
             let precondition = precondition(patch.if_match.as_deref(), false)?;
             let action = Action::Merge(wire::Merge { patch: merge.clone() });
             (action, merge, precondition, ttl(patch.ttl.as_deref())?)
+        }
+        WriteBody::Add(Object(write)) => {
+            let request = AddRequest::new(write.add, write.at_least, write.at_most);
+            let action = Action::Add(add::from_request(&request)?);
+            let bytes = serde_json::to_vec(&request).unwrap_or_default().into();
+            (action, bytes, precondition(write.if_match.as_deref(), false)?, ttl(write.ttl.as_deref())?)
         }
         WriteBody::Delete(Object(delete)) => {
             let precondition = precondition(delete.if_match.as_deref(), false)?;

@@ -37,6 +37,8 @@ pub const OF_PARTITION: &[Param] = &[
     Param::End,
     Param::Reverse,
     Param::Full,
+    Param::Filter,
+    Param::OrderBy,
 ];
 
 /// A page of the whole collection.
@@ -46,8 +48,19 @@ pub const OF_PARTITION: &[Param] = &[
 pub async fn collection(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(
         call.head.uri.query(),
-        &[Param::PageSize, Param::PageToken, Param::View, Param::Keys, Param::Full],
+        &[
+            Param::PageSize,
+            Param::PageToken,
+            Param::View,
+            Param::Keys,
+            Param::Full,
+            Param::Filter,
+            Param::OrderBy,
+        ],
     )?;
+    if query.needs_index() {
+        return Box::pin(super::query::page(call, info, None, &query)).await;
+    }
     let fingerprint = fingerprint(&[b"collection", &info.id.to_le_bytes()]);
     let place = place(&query, fingerprint)?;
     let gathered = Gathered::nothing(&call.app.answers);
@@ -63,6 +76,9 @@ pub async fn collection(call: &Call<'_>, info: &CollectionInfo) -> Result<Respon
 /// A [`Refusal`].
 pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), OF_PARTITION)?;
+    if query.needs_index() {
+        return Box::pin(super::query::page(call, info, Some(id), &query)).await;
+    }
     let bound = |bound: &Option<String>| {
         bound.clone().map_or_else(|| vec![0], |text| [&[1], text.as_bytes()].concat())
     };
@@ -128,7 +144,7 @@ fn fingerprint(parts: &[&[u8]]) -> u64 {
 }
 
 /// The page as far as it is filled.
-struct Page {
+pub(super) struct Page {
     items: Items,
     left: u32,
     bytes_left: usize,
@@ -139,7 +155,7 @@ struct Page {
 }
 
 impl Page {
-    fn new(trace: Trace, query: &Query) -> Self {
+    pub(super) fn new(trace: Trace, query: &Query) -> Self {
         Self {
             items: Items::new(4096),
             left: query.page_size,
@@ -151,7 +167,7 @@ impl Page {
         }
     }
 
-    fn push(&mut self, document: wire::Document) {
+    pub(super) fn push(&mut self, document: wire::Document) {
         self.left = self.left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(document.body.len());
         if self.full {
@@ -181,7 +197,7 @@ impl Page {
         self.left == 0 || self.bytes_left == 0
     }
 
-    fn respond(self, gathered: Gathered, next: Option<&str>) -> Response {
+    pub(super) fn respond(self, gathered: Gathered, next: Option<&str>) -> Response {
         let mut response = json(StatusCode::OK, gathered.hold(self.items.finish(next)));
         self.trace.write(response.headers_mut());
         response

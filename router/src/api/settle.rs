@@ -1,8 +1,12 @@
 //! What a shard did with one operation, as a status code or a problem.
 
+use std::sync::Arc;
+
+use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::wire::{OpReply, OpStatus};
+use borough_proto::problem::FullProblem;
+use borough_proto::wire::{AddField, OpReply, OpStatus};
 
 use crate::http::answer::put_etag;
 use crate::http::refusal::Refusal;
@@ -78,6 +82,20 @@ pub fn settle(reply: &OpReply, named: Named<'_>) -> Result<u16, Refusal> {
         )
         .outcome(borough_proto::error::Outcome::Unknown)),
     }
+}
+
+/// [`settle`] for a write, which an index, a counter's bound or a lock may have refused.
+///
+/// # Errors
+/// The problem of an operation that was not applied.
+pub fn settle_write(
+    map: impl FnOnce() -> Arc<ClusterMap>,
+    reply: &OpReply,
+    named: Named<'_>,
+    added: &[AddField],
+) -> Result<u16, Refusal> {
+    settle(reply, named)
+        .map_err(|other| FullProblem::of_reply(reply, &map(), added).map_or(other, Refusal::from))
 }
 
 /// 404 for a document.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use axum::body::Body;
 use axum::response::Response;
+use borough_proto::add;
 use borough_proto::document::{KeyField, flags, inspect, present};
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::headers::{IDEMPOTENCY_KEY, MERGE_PATCH};
@@ -16,10 +17,11 @@ use http::{Method, StatusCode};
 use uuid::Uuid;
 
 use super::call::{Call, require_precondition, shard_of};
-use super::settle::{Named, settle};
+use super::settle::{Named, settle_write};
 use crate::auth::Right;
 use crate::http::answer::{empty, json, put_etag, put_expires};
 use crate::http::headers::Conditions;
+use crate::http::json::parse;
 use crate::http::path::{check_key, document_path};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -40,7 +42,7 @@ struct Edit<'a> {
     create: bool,
 }
 
-/// `PUT`, `PATCH` or `DELETE` of a document that the path names.
+/// `PUT`, `PATCH`, `DELETE` or `POST :add` of a document that the path names.
 ///
 /// # Errors
 /// A [`Refusal`] with the write's outcome.
@@ -66,6 +68,9 @@ pub async fn change(
         let patch = call.body(body, DOCUMENT_BYTES_MAX, MERGE).await?;
         inspect(&patch)?;
         (Action::Merge(wire::Merge { patch: patch.clone() }), patch)
+    } else if *method == Method::POST {
+        let request = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
+        (Action::Add(add::from_request(&parse(&request)?)?), request)
     } else {
         (Action::Delete(wire::Delete {}), Bytes::new())
     };
@@ -171,25 +176,27 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
         ttl_ms: edit.ttl_ms,
         expires_ms: None,
     };
+    let added = add::fields(&op);
     let unit = wire::Unit { ops: vec![op], idempotency: edit.idempotency, ..Default::default() };
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
     let mut trace = call.trace();
-    trace.note(&answer);
+    trace.note_write(&answer);
     let reply = answer.body.units.pop().and_then(|mut unit| unit.ops.pop()).unwrap_or_default();
     let sort = edit.sort.as_deref();
     let named = Named { collection: &edit.info.name, id: &edit.id, sort, create: edit.create };
-    let mut settled = settle(&reply, named).map(|status| {
-        let document = match put {
-            Some(put) => Some(present(&edit.id, sort, put.flags, &put.document)),
-            None if status == 204 => None,
-            // The merged document shows what was there before: not to a caller who may only write.
-            None if !call.caller.has(Right::Read) => None,
-            None => Some(present(&edit.id, sort, reply.flags, &reply.document)),
-        };
-        // It is done, so it is told, whether there is room or not.
-        let document = document.map(|document| call.app.answers.hold(document));
-        done(status, document, &reply, named)
-    });
+    let mut settled =
+        settle_write(|| call.app.forwarder.watch().map(), &reply, named, &added).map(|status| {
+            let document = match put {
+                Some(put) => Some(present(&edit.id, sort, put.flags, &put.document)),
+                None if status == 204 => None,
+                // The merged document shows what was there before: not to a caller who may only write.
+                None if !call.caller.has(Right::Read) => None,
+                None => Some(present(&edit.id, sort, reply.flags, &reply.document)),
+            };
+            // It is done, so it is told, whether there is room or not.
+            let document = document.map(|document| call.app.answers.hold(document));
+            done(status, document, &reply, named)
+        });
     trace.write(match &mut settled {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),

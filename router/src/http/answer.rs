@@ -52,6 +52,14 @@ impl Trace {
         self.add(answer.shard, Some(answer.node));
     }
 
+    /// Also records the other shards of a transaction, so that the session reads its writes there.
+    pub fn note_write(&mut self, answer: &Answer<wire::CommandReply>) {
+        self.note(answer);
+        for participant in answer.body.units.iter().flat_map(|unit| &unit.participants) {
+            self.session.observe(ShardId(participant.shard), participant.entry);
+        }
+    }
+
     /// A part of the request that has no answer.
     pub fn note_failed(&mut self, error: &ForwardError) {
         self.add(error.shard, error.node);

@@ -7,7 +7,9 @@ use std::marker::PhantomData;
 
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, TransactOp};
+use borough_proto::http_api::{
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, TransactionOp,
+};
 use borough_proto::place::{join, place};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
@@ -136,13 +138,14 @@ pub enum WriteBody {
     Patch(Object<BatchPatch>),
     Delete(Object<BatchDelete>),
     Restore(Object<BatchRestore>),
+    Add(Object<BatchAdd>),
 }
 
 /// Body of `:transact`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransactBody {
-    pub ops: Vec<Object<TransactOp>>,
+    pub ops: Vec<Object<TransactionOp>>,
 }
 
 #[cfg(test)]

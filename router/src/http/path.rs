@@ -9,6 +9,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::Control;
+use http::Method;
 
 use super::refusal::Refusal;
 
@@ -44,6 +45,27 @@ pub enum Target<'a> {
     /// `/v1/partitions/{id}:transact`
     Transact {
         id: Cow<'a, str>,
+    },
+    /// `/v1:transact`
+    Transaction,
+    /// `/v1/{collection}:count`
+    Count {
+        collection: Cow<'a, str>,
+    },
+    /// `POST /v1/{collection}/{id}:add` and `/v1/{collection}/{id}/{sort}:add`
+    Add {
+        collection: Cow<'a, str>,
+        id: Cow<'a, str>,
+        sort: Option<Cow<'a, str>>,
+    },
+    /// `/admin/v1/collections/{name}/indexes`
+    Indexes {
+        name: Cow<'a, str>,
+    },
+    /// `/admin/v1/collections/{name}/indexes/{index}`
+    Index {
+        name: Cow<'a, str>,
+        index: Cow<'a, str>,
     },
     Cluster,
     AdminCollections,
@@ -82,12 +104,27 @@ pub enum NodeChange {
 }
 
 impl<'a> Target<'a> {
+    /// Like [`Self::parse`], but recognizes `:add`. With any method but POST, that is the end of a sort key.
+    ///
+    /// # Errors
+    /// Those of [`Self::parse`].
+    pub fn of(method: &Method, path: &'a str) -> Result<Self, Refusal> {
+        let document =
+            path.strip_suffix(":add").filter(|path| method == Method::POST && path.starts_with("/v1/"));
+        match document.map(Self::parse).transpose()? {
+            Some(Self::Document { collection, id }) => Ok(Self::Add { collection, id, sort: None }),
+            Some(Self::Item { collection, id, sort }) => Ok(Self::Add { collection, id, sort: Some(sort) }),
+            _ => Self::parse(path),
+        }
+    }
+
     /// Takes the raw path of a request apart.
     ///
     /// # Errors
     /// 404 for what the API does not have, 400 for an id or sort key that cannot be one.
     pub fn parse(path: &'a str) -> Result<Self, Refusal> {
         match path {
+            "/v1:transact" => return Ok(Self::Transaction),
             "/livez" => return Ok(Self::Livez),
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
@@ -103,8 +140,8 @@ impl<'a> Target<'a> {
         if let Some(rest) = path.strip_prefix("/admin/v1/nodes/").filter(|rest| !rest.contains('/')) {
             return Self::node(path, rest);
         }
-        if let Some(name) = path.strip_prefix("/admin/v1/collections/").filter(|name| !name.contains('/')) {
-            return Ok(Self::AdminCollection { name: decode(name, "collection")? });
+        if let Some(rest) = path.strip_prefix("/admin/v1/collections/") {
+            return Self::admin_collection(path, rest);
         }
         let rest = path.strip_prefix("/v1/").ok_or_else(|| outside_api(path))?;
         let mut segments = rest.split('/');
@@ -125,6 +162,17 @@ impl<'a> Target<'a> {
                 sort: key(sort, "sort", SORT_BYTES_MAX)?,
             }),
             _ => Err(no_such_path(path).detail(SLASH_HINT)),
+        }
+    }
+
+    fn admin_collection(path: &str, rest: &'a str) -> Result<Self, Refusal> {
+        match *rest.splitn(4, '/').collect::<Vec<_>>() {
+            [name] => Ok(Self::AdminCollection { name: decode(name, "collection")? }),
+            [name, "indexes"] => Ok(Self::Indexes { name: decode(name, "collection")? }),
+            [name, "indexes", index] => {
+                Ok(Self::Index { name: decode(name, "collection")?, index: decode(index, "index")? })
+            }
+            _ => Err(no_such_path(path)),
         }
     }
 
@@ -163,8 +211,9 @@ impl<'a> Target<'a> {
             None => Ok(Self::Collection { collection: decode(segment, "collection")? }),
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
+            Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet and :batchWrite"
+                "unknown method {method:?}: collections support :batchGet, :batchWrite and :count"
             ))),
         }
     }
@@ -198,10 +247,10 @@ fn outside_api(path: &str) -> Refusal {
     refusal.detail(&format!("did you mean {prefix}/v1/{rest}?"))
 }
 
-/// A raw `:` after an id starts a custom method, and documents have none.
+/// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; documents have no custom methods";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom method is POST :add";
         return Err(Refusal::new(ProblemType::BadId, detail).field("id"));
     }
     Ok(())

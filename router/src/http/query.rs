@@ -2,7 +2,7 @@
 
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::parse_ttl;
-use borough_proto::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SORT_BYTES_MAX};
+use borough_proto::limits::{FILTER_COMPARISONS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SORT_BYTES_MAX};
 
 use super::path::unescape;
 use super::refusal::Refusal;
@@ -20,6 +20,9 @@ pub enum Param {
     End,
     Reverse,
     ValidateOnly,
+    /// Where it is allowed, unknown parameters are fields to compare.
+    Filter,
+    OrderBy,
 }
 
 impl Param {
@@ -35,6 +38,8 @@ impl Param {
             Self::End => "end",
             Self::Reverse => "reverse",
             Self::ValidateOnly => "validateOnly",
+            Self::Filter => "filter",
+            Self::OrderBy => "orderBy",
         }
     }
 }
@@ -58,6 +63,10 @@ pub struct Query {
     pub reverse: bool,
     /// Say what would be done, and do nothing.
     pub validate_only: bool,
+    pub filter: String,
+    pub order_by: String,
+    /// `FIELD=VALUE` parameters.
+    pub equal: Vec<(String, String)>,
 }
 
 impl Default for Query {
@@ -73,6 +82,9 @@ impl Default for Query {
             end: None,
             reverse: false,
             validate_only: false,
+            filter: String::new(),
+            order_by: String::new(),
+            equal: Vec::new(),
         }
     }
 }
@@ -93,6 +105,10 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = text(name, "?")?;
             let Some(&param) = allowed.iter().find(|param| param.name() == name) else {
+                if allowed.contains(&Param::Filter) {
+                    query.compare(text(value, &name)?, name)?;
+                    continue;
+                }
                 let names: Vec<_> = allowed.iter().map(|param| param.name()).collect();
                 let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
                 return Err(bad(&name, format!("unknown parameter {name:?}; supported here: {known}")));
@@ -105,6 +121,20 @@ impl Query {
             query.set(param, value)?;
         }
         Ok(query)
+    }
+
+    /// Whether this is a query rather than a plain listing.
+    pub fn needs_index(&self) -> bool {
+        !(self.filter.trim().is_empty() && self.order_by.trim().is_empty() && self.equal.is_empty())
+    }
+
+    fn compare(&mut self, value: String, field: String) -> Result<(), Refusal> {
+        // A longer list is refused later.
+        if self.equal.iter().take(FILTER_COMPARISONS_MAX).any(|(earlier, _)| *earlier == field) {
+            return Err(bad(&field, format!("parameter {field:?} appears twice")));
+        }
+        self.equal.push((field, value));
+        Ok(())
     }
 
     fn set(&mut self, param: Param, value: String) -> Result<(), Refusal> {
@@ -123,6 +153,8 @@ impl Query {
             Param::PageToken => self.page_token = Some(value).filter(|token| !token.is_empty()),
             Param::Start => self.start = Some(bound("start", value)?),
             Param::End => self.end = Some(bound("end", value)?),
+            Param::Filter => self.filter = value,
+            Param::OrderBy => self.order_by = value,
             Param::Keys => self.keys = boolean("keys", &value)?,
             Param::Full => self.full = boolean("full", &value)?,
             Param::Reverse => self.reverse = boolean("reverse", &value)?,

@@ -5,10 +5,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::DocumentError;
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::exchange::{ForwardError, Why};
+use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::exchange::ForwardError;
 use borough_proto::http_api::{TtlError, headers as names};
+use borough_proto::index::Invalid;
 use borough_proto::place::join;
+use borough_proto::problem::{FullProblem, ProblemKind};
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
@@ -21,14 +23,14 @@ pub struct Refusal(Box<Parts>);
 
 #[derive(Debug)]
 struct Parts {
-    problem: Problem,
+    problem: FullProblem,
     headers: HeaderMap,
 }
 
 impl Refusal {
     /// A problem of that kind, outcome not-applied.
-    pub fn new(kind: ProblemType, detail: impl Into<String>) -> Self {
-        Self(Box::new(Parts { problem: Problem::new(kind, detail), headers: HeaderMap::new() }))
+    pub fn new(kind: impl Into<ProblemKind>, detail: impl Into<String>) -> Self {
+        FullProblem::new(kind, detail).into()
     }
 
     /// Adds a sentence to the detail.
@@ -66,6 +68,12 @@ impl Refusal {
         self
     }
 
+    /// Locates the problem inside one operation of a transaction.
+    pub fn within_op(self, op: usize) -> Self {
+        let place = format!("ops[{op}]");
+        self.within(&place).detail(&place).op(op)
+    }
+
     pub fn outcome(mut self, outcome: Outcome) -> Self {
         self.0.problem.outcome = outcome;
         self
@@ -97,7 +105,7 @@ impl Refusal {
     }
 
     /// The problem alone, for the items of a batch.
-    pub fn into_problem(self) -> Problem {
+    pub fn into_problem(self) -> FullProblem {
         self.0.problem
     }
 
@@ -117,20 +125,22 @@ impl Refusal {
     }
 }
 
+impl From<FullProblem> for Refusal {
+    fn from(problem: FullProblem) -> Self {
+        Self(Box::new(Parts { problem, headers: HeaderMap::new() }))
+    }
+}
+
+impl From<Invalid> for Refusal {
+    fn from(invalid: Invalid) -> Self {
+        FullProblem::invalid(ProblemType::BadRequest, invalid).into()
+    }
+}
+
 impl From<ForwardError> for Refusal {
     fn from(error: ForwardError) -> Self {
         let unknown = error.outcome == Outcome::Unknown;
-        let kind = match error.why {
-            Why::Internal => ProblemType::Internal,
-            // 503 promises that nothing was applied; whatever came last, an earlier attempt may have been.
-            _ if unknown => ProblemType::DeadlineExceeded,
-            Why::Unavailable | Why::OutdatedNode | Why::Contended => ProblemType::Unavailable,
-            Why::Overloaded | Why::DiskFull => ProblemType::Overloaded,
-            Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded,
-            Why::UnknownCollection => ProblemType::CollectionNotFound,
-            Why::Invalid => ProblemType::BadRequest,
-        };
-        let mut refusal = Self::new(kind, error.detail).outcome(error.outcome);
+        let mut refusal = Self::new(error.kind(), error.detail).outcome(error.outcome);
         refusal
             .headers_mut()
             .insert(HeaderName::from_static(names::SHARD), HeaderValue::from(error.shard.get()));

@@ -2,14 +2,18 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{BatchGetRequest, BatchReply, BatchWriteRequest, Page, TransactRequest};
+use borough_proto::http_api::{
+    BatchGetRequest, BatchReply, BatchWriteRequest, Count, Page, TransactRequest, TransactionOp,
+};
 
-use super::parameters::{Freshness, Full, Idempotency, InCollection, OfId, Paging, Session, Timeout, View};
-use super::problems::{BodyProblems, CallProblems, ConditionProblems, ReadProblems, WriteProblems};
+use super::parameters::{
+    Filter, Freshness, Full, Idempotency, InCollection, OfId, OrderBy, Paging, Session, Timeout, View,
+};
+use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
-/// List a collection in hash order
+/// List a collection in hash order, or query it through an index
 #[utoipa::path(get, path = "/v1/{collection}", operation_id = "listDocuments", tag = "collections",
-    params(InCollection, Paging, View, Full, Freshness, Session, Timeout),
+    params(InCollection, Paging, View, Full, Freshness, Session, Timeout, Filter, OrderBy),
     responses((status = 200, body = Page,
         description = "A page. Documents that exist for the whole listing appear exactly once, even while shards move."), ReadProblems, CallProblems))]
 fn list_documents() {}
@@ -27,6 +31,7 @@ fn batch_get() {}
     request_body(content = BatchWriteRequest, example = json!({"writes": [
         {"put": {"id": "2", "document": {"name": "Grace"}, "ifAbsent": true}},
         {"patch": {"id": "2", "merge": {"city": "New York"}, "ttl": "3600s"}},
+        {"add": {"id": "2", "add": {"visits": 1}}},
         {"delete": {"id": "2"}}
     ]})),
     responses((status = 200, description = "One status per item, in request order.", body = BatchReply), WriteProblems, BodyProblems, CallProblems))]
@@ -41,3 +46,29 @@ fn batch_write() {}
     ]})),
     responses((status = 200, description = "All operations were applied.", body = BatchReply), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn transact() {}
+
+/// Count documents exactly
+#[utoipa::path(get, path = "/v1/{collection}:count", operation_id = "countDocuments", tag = "collections",
+    params(InCollection, Filter, Freshness, Session, Timeout),
+    responses((status = 200, description = "The number of matching documents.", body = Count, example = json!({"count": 42})),
+        (status = 409, response = Problem), ReadProblems, CallProblems))]
+fn count_documents() {}
+
+/// Operations on different documents. Put the busiest document first.
+#[derive(serde::Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TransactionRequest {
+    #[schema(min_items = 1, max_items = 100)]
+    ops: Vec<TransactionOp>,
+}
+
+/// Change any documents atomically, or read them at one moment
+#[utoipa::path(post, path = "/v1:transact", operation_id = "runTransaction", tag = "transactions",
+    params(Idempotency, Session, Timeout),
+    request_body(content = TransactionRequest, example = json!({"ops": [
+        {"collection": "users", "id": "1", "add": {"balance": -10}, "atLeast": {"balance": 0}},
+        {"collection": "users", "id": "2", "add": {"balance": 10}}
+    ]})),
+    responses((status = 200, description = "All operations were applied, or all documents were read.", body = BatchReply),
+        ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn run_transaction() {}

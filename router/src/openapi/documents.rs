@@ -2,14 +2,15 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
+use borough_proto::http_api::AddRequest;
 use borough_proto::openapi::Document;
 use utoipa::openapi::schema::{AnyOf, AnyOfBuilder};
 use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::parameters::{
-    Conditions, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, Paging, Session, SortRange,
-    Timeout, Ttl, View,
+    Conditions, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy, Paging,
+    Session, SortRange, Timeout, Ttl, View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
@@ -38,7 +39,7 @@ fn create_document() {}
 
 /// Read a document; in a sorted collection list the partition of `id`
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, View, SortRange, Paging, Full, Freshness, Session, Timeout),
+    params(InCollection, OfId, Conditions, View, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
     responses((status = 200, description = "The document, or a page of the partition.", body = DocumentOrPage),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}
@@ -94,3 +95,17 @@ fn patch_item() {}
     params(InCollection, OfId, OfSort, Conditions, Idempotency, Session, Timeout),
     responses((status = 204, description = "Deleted."), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn delete_item() {}
+
+/// Add to numbers in a document atomically, within optional bounds
+#[utoipa::path(post, path = "/v1/{collection}/{id}:add", operation_id = "addToDocument", tag = "documents",
+    params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
+    request_body(content = AddRequest, example = json!({"add": {"stock": -1}, "atLeast": {"stock": 0}})),
+    responses((status = 200, description = "The updated document.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn add_to_document() {}
+
+/// Add to numbers in an item atomically, within optional bounds
+#[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:add", operation_id = "addToItem", tag = "documents",
+    params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
+    request_body(content = AddRequest, example = json!({"add": {"stock": -1}, "atLeast": {"stock": 0}})),
+    responses((status = 200, description = "The updated item.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn add_to_item() {}

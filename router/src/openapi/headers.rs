@@ -85,7 +85,9 @@ fn describe(operation: &mut Operation) {
         match id.as_str() {
             "getDocument" | "getItem" => add(response, &["Cache-Status"]),
             "createDocument" => add(response, &["Location", "Content-Location"]),
-            "putDocument" | "patchDocument" | "putItem" | "patchItem" => add(response, &["Content-Location"]),
+            "putDocument" | "patchDocument" | "putItem" | "patchItem" | "addToDocument" | "addToItem" => {
+                add(response, &["Content-Location"])
+            }
             _ => {}
         }
     }

@@ -131,6 +131,31 @@ pub struct Conditions {
     if_none_match: String,
 }
 
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct OfIndex {
+    /// An index's name.
+    #[param(pattern = "^[A-Za-z][A-Za-z0-9_-]{0,63}$")]
+    index: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct Filter {
+    /// Comparisons (`=`, `<`, `<=`, `>`, `>=`) with JSON literals, joined by `AND`: `tenant="acme" AND price<20`.
+    /// Needs an index. Any other parameter `FIELD=VALUE` is short for an equality.
+    #[param(max_length = 4096, required = false)]
+    filter: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query, rename_all = "camelCase")]
+pub struct OrderBy {
+    /// Indexed fields separated by commas, all ascending or all with `desc`: `price desc`.
+    #[param(max_length = 4096, required = false)]
+    order_by: String,
+}
+
 /// Preconditions on a collection, which has no ETag.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
@@ -157,8 +182,8 @@ pub struct Freshness {
 #[into_params(parameter_in = Header)]
 pub struct Idempotency {
     /// A retry with the same key returns the first result and changes nothing. Reusing the key with a different method, query
-    /// or body returns 422. Keys are scoped to the path for documents, items and transactions, and to the whole cluster for
-    /// `POST` to a collection and `:batchWrite`. They are compared as sent, including any quotes.
+    /// or body returns 422. Keys are scoped to the path for documents, items and partitions, and to the whole cluster for
+    /// `POST` to a collection, `:batchWrite` and `/v1:transact`. They are compared as sent, including any quotes.
     #[param(rename = "Idempotency-Key", min_length = 1, max_length = 256, required = false)]
     idempotency_key: String,
 }

@@ -55,6 +55,8 @@ pub enum ReadProblems {
 pub enum WriteProblems {
     #[response(status = 404)]
     NotFound(#[ref_response] Problem),
+    #[response(status = 409)]
+    Conflict(#[ref_response] Problem),
     #[response(status = 422)]
     KeyReused(#[ref_response] Problem),
 }

@@ -20,6 +20,12 @@ fn template(target: &Target<'_>) -> &'static str {
         Target::Document { .. } => "/v1/{collection}/{id}",
         Target::Item { .. } => "/v1/{collection}/{id}/{sort}",
         Target::Transact { .. } => "/v1/partitions/{id}:transact",
+        Target::Transaction => "/v1:transact",
+        Target::Count { .. } => "/v1/{collection}:count",
+        Target::Add { sort: None, .. } => "/v1/{collection}/{id}:add",
+        Target::Add { .. } => "/v1/{collection}/{id}/{sort}:add",
+        Target::Indexes { .. } => "/admin/v1/collections/{name}/indexes",
+        Target::Index { .. } => "/admin/v1/collections/{name}/indexes/{index}",
         Target::Cluster => "/admin/v1/cluster",
         Target::AdminCollections => "/admin/v1/collections",
         Target::AdminCollection { .. } => "/admin/v1/collections/{name}",
@@ -54,6 +60,12 @@ fn every_path_of_the_router_is_described_and_none_else() {
         "/v1/users/a",
         "/v1/posts/a/s",
         "/v1/partitions/a:transact",
+        "/v1:transact",
+        "/v1/users:count",
+        "/v1/users/a:add",
+        "/v1/posts/a/s:add",
+        "/admin/v1/collections/users/indexes",
+        "/admin/v1/collections/users/indexes/byName",
         "/admin/v1/cluster",
         "/admin/v1/collections",
         "/admin/v1/collections/users",
@@ -70,7 +82,7 @@ fn every_path_of_the_router_is_described_and_none_else() {
         "/readyz",
         "/metrics",
     ] {
-        let template = template(&Target::parse(path).unwrap());
+        let template = template(&Target::of(&http::Method::POST, path).unwrap());
         assert!(described.contains_key(template), "{path}: {template}");
     }
     for path in described.keys().filter(|path| !["/openapi.json", "/docs"].contains(&path.as_str())) {
@@ -79,7 +91,7 @@ fn every_path_of_the_router_is_described_and_none_else() {
             .replace("{id}", if path.starts_with("/admin") { "7" } else { "a" })
             .replace("{sort}", "s")
             .replace("{name}", "users");
-        assert_eq!(template(&Target::parse(&example).unwrap()), path);
+        assert_eq!(template(&Target::of(&http::Method::POST, &example).unwrap()), path);
     }
 }
 
@@ -145,6 +157,10 @@ fn bounds_are_those_of_the_contract() {
     let page = &parameter("/v1/{collection}", "get", "pageSize")["schema"];
     assert_eq!(page["maximum"], limits::PAGE_SIZE_MAX);
     assert_eq!(page["default"], limits::PAGE_SIZE_DEFAULT);
+    assert_eq!(
+        parameter("/v1/{collection}", "get", "filter")["schema"]["maxLength"],
+        limits::FILTER_BYTES_MAX
+    );
     for name in ["start", "end"] {
         let bound = parameter("/v1/{collection}/{id}", "get", name);
         assert_eq!(bound["schema"]["maxLength"], limits::SORT_BYTES_MAX);
@@ -164,6 +180,6 @@ fn bounds_are_those_of_the_contract() {
     assert_eq!(schemas["BatchWrite"]["oneOf"][0]["additionalProperties"], false);
     assert_eq!(
         schemas["Problem"]["properties"]["type"]["enum"].as_array().unwrap().len(),
-        ProblemType::ALL.len()
+        borough_proto::problem::ProblemKind::all().count()
     );
 }

@@ -27,12 +27,13 @@ async fn every_described_path_serves_exactly_the_methods_described() {
         let path = path.replace("{collection}", collection).replace("{name}", "spare");
         // Operations and nodes are numbers.
         let id = if path.starts_with("/admin") { "7" } else { "a" };
-        let path = path.replace("{id}", id).replace("{sort}", "s");
+        let path = path.replace("{id}", id).replace("{sort}", "s").replace("{index}", "byName");
         let described = |method: &str| {
             let method = if method == "HEAD" { "GET" } else { method };
             item.get(method.to_lowercase()).is_some()
         };
-        for method in METHODS {
+        // With other methods, `:add` is part of the key.
+        for method in METHODS.into_iter().filter(|&method| method == "POST" || !path.ends_with(":add")) {
             let response = send(method, &path).await;
             assert_eq!(response.status() != 405, described(method), "{method} {path}: {}", response.status());
             if item["get"]["responses"].get("303").is_some() && method == "GET" {

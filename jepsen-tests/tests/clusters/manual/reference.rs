@@ -5,7 +5,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, bail};
 use borough::settings::{self, Sources};
-use borough_proto::error::ProblemType;
+use borough_proto::problem::ProblemKind;
 use serde_json::Value;
 
 use super::page::{pages, root};
@@ -96,7 +96,7 @@ fn metric_names(text: &str, quote: char) -> BTreeSet<String> {
 #[test]
 fn every_problem_type_is_documented_with_its_status() -> Result<()> {
     let text = fs::read_to_string(root()?.join("docs/api.md"))?;
-    for kind in ProblemType::ALL {
+    for kind in ProblemKind::all() {
         let name = format!("`{}`", kind.urn().trim_start_matches("urn:borough:problem:"));
         let status = kind.status().to_string();
         assert!(text.lines().any(|row| row.contains(&name) && row.contains(&status)), "{status} {name}");

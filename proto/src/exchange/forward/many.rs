@@ -15,9 +15,29 @@ use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
 
 /// How a read ended.
-type Ended = Result<Answer<wire::ReadReply>, ForwardError>;
+type Ended<T = wire::ReadReply> = Result<Answer<T>, ForwardError>;
 /// What a node said, or why it said nothing.
 type Said = Result<wire::DataReply, CallError>;
+
+/// The reply to one kind of read.
+pub(crate) trait Reply: Send + Sized + 'static {
+    /// `None` if `result` does not answer such a request for so many keys.
+    fn take(result: data_reply::Result, keys: usize) -> Option<Self>;
+}
+
+impl Reply for wire::ReadReply {
+    fn take(result: data_reply::Result, keys: usize) -> Option<Self> {
+        // Items are matched to keys by position.
+        let data_reply::Result::Read(body) = result else { return None };
+        (body.items.len() == keys).then_some(body)
+    }
+}
+
+impl Reply for wire::IndexScanReply {
+    fn take(result: data_reply::Result, _: usize) -> Option<Self> {
+        if let data_reply::Result::IndexScan(body) = result { Some(body) } else { None }
+    }
+}
 
 /// A read's first attempt.
 struct Asked<'a> {
@@ -62,20 +82,32 @@ impl Forwarder {
         came: impl Fn(&wire::ReadReply) -> Result<(), E>,
         deadline: Instant,
     ) -> Result<Vec<Ended>, E> {
-        let read = |place: usize, freshness| wire::Read { keys: keys(place), freshness };
+        let read =
+            |place: usize, freshness| data_request::Op::Read(wire::Read { keys: keys(place), freshness });
+        self.scatter(shards, read, came, deadline).await
+    }
+
+    /// [`Self::read_as_they_come`] for any kind of read.
+    pub(crate) async fn scatter<T: Reply, E>(
+        &self,
+        shards: &[(ShardId, Option<wire::Freshness>)],
+        read: impl Fn(usize, Option<wire::Freshness>) -> data_request::Op + Send + Sync,
+        came: impl Fn(&T) -> Result<(), E>,
+        deadline: Instant,
+    ) -> Result<Vec<Ended<T>>, E> {
         let read = &read;
-        let mut ended: Vec<Option<Ended>> = shards.iter().map(|_| None).collect();
+        let mut ended: Vec<Option<Ended<T>>> = shards.iter().map(|_| None).collect();
         let mut asked: Vec<Option<Asked<'_>>> = shards.iter().map(|_| None).collect();
         let mut requests = Vec::with_capacity(shards.len());
-        let mut others: FuturesUnordered<BoxFuture<'_, (usize, Ended)>> = FuturesUnordered::new();
+        let mut others: FuturesUnordered<BoxFuture<'_, (usize, Ended<T>)>> = FuturesUnordered::new();
         let mut until = deadline;
         let places = shards.iter().zip(&mut ended).zip(&mut asked).enumerate();
         for (place, ((&(shard, freshness), ended), asked)) in places {
             let first = read(place, freshness);
-            let keys = first.keys.len();
+            let keys = if let data_request::Op::Read(read) = &first { read.keys.len() } else { 0 };
             let mut tries = Tries::new(self, shard, anyone(freshness.as_ref()), deadline);
             let also = |node| requests.iter().filter(|(asked, _, _)| *asked == node).count();
-            match tries.attempt(|| data_request::Op::Read(first), also) {
+            match tries.attempt(|| first, also) {
                 Ok(Some(attempt)) => {
                     until = until.min(attempt.until);
                     requests.push((attempt.node, place, attempt.request));
@@ -116,36 +148,33 @@ impl Forwarder {
                 *ended = Some(result);
             }
         }
-        let ended: Vec<Ended> = ended.into_iter().flatten().collect();
+        let ended: Vec<Ended<T>> = ended.into_iter().flatten().collect();
         assert_eq!(ended.len(), shards.len(), "a read has no result");
         Ok(ended)
     }
 }
 
 /// All further attempts of a read, after what its first one met, if there was one.
-async fn go_on(
+async fn go_on<T: Reply>(
     mut tries: Tries<'_>,
     keys: usize,
-    read: impl Fn() -> wire::Read,
+    read: impl Fn() -> data_request::Op,
     met: Option<(NodeId, Said)>,
-) -> Ended {
+) -> Ended<T> {
     let settled = match met {
         Some((node, said)) => tries.settle(node, said).await?,
         None => None,
     };
     let reply = match settled {
         Some(reply) => reply,
-        None => tries.send(|| data_request::Op::Read(read())).await?,
+        None => tries.send(read).await?,
     };
     answer(&mut tries, keys, reply)
 }
 
-/// Items are told apart by position: what has not one for each key is no answer.
-fn answer(tries: &mut Tries<'_>, keys: usize, reply: wire::DataReply) -> Ended {
-    match reply.result {
-        Some(data_reply::Result::Read(body)) if body.items.len() == keys => {
-            Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
-        }
-        Some(_) | None => Err(tries.misanswered()),
+fn answer<T: Reply>(tries: &mut Tries<'_>, keys: usize, reply: wire::DataReply) -> Ended<T> {
+    match reply.result.and_then(|result| T::take(result, keys)) {
+        Some(body) => Ok(tries.answer(body, reply.node, reply.epoch, reply.index)),
+        None => Err(tries.misanswered()),
     }
 }

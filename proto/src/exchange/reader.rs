@@ -1,0 +1,67 @@
+//! Reads that take several requests: queries, counts, lookups by a unique value and consistent multi-document reads.
+//!
+//! If one shard fails, the read fails. There are no partial results.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Answer, ForwardError, Forwarder, Why};
+use crate::error::Outcome;
+use crate::{ClusterMap, ShardId, wire};
+
+mod query;
+mod snapshot;
+mod unique;
+
+pub use query::Found;
+
+/// What a read needs from the request that it serves.
+pub trait ReadContext: Send + Sync {
+    /// How fresh a read of `shard` must be; `None` is linearizable.
+    fn freshness(&self, shard: ShardId) -> Option<wire::Freshness>;
+
+    /// Records an answer for the session token.
+    fn observe<T>(&mut self, answer: &Answer<T>);
+
+    /// Accounts for a buffered document. `false` ends the read as overloaded.
+    fn reserve(&self, _document: &wire::Document) -> bool {
+        true
+    }
+}
+
+/// Runs the reads of one request.
+pub struct Reader<'a, C> {
+    pub forwarder: &'a Forwarder,
+    pub map: &'a ClusterMap,
+    pub deadline: Instant,
+    pub context: C,
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    fn shard_of(&self, id: &str) -> Result<ShardId, ForwardError> {
+        let shard = self.map.shard_of_id(id).map(|shard| ShardId(shard.id));
+        shard.ok_or_else(|| failure(ShardId(0), Why::Unavailable, "the cluster has no shards yet"))
+    }
+
+    fn reserve(&self, document: &wire::Document) -> Result<(), ForwardError> {
+        if self.context.reserve(document) {
+            return Ok(());
+        }
+        let detail = "too much response data in flight (limits.answer-bytes-max)";
+        Err(failure(self.shard_of(&document.id)?, Why::Overloaded, detail))
+    }
+}
+
+fn failure(shard: ShardId, why: Why, detail: &str) -> ForwardError {
+    let retry_after = matches!(why, Why::Overloaded | Why::Contended).then_some(Duration::from_secs(1));
+    ForwardError {
+        shard,
+        node: None,
+        why,
+        outcome: Outcome::NotApplied,
+        detail: detail.to_owned(),
+        retry_after,
+        attempts: 0,
+    }
+}

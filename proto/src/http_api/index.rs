@@ -1,0 +1,198 @@
+//! JSON types of indexes and counts.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::wire::{self, FieldKind};
+
+/// The body of `PUT /admin/v1/collections/{name}/indexes/{index}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct IndexDefinition {
+    #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 4))]
+    pub fields: Vec<IndexField>,
+    /// No two documents may have the same values. Documents with a null or missing field are exempt.
+    #[serde(default)]
+    pub unique: bool,
+    #[serde(default)]
+    pub scope: IndexScope,
+}
+
+impl IndexDefinition {
+    pub fn new(fields: impl IntoIterator<Item = IndexField>) -> Self {
+        Self { fields: fields.into_iter().collect(), unique: false, scope: IndexScope::Collection }
+    }
+
+    #[must_use]
+    pub fn unique(self) -> Self {
+        Self { unique: true, ..self }
+    }
+
+    #[must_use]
+    pub fn per_partition(self) -> Self {
+        Self { scope: IndexScope::Partition, ..self }
+    }
+}
+
+/// One field of an index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct IndexField {
+    /// A path such as `address.city`.
+    pub field: String,
+    #[serde(default, rename = "type")]
+    pub kind: FieldType,
+    /// Treats A-Z as a-z.
+    #[serde(default)]
+    pub ignore_case: bool,
+}
+
+impl IndexField {
+    pub fn string(path: impl Into<String>) -> Self {
+        Self { field: path.into(), kind: FieldType::String, ignore_case: false }
+    }
+
+    pub fn number(path: impl Into<String>) -> Self {
+        Self { kind: FieldType::Number, ..Self::string(path) }
+    }
+
+    pub fn boolean(path: impl Into<String>) -> Self {
+        Self { kind: FieldType::Boolean, ..Self::string(path) }
+    }
+
+    #[must_use]
+    pub fn ignore_case(self) -> Self {
+        Self { ignore_case: true, ..self }
+    }
+}
+
+/// The JSON type of an indexed field.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum FieldType {
+    #[default]
+    String,
+    Number,
+    Boolean,
+}
+
+impl fmt::Display for FieldType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Whether queries and uniqueness span the collection or one partition of a sorted collection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum IndexScope {
+    #[default]
+    Collection,
+    Partition,
+}
+
+/// An index and the state of its build.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Index {
+    pub name: String,
+    pub fields: Vec<IndexField>,
+    pub unique: bool,
+    pub scope: IndexScope,
+    /// `building` or `ready`.
+    pub state: String,
+    /// The id of the operation that builds it.
+    pub operation: String,
+}
+
+impl Index {
+    /// Whether it serves queries.
+    pub fn is_ready(&self) -> bool {
+        self.state == "ready"
+    }
+
+    pub fn definition(&self) -> IndexDefinition {
+        IndexDefinition { fields: self.fields.clone(), unique: self.unique, scope: self.scope }
+    }
+}
+
+/// The indexes of a collection, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct IndexList {
+    pub items: Vec<Index>,
+}
+
+impl FromIterator<Index> for IndexList {
+    fn from_iter<I: IntoIterator<Item = Index>>(items: I) -> Self {
+        Self { items: items.into_iter().collect() }
+    }
+}
+
+/// The response of `GET /v1/{collection}:count`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Count {
+    pub count: u64,
+}
+
+impl From<u64> for Count {
+    fn from(count: u64) -> Self {
+        Self { count }
+    }
+}
+
+impl From<FieldKind> for FieldType {
+    fn from(kind: FieldKind) -> Self {
+        match kind {
+            FieldKind::String => Self::String,
+            FieldKind::Number => Self::Number,
+            FieldKind::Boolean => Self::Boolean,
+        }
+    }
+}
+
+impl From<IndexDefinition> for wire::IndexInfo {
+    fn from(definition: IndexDefinition) -> Self {
+        let fields = definition.fields.into_iter().map(|IndexField { field, kind, ignore_case }| {
+            let kind = match kind {
+                FieldType::String => FieldKind::String,
+                FieldType::Number => FieldKind::Number,
+                FieldType::Boolean => FieldKind::Boolean,
+            };
+            wire::IndexField { path: field, kind: kind.into(), ignore_case }
+        });
+        let partition_scope = definition.scope == IndexScope::Partition;
+        Self { fields: fields.collect(), unique: definition.unique, partition_scope, ..Self::default() }
+    }
+}
+
+impl From<&wire::IndexInfo> for Index {
+    fn from(info: &wire::IndexInfo) -> Self {
+        let field = |field: &wire::IndexField| IndexField {
+            field: field.path.clone(),
+            kind: field.kind().into(),
+            ignore_case: field.ignore_case,
+        };
+        Self {
+            name: info.name.clone(),
+            fields: info.fields.iter().map(field).collect(),
+            unique: info.unique,
+            scope: if info.partition_scope { IndexScope::Partition } else { IndexScope::Collection },
+            state: if info.state() == wire::IndexState::Ready { "ready" } else { "building" }.to_owned(),
+            operation: info.operation.to_string(),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The query language: comparisons joined by `AND` (a subset of AIP-160), and `orderBy` (AIP-132).
+
+use std::borrow::Cow;
+
+use serde_json::value::RawValue;
+
+use super::value::Value;
+use super::{Invalid, path};
+use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
+use crate::wire::FieldKind;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operator {
+    Equal,
+    Less,
+    AtMost,
+    Greater,
+    AtLeast,
+}
+
+/// Longer symbols come first.
+const OPERATORS: [(&str, Operator); 5] = [
+    ("<=", Operator::AtMost),
+    (">=", Operator::AtLeast),
+    ("<", Operator::Less),
+    (">", Operator::Greater),
+    ("=", Operator::Equal),
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operand<'a> {
+    Literal(Value<'a>),
+    /// From `?FIELD=VALUE`. The index decides its type.
+    Parameter(&'a str),
+}
+
+impl<'a> Operand<'a> {
+    /// The value to compare a field of this type with; `None` if the types differ.
+    pub fn as_kind(&self, kind: FieldKind) -> Option<Value<'a>> {
+        let value = match self {
+            Self::Literal(value) => value.clone(),
+            Self::Parameter(text) if kind == FieldKind::String => Value::Text(Cow::Borrowed(text)),
+            Self::Parameter(text) => Value::from_json(text).filter(|value| *value != Value::Null)?,
+        };
+        value.kind().is_none_or(|own| own == kind).then_some(value)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Comparison<'a> {
+    pub field: Cow<'a, str>,
+    pub operator: Operator,
+    pub operand: Operand<'a>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Order<'a> {
+    pub field: Cow<'a, str>,
+    pub descending: bool,
+}
+
+/// Which documents a query asks for, and in which order.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Criteria<'a> {
+    pub comparisons: Vec<Comparison<'a>>,
+    pub order: Vec<Order<'a>>,
+}
+
+impl<'a> Criteria<'a> {
+    /// Parses `filter`, `orderBy` and the `FIELD=VALUE` parameters. Each may be empty.
+    ///
+    /// # Errors
+    /// Names the parameter, and the position of a syntax error.
+    pub fn parse(filter: &'a str, order_by: &'a str, equal: &'a [(String, String)]) -> Result<Self, Invalid> {
+        let mut comparisons = Parser::new("filter", filter)?.list(Parser::comparison, Parser::and)?;
+        let order = Parser::new("orderBy", order_by)?.list(Parser::order, Parser::comma)?;
+        for (field, value) in equal {
+            path::validate(field, field)?;
+            within(field, value.len(), FILTER_BYTES_MAX, "bytes")?;
+            comparisons.push(Comparison {
+                field: field.into(),
+                operator: Operator::Equal,
+                operand: Operand::Parameter(value),
+            });
+        }
+        within("filter", comparisons.len(), FILTER_COMPARISONS_MAX, "comparisons")?;
+        within("orderBy", order.len(), INDEX_FIELDS_MAX, "fields")?;
+        Ok(Self { comparisons, order })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.comparisons.is_empty() && self.order.is_empty()
+    }
+}
+
+pub(super) fn within(parameter: &str, count: usize, limit: usize, unit: &str) -> Result<(), Invalid> {
+    if count > limit {
+        return Err(Invalid::new(parameter, format!("has {count} {unit}; the limit is {limit}")).limit(limit));
+    }
+    Ok(())
+}
+
+struct Parser<'a> {
+    parameter: &'static str,
+    text: &'a str,
+    /// The unread input, without leading white space.
+    rest: &'a str,
+}
+
+impl<'a> Parser<'a> {
+    fn new(parameter: &'static str, text: &'a str) -> Result<Self, Invalid> {
+        within(parameter, text.len(), FILTER_BYTES_MAX, "bytes")?;
+        Ok(Self { parameter, text, rest: text.trim_start() })
+    }
+
+    fn list<T>(
+        mut self,
+        item: fn(&mut Self) -> Result<T, Invalid>,
+        separator: fn(&mut Self) -> Result<(), Invalid>,
+    ) -> Result<Vec<T>, Invalid> {
+        let mut items = Vec::new();
+        while !self.rest.is_empty() {
+            if !items.is_empty() {
+                separator(&mut self)?;
+            }
+            items.push(item(&mut self)?);
+        }
+        Ok(items)
+    }
+
+    fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
+        let field = self.field()?;
+        let found = OPERATORS.into_iter().find(|(symbol, _)| self.skip(symbol));
+        let (_, operator) = found.ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
+        let token = self.token();
+        let value = Value::from_json(token).ok_or_else(|| {
+            self.expected(&format!("a string in double quotes, a number of at most {NUMBER_DIGITS_MAX} digits, true, false or null"))
+        })?;
+        if value == Value::Null && operator != Operator::Equal {
+            return Err(self.expected("a value that has an order"));
+        }
+        self.skip(token);
+        Ok(Comparison { field, operator, operand: Operand::Literal(value) })
+    }
+
+    fn order(&mut self) -> Result<Order<'a>, Invalid> {
+        let field = self.field()?;
+        Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
+    }
+
+    fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
+        let token = self.token();
+        let field = match Value::from_json(token) {
+            Some(Value::Text(quoted)) => quoted,
+            _ if token.is_empty() || token.starts_with('"') => return Err(self.expected("a field name")),
+            _ => token.into(),
+        };
+        path::validate(&field, self.parameter)?;
+        self.skip(token);
+        Ok(field)
+    }
+
+    fn and(&mut self) -> Result<(), Invalid> {
+        if self.keyword("AND") { Ok(()) } else { Err(self.expected("AND (OR and NOT are not supported)")) }
+    }
+
+    fn comma(&mut self) -> Result<(), Invalid> {
+        if self.skip(",") { Ok(()) } else { Err(self.expected("asc, desc or a comma")) }
+    }
+
+    /// The next JSON string or bare word, without consuming it. Empty if there is neither.
+    fn token(&self) -> &'a str {
+        if self.rest.starts_with('"') {
+            let string = serde_json::Deserializer::from_str(self.rest).into_iter::<&RawValue>().next();
+            return string.and_then(Result::ok).map_or("", RawValue::get);
+        }
+        self.rest
+            .split(|next: char| next.is_whitespace() || "=<>!(),\"'".contains(next))
+            .next()
+            .unwrap_or_default()
+    }
+
+    fn keyword(&mut self, word: &str) -> bool {
+        let token = self.token();
+        token.eq_ignore_ascii_case(word) && self.skip(token)
+    }
+
+    fn skip(&mut self, prefix: &str) -> bool {
+        let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
+        self.rest = rest.trim_start();
+        true
+    }
+
+    fn expected(&self, what: &str) -> Invalid {
+        let column = self.text.chars().count() - self.rest.chars().count() + 1;
+        let found = match self.rest {
+            "" => "the end".to_owned(),
+            rest => format!("{:?}", rest.chars().take(20).collect::<String>()),
+        };
+        Invalid::new(self.parameter, format!("expected {what} at character {column}, found {found}"))
+    }
+}

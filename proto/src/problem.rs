@@ -1,0 +1,171 @@
+//! The extensible forms of [`ProblemType`] and [`Problem`], which are public and exhaustive and so cannot grow.
+
+use std::ops::{Deref, DerefMut};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ClusterMap;
+use crate::error::{Problem, ProblemType};
+use crate::http_api::FieldType;
+use crate::index::Invalid;
+use crate::limits::{INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
+use crate::wire::{self, OpStatus};
+
+/// Any problem type of the REST API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ProblemKind {
+    urn: &'static str,
+    status: u16,
+    title: &'static str,
+}
+
+macro_rules! added {
+    ($($constant:ident = $name:literal, $status:literal, $title:literal;)*) => {
+        impl ProblemKind {
+            $(pub const $constant: Self = Self { urn: concat!("urn:borough:problem:", $name), status: $status, title: $title };)*
+
+            /// Every kind, including those of [`ProblemType`].
+            pub fn all() -> impl Iterator<Item = Self> {
+                ProblemType::ALL.iter().copied().map(Self::from).chain([$(Self::$constant),*])
+            }
+        }
+    };
+}
+
+added! {
+    NO_INDEX = "no-index", 400, "No index serves the query";
+    UNIQUE_VIOLATION = "unique-violation", 409, "The value is taken";
+    OUT_OF_BOUNDS = "out-of-bounds", 409, "The result is out of bounds";
+    OUTDATED_NODE = "outdated-node", 409, "A node must be upgraded first";
+    INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
+    NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
+    INDEX_BUILDING = "index-building", 503, "The index is not ready";
+    CONTENDED = "contended", 503, "A document is busy";
+}
+
+impl ProblemKind {
+    /// The kind of `problem`, if this version knows it.
+    pub fn of(problem: &Problem) -> Option<Self> {
+        Self::all().find(|kind| kind.urn == problem.kind)
+    }
+
+    /// The value of `type`.
+    pub fn urn(self) -> &'static str {
+        self.urn
+    }
+
+    pub fn status(self) -> u16 {
+        self.status
+    }
+}
+
+impl From<ProblemType> for ProblemKind {
+    fn from(kind: ProblemType) -> Self {
+        Self { urn: kind.urn(), status: kind.status(), title: kind.title() }
+    }
+}
+
+/// A problem document with all of its members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullProblem {
+    #[serde(flatten)]
+    pub base: Box<Problem>,
+    /// The name of the index involved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<String>,
+}
+
+impl FullProblem {
+    /// A problem with the outcome not-applied.
+    pub fn new(kind: impl Into<ProblemKind>, detail: impl Into<String>) -> Self {
+        let ProblemKind { urn, status, title } = kind.into();
+        let rest = Problem::new(ProblemType::Internal, detail);
+        Problem { kind: urn.to_owned(), status, title: title.to_owned(), ..rest }.into()
+    }
+
+    pub fn invalid(kind: impl Into<ProblemKind>, invalid: Invalid) -> Self {
+        let mut problem = Self::new(kind, invalid.to_string());
+        problem.field = Some(invalid.field);
+        problem.limit = invalid.limit.map(|limit| limit as u64);
+        problem
+    }
+
+    /// Explains a refusal caused by an index, a counter or a lock. `added` has the operation's [`crate::add::fields`].
+    pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        match reply.status() {
+            OpStatus::Blocked => {
+                Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
+            }
+            OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
+            OpStatus::OutOfBounds | OpStatus::NotANumber => {
+                Some(of_counter(reply, added.get(reply.field as usize)?))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Never mentions the value or its owner, which the caller may have no right to see.
+fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
+    let taken = reply.status() == OpStatus::Taken;
+    let kind = if taken { ProblemKind::UNIQUE_VIOLATION } else { ProblemKind::INDEX_VALUE };
+    let known =
+        map.index(reply.index).and_then(|index| Some((index, index.fields.get(reply.field as usize)?)));
+    let Some((index, field)) = known else {
+        return FullProblem::new(kind, "the document violates an index that is being created or was deleted");
+    };
+    let (size, limit) = match field.kind() {
+        wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
+        wire::FieldKind::String | wire::FieldKind::Boolean => (String::new(), INDEX_VALUE_BYTES_MAX),
+    };
+    let rule = if taken {
+        let paths: Vec<_> = index.fields.iter().map(|field| format!("{:?}", field.path)).collect();
+        format!("{} must be unique; another document has this value", paths.join(" together with "))
+    } else {
+        let (path, expected) = (&field.path, FieldType::from(field.kind()));
+        format!(
+            "{path:?} must be null or a {expected}{size}, and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes"
+        )
+    };
+    let mut problem = FullProblem::new(kind, format!("index {}: {rule}", index.name));
+    problem.index = Some(index.name.clone());
+    problem.field = Some(field.path.clone());
+    problem.limit = (!taken).then_some(limit as u64);
+    problem
+}
+
+fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
+    let wire::AddField { path, amount, at_least, at_most } = field;
+    let mut problem = if reply.status() == OpStatus::OutOfBounds {
+        let below = at_least.iter().map(|bound| format!("below {bound}"));
+        let sides: Vec<_> = below.chain(at_most.iter().map(|bound| format!("above {bound}"))).collect();
+        let detail = format!("adding {amount} would leave {path:?} {}", sides.join(" or "));
+        FullProblem::new(ProblemKind::OUT_OF_BOUNDS, detail)
+    } else {
+        let detail = format!("{path:?} is not a number, or the sum has more than {NUMBER_DIGITS_MAX} digits");
+        FullProblem::new(ProblemKind::NOT_A_NUMBER, detail)
+    };
+    problem.field = Some(path.clone());
+    problem
+}
+
+impl From<Problem> for FullProblem {
+    fn from(base: Problem) -> Self {
+        Self { base: Box::new(base), index: None }
+    }
+}
+
+impl Deref for FullProblem {
+    type Target = Problem;
+
+    fn deref(&self) -> &Problem {
+        &self.base
+    }
+}
+
+impl DerefMut for FullProblem {
+    fn deref_mut(&mut self) -> &mut Problem {
+        &mut self.base
+    }
+}

@@ -1,0 +1,118 @@
+//! Index definitions: `/admin/v1/collections/{name}/indexes`.
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::format;
+use borough_proto::http_api::{Index, IndexDefinition, IndexList};
+use borough_proto::index::definition;
+use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire::{self, CollectionInfo};
+use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
+use http::{Method, StatusCode};
+
+use super::admin::reached;
+use super::call::Call;
+use crate::http::answer::{empty, json_value};
+use crate::http::json::parse;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+/// Lists a collection's indexes.
+///
+/// # Errors
+/// 404, 503.
+pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let info = call.collection(collection).await?;
+    let list: IndexList = call.map().await?.indexes_of(info.id).map(Index::from).collect();
+    Ok(json_value(StatusCode::OK, &list))
+}
+
+/// Shows, creates or deletes one index.
+///
+/// # Errors
+/// 400, 404, 409 (another definition, or an outdated node), 503, 504.
+pub async fn one(
+    call: &Call<'_>,
+    body: &mut Body,
+    collection: &str,
+    name: &str,
+) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    match call.head.method {
+        Method::GET | Method::HEAD => {
+            let info = call.collection(collection).await?;
+            Ok(json_value(StatusCode::OK, &Index::from(&find(call, &info, name).await?)))
+        }
+        Method::PUT => put(call, body, &*call.collection(collection).await?, name).await,
+        Method::DELETE => {
+            let info = call.collection(collection).await?;
+            change(call, find(call, &info, name).await?, true).await?;
+            Ok(empty(StatusCode::NO_CONTENT))
+        }
+        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "indexes do not support this method")),
+    }
+}
+
+/// Refreshes the map unless the index is ready, so that the answer agrees with the state of its operation.
+async fn find(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<wire::IndexInfo, Refusal> {
+    if let Some(index) = known(call, info, name).filter(|index| index.state() == wire::IndexState::Ready) {
+        return Ok(index);
+    }
+    call.app.catalog.catch_up(call).await?;
+    known(call, info, name).ok_or_else(|| {
+        Refusal::new(ProblemType::NotFound, format!("collection {:?} has no index {name:?}", info.name))
+            .field("index")
+    })
+}
+
+fn known(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Option<wire::IndexInfo> {
+    call.app.forwarder.watch().map().indexes_of(info.id).find(|index| index.name == name).cloned()
+}
+
+async fn put(
+    call: &Call<'_>,
+    body: &mut Body,
+    info: &CollectionInfo,
+    name: &str,
+) -> Result<Response, Refusal> {
+    let wanted: IndexDefinition = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted.into() };
+    let map = call.map().await?;
+    definition::validate(&wanted, map.wire())?;
+    format::check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    let reply = change(call, wanted.clone(), false).await?;
+    let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
+    let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let mut response = json_value(status, &Index::from(&index));
+    if reply.changed
+        && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
+    {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    Ok(response)
+}
+
+async fn change(
+    call: &Call<'_>,
+    index: wire::IndexInfo,
+    delete: bool,
+) -> Result<wire::CatalogReply, Refusal> {
+    if let Some(header) =
+        [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
+    {
+        let detail = format!("the {header} header is not supported here; PUT never replaces an index");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
+    }
+    let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };
+    let reply = call.app.cluster.change_index(change, call.deadline).await?;
+    if !reply.refused.is_empty() {
+        let kind =
+            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        return Err(Refusal::new(kind, reply.refused));
+    }
+    reached(call, reply.epoch).await?;
+    Ok(reply)
+}

@@ -1,0 +1,142 @@
+//! Queries and counts, served by indexes.
+
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::exchange::reader::{ReadContext, Reader};
+use borough_proto::exchange::{Answer, ForwardError, Why};
+use borough_proto::http_api::Count;
+use borough_proto::index::filter::Criteria;
+use borough_proto::index::plan::Plan;
+use borough_proto::problem::{FullProblem, ProblemKind};
+use borough_proto::wire::{self, CollectionInfo};
+use borough_proto::{ClusterMap, ShardId};
+use http::StatusCode;
+
+use super::call::Call;
+use super::list::Page;
+use crate::http::answer::{Gathered, Trace, json_value};
+use crate::http::query::{Param, Query};
+use crate::http::refusal::Refusal;
+
+/// The state that a request keeps across the reads of a [`Reader`].
+pub struct Reading<'a> {
+    call: &'a Call<'a>,
+    pub trace: Trace,
+    pub gathered: Gathered,
+}
+
+impl ReadContext for Reading<'_> {
+    fn freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
+        self.call.freshness(shard)
+    }
+
+    fn observe<T>(&mut self, answer: &Answer<T>) {
+        self.trace.note(answer);
+    }
+
+    fn reserve(&self, document: &wire::Document) -> bool {
+        self.gathered.add(std::iter::once(document)).is_ok()
+    }
+}
+
+pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
+    let context = Reading { call, trace: call.trace(), gathered: Gathered::nothing(&call.app.answers) };
+    Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
+}
+
+/// A page of the documents that match, in the whole collection or in one partition.
+///
+/// # Errors
+/// 400 if no index serves the query, 503 while it is being built.
+pub async fn page(
+    call: &Call<'_>,
+    info: &CollectionInfo,
+    partition: Option<&str>,
+    query: &Query,
+) -> Result<Response, Refusal> {
+    let search = Search::new(call, info, partition, query)?;
+    let mut plan = search.plan().await?;
+    let of_sort_keys =
+        [("start", query.start.is_some()), ("end", query.end.is_some()), ("reverse", query.reverse)];
+    if let Some((name, _)) = of_sort_keys.into_iter().find(|&(_, given)| given) {
+        let detail = format!(
+            "{name} applies to sort keys and cannot be combined with a query; use filter and orderBy"
+        );
+        return Err(Refusal::new(ProblemType::BadParameter, detail).field(name));
+    }
+    if let Some(token) = &query.page_token {
+        plan.resume(token)?;
+    }
+    let map = call.map().await?;
+    let mut reader = reader(call, &map);
+    let found = reader.query(plan, query.page_size).await.map_err(|error| search.explain(error))?;
+    let mut page = Page::new(reader.context.trace, query);
+    for document in found.documents {
+        page.push(document);
+    }
+    Ok(page.respond(reader.context.gathered, found.next_page_token.as_deref()))
+}
+
+/// `GET /v1/{collection}:count`.
+///
+/// # Errors
+/// As for [`page`].
+pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
+    let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
+    let search = Search::new(call, info, None, &query)?;
+    let plan = if query.needs_index() { Some(search.plan().await?) } else { None };
+    let map = call.map().await?;
+    let mut reader = reader(call, &map);
+    let count = reader.count(info.id, plan.as_ref()).await.map_err(|error| search.explain(error))?;
+    let mut response = json_value(StatusCode::OK, &Count::from(count));
+    reader.context.trace.write(response.headers_mut());
+    Ok(response)
+}
+
+struct Search<'a> {
+    call: &'a Call<'a>,
+    info: &'a CollectionInfo,
+    partition: Option<&'a str>,
+    criteria: Criteria<'a>,
+}
+
+impl<'a> Search<'a> {
+    fn new(
+        call: &'a Call<'a>,
+        info: &'a CollectionInfo,
+        partition: Option<&'a str>,
+        query: &'a Query,
+    ) -> Result<Self, FullProblem> {
+        let criteria = Criteria::parse(&query.filter, &query.order_by, &query.equal);
+        let criteria =
+            criteria.map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
+        Ok(Self { call, info, partition, criteria })
+    }
+
+    fn plan_now(&self) -> Result<Plan, FullProblem> {
+        Plan::new(&self.call.app.forwarder.watch().map(), self.info, self.partition, &self.criteria)
+    }
+
+    /// Refreshes the map before it refuses: the index may have become ready just now.
+    async fn plan(&self) -> Result<Plan, Refusal> {
+        if let Ok(plan) = self.plan_now() {
+            return Ok(plan);
+        }
+        // If the catalog is unreachable, the cached map still gives the most useful error.
+        let _ = Box::pin(self.call.app.catalog.catch_up(self.call)).await;
+        Ok(self.plan_now()?)
+    }
+
+    /// Nodes report an index that was deleted during the query as an unknown collection.
+    fn explain(&self, error: ForwardError) -> Refusal {
+        let exists = self.call.app.forwarder.watch().map().collection(&self.info.name).is_some();
+        match self.plan_now() {
+            _ if !exists || self.criteria.is_empty() => error.into(),
+            Err(problem) => problem.into(),
+            Ok(_) if error.why == Why::UnknownCollection => {
+                Refusal::new(ProblemKind::INDEX_BUILDING, "the collection's indexes changed during the query")
+            }
+            Ok(_) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Calls on index definitions.
+
+#![expect(dead_code, reason = "only their descriptions are used")]
+
+use borough_proto::http_api::{Index, IndexDefinition, IndexList};
+
+use super::parameters::{OfIndex, OfName, Timeout};
+use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
+
+/// List a collection's indexes
+#[utoipa::path(get, path = "/admin/v1/collections/{name}/indexes", operation_id = "listIndexes", tag = "admin",
+    params(OfName, Timeout),
+    responses((status = 200, description = "The indexes, oldest first.", body = IndexList), ReadProblems, CallProblems))]
+fn list_indexes() {}
+
+/// Show an index
+#[utoipa::path(get, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "getIndex", tag = "admin",
+    params(OfName, OfIndex, Timeout),
+    responses((status = 200, description = "Its definition and state.", body = Index), ReadProblems, CallProblems))]
+fn get_index() {}
+
+/// Create an index and build it in the background
+#[utoipa::path(put, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "putIndex", tag = "admin",
+    params(OfName, OfIndex, Timeout),
+    request_body(content = IndexDefinition, example = json!({"fields": [{"field": "email", "ignoreCase": true}], "unique": true})),
+    responses((status = 202, description = "Created. `Location` names the operation that builds it.", body = Index),
+        (status = 200, description = "It exists with this definition.", body = Index),
+        (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
+fn put_index() {}
+
+/// Delete an index
+#[utoipa::path(delete, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "deleteIndex", tag = "admin",
+    params(OfName, OfIndex, Timeout),
+    responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]
+fn delete_index() {}
