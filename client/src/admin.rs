@@ -214,7 +214,7 @@ impl Admin {
         self.send(format!("get {path}"), Outgoing::read(Method::GET, format!("/admin/v1/{path}"))).await
     }
 
-    async fn typed<T: DeserializeOwned>(
+    pub(crate) async fn typed<T: DeserializeOwned>(
         &self,
         operation: String,
         out: Outgoing,
@@ -224,7 +224,7 @@ impl Admin {
         serde_json::from_slice(&body).map_err(|source| Error::decode::<T>(&operation, outcome, source))
     }
 
-    async fn send(&self, operation: String, out: Outgoing) -> Result<Bytes> {
+    pub(crate) async fn send(&self, operation: String, out: Outgoing) -> Result<Bytes> {
         let mut call = self.core.read(operation);
         call.deadline = self.deadline;
         // Admin answers say nothing about shards.
@@ -236,7 +236,7 @@ impl Admin {
     }
 }
 
-fn collection_target(operation: &str, name: &str) -> Result<String> {
+pub(crate) fn collection_target(operation: &str, name: &str) -> Result<String> {
     check_collection(operation, name)?;
     Ok(format!("/admin/v1/collections/{name}"))
 }

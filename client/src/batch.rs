@@ -1,5 +1,5 @@
 //! Many documents in one request. Batches are not atomic: each item has a result of its own
-//! ([`Partition::transact`](crate::Partition::transact) is atomic).
+//! ([`Client::transact`](crate::Client::transact) is atomic).
 
 use std::future::IntoFuture;
 use std::marker::PhantomData;
@@ -7,19 +7,21 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::{
-    self, BatchDelete, BatchItem, BatchKey, BatchPatch, BatchPut, BatchRestore, Record, format_ttl,
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, Record, format_ttl,
 };
+use borough_proto::problem::FullProblem;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Core;
+use crate::counter::{Counters, counter_options};
 use crate::document::{Doc, Etag, Json, RawDoc, Written};
 use crate::error::{Error, Refusal, Result};
 use crate::request::{call_options, read_options, write_options};
-use crate::transport::Call;
-use crate::transport::rest::{AnyWrite, Rest};
+use crate::transport::rest::Rest;
+use crate::transport::{AnyWrite, BatchItem, Call};
 
 /// Reads up to 100 documents; answers a result for each, in the order asked.
 #[derive(Debug, Clone)]
@@ -77,7 +79,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for BatchGet<T> {
     }
 }
 
-fn read_item<T: DeserializeOwned>(call: &Call, item: BatchItem) -> Result<Option<Doc<T>>> {
+pub(crate) fn read_item<T: DeserializeOwned>(call: &Call, item: BatchItem) -> Result<Option<Doc<T>>> {
     if let (200, Some(document)) = (item.status, item.document) {
         let json = Bytes::from(String::from(Box::<str>::from(document)));
         let etag = item.etag.map_or_else(|| Etag::from_version(0), Etag::from);
@@ -91,8 +93,8 @@ fn read_item<T: DeserializeOwned>(call: &Call, item: BatchItem) -> Result<Option
 }
 
 /// The error of one item; nothing about it was an error of the whole request.
-pub(crate) fn failed(call: &Call, status: u16, etag: Option<String>, problem: Option<Box<Problem>>) -> Error {
-    let problem = problem.map_or_else(|| bare_problem(status), |problem| *problem);
+pub(crate) fn failed(call: &Call, status: u16, etag: Option<String>, problem: Option<FullProblem>) -> Error {
+    let problem = problem.unwrap_or_else(|| bare_problem(status).into());
     Error::from_refusal(Refusal {
         current: etag.map(Etag::from),
         idempotency_key: call.idempotency_key.clone(),
@@ -130,6 +132,7 @@ struct Item {
 enum ItemAction {
     Put(Json),
     Patch(Json),
+    Add(Counters),
     Delete,
     Restore { text: String, expires_ms: Option<u64> },
 }
@@ -202,28 +205,43 @@ impl<T> BatchWrite<T> {
         T: Serialize,
     {
         let json = raw(&self.call, value);
-        self.add(key.into(), json.map(ItemAction::Put))
+        self.push(key.into(), json.map(ItemAction::Put))
     }
 
     /// Creates or replaces a document with the record's exact bytes and expiry time. The collection's default TTL does
     /// not apply. A direct client needs a router for this.
     pub fn restore(self, record: Record) -> Self {
         let Record { id, sort, text, expires_ms, .. } = record;
-        self.add(ItemKey { id, sort }, Ok(ItemAction::Restore { text, expires_ms }))
+        self.push(ItemKey { id, sort }, Ok(ItemAction::Restore { text, expires_ms }))
     }
 
     /// Changes parts of a document by a merge patch (RFC 7396).
     pub fn patch<P: Serialize + ?Sized>(self, key: impl Into<ItemKey>, merge: &P) -> Self {
         let json = raw(&self.call, merge);
-        self.add(key.into(), json.map(ItemAction::Patch))
+        self.push(key.into(), json.map(ItemAction::Patch))
     }
 
     /// Removes a document; [`Error::NotFound`] is its result when there is none.
     pub fn delete(self, key: impl Into<ItemKey>) -> Self {
-        self.add(key.into(), Ok(ItemAction::Delete))
+        self.push(key.into(), Ok(ItemAction::Delete))
     }
 
-    fn add(mut self, key: ItemKey, action: Result<ItemAction>) -> Self {
+    /// Adds to a number in a document, like [`Collection::add`](crate::Collection::add).
+    pub fn add(self, key: impl Into<ItemKey>, field: &str, amount: impl Serialize) -> Self {
+        self.push(key.into(), Ok(ItemAction::Add(Counters::new(field, amount))))
+    }
+
+    counter_options!();
+
+    fn counters(mut self, option: &str, change: impl FnOnce(&mut Counters)) -> Self {
+        match self.items.last_mut() {
+            Some(Item { action: ItemAction::Add(counters), .. }) => change(counters),
+            Some(_) | None => self.misused(option, "an add"),
+        }
+        self
+    }
+
+    fn push(mut self, key: ItemKey, action: Result<ItemAction>) -> Self {
         let ItemKey { id, sort } = key;
         match action {
             Ok(action) => {
@@ -256,10 +274,12 @@ impl<T> BatchWrite<T> {
     /// What the write added last leaves vanishes after this long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         match self.items.last_mut() {
-            Some(item) if matches!(item.action, ItemAction::Put(_) | ItemAction::Patch(_)) => {
+            Some(item)
+                if matches!(item.action, ItemAction::Put(_) | ItemAction::Patch(_) | ItemAction::Add(_)) =>
+            {
                 item.ttl = Some(ttl)
             }
-            Some(_) | None => self.misused("ttl", "a put or patch"),
+            Some(_) | None => self.misused("ttl", "a put, patch or add"),
         }
         self
     }
@@ -299,13 +319,11 @@ impl<T> IntoFuture for BatchWrite<T> {
             }
             let absent: Vec<bool> = items.iter().map(|item| item.if_absent).collect();
             let restores = items.iter().any(|item| matches!(item.action, ItemAction::Restore { .. }));
-            let writes = items.into_iter().map(wire);
+            let writes = items.into_iter().map(|item| wire(&call, item)).collect::<Result<_>>()?;
             let reply = if restores {
-                router(&core, &call)?.write_records(&call, &collection, writes.collect()).await?
+                router(&core, &call)?.write_records(&call, &collection, writes).await?
             } else {
-                core.data()
-                    .batch_write(&call, &collection, writes.filter_map(AnyWrite::plain).collect())
-                    .await?
+                core.data().batch_write(&call, &collection, writes).await?
             };
             Ok(reply
                 .items
@@ -338,20 +356,22 @@ pub(crate) fn ttl_text(ttl: Duration) -> String {
     format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn wire(item: Item) -> AnyWrite {
+fn wire(call: &Call, item: Item) -> Result<AnyWrite> {
     let Item { id, sort, action, if_match, if_absent, ttl } = item;
     let (if_match, ttl) = (if_match.map(|etag| etag.as_str().to_owned()), ttl.map(ttl_text));
-    AnyWrite::Plain(match action {
+    Ok(match action {
+        ItemAction::Add(counters) => {
+            let (request, mut write) = (counters.request(call)?, BatchAdd::default());
+            (write.id, write.sort, write.if_match, write.ttl) = (id, sort, if_match, ttl);
+            (write.add, write.at_least, write.at_most) = (request.add, request.at_least, request.at_most);
+            AnyWrite::Add(write)
+        }
         ItemAction::Restore { text, expires_ms } => {
             let record = Record::new(id, sort, text, expires_ms);
-            return AnyWrite::Restore { restore: BatchRestore::new(record, if_match, if_absent) };
+            AnyWrite::Restore(BatchRestore::new(record, if_match, if_absent))
         }
-        ItemAction::Put(document) => {
-            http_api::BatchWrite::Put(BatchPut { id, sort, document, if_match, if_absent, ttl })
-        }
-        ItemAction::Patch(merge) => {
-            http_api::BatchWrite::Patch(BatchPatch { id, sort, merge, if_match, ttl })
-        }
-        ItemAction::Delete => http_api::BatchWrite::Delete(BatchDelete { id, sort, if_match }),
+        ItemAction::Put(document) => AnyWrite::Put(BatchPut { id, sort, document, if_match, if_absent, ttl }),
+        ItemAction::Patch(merge) => AnyWrite::Patch(BatchPatch { id, sort, merge, if_match, ttl }),
+        ItemAction::Delete => AnyWrite::Delete(BatchDelete { id, sort, if_match }),
     })
 }

@@ -11,6 +11,7 @@ use crate::collection::{Collection, Sorted};
 use crate::document::Json;
 use crate::partition::Partition;
 use crate::session::SessionState;
+use crate::transaction::{DocumentKey, Snapshot, Transact};
 use crate::transport::rest::Rest;
 use crate::transport::{Call, Transport};
 
@@ -109,6 +110,27 @@ impl Client {
         Partition::new(self.core.clone(), id.into())
     }
 
+    /// Changes up to 100 documents atomically, in any collections and shards. Put the busiest document first.
+    ///
+    /// ```no_run
+    /// # async fn run(client: borough_client::Client) -> borough_client::Result<()> {
+    /// client
+    ///     .transact()
+    ///     .add(("users", "1"), "balance", -10).at_least(0)
+    ///     .add(("users", "2"), "balance", 10)
+    ///     .commit()
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn transact(&self) -> Transact<DocumentKey> {
+        Transact::new(self.core.clone(), None, DocumentKey::operation)
+    }
+
+    /// Reads up to 100 documents as they were at one moment.
+    pub fn snapshot<T>(&self, keys: impl IntoIterator<Item = impl Into<DocumentKey>>) -> Snapshot<T> {
+        Snapshot::new(self.core.clone(), keys.into_iter().map(Into::into).collect())
+    }
+
     /// A handle whose reads see at least what it has written and read before, from any replica.
     pub fn session(&self) -> Session {
         self.with_seen(None)
@@ -166,6 +188,16 @@ impl Session {
     /// Like [`Client::partition`].
     pub fn partition(&self, id: impl Into<String>) -> Partition {
         self.client.partition(id)
+    }
+
+    /// Like [`Client::transact`].
+    pub fn transact(&self) -> Transact<DocumentKey> {
+        self.client.transact()
+    }
+
+    /// Like [`Client::snapshot`].
+    pub fn snapshot<T>(&self, keys: impl IntoIterator<Item = impl Into<DocumentKey>>) -> Snapshot<T> {
+        self.client.snapshot(keys)
     }
 
     /// The session's position, for [`Client::resume`]. `None` before the first response.

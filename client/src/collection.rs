@@ -8,7 +8,9 @@ use serde::Serialize;
 
 use crate::batch::{BatchGet, BatchWrite};
 use crate::client::Core;
+use crate::counter::{Add, Counters};
 use crate::listing::Listing;
+use crate::query::Query;
 use crate::request::{Create, Delete, Get, Patch, Put};
 use crate::transport::{Key, ListQuery};
 
@@ -57,6 +59,11 @@ macro_rules! handle {
                 Listing::new(self.core.clone(), query)
             }
 
+            /// Finds or counts documents by indexed fields.
+            pub fn query(&self) -> Query<T> {
+                Query::new(self.core.clone(), self.name.clone(), None)
+            }
+
             /// Up to 100 writes in one request, each with a status of its own.
             pub fn batch_write(&self) -> BatchWrite<T> {
                 BatchWrite::new(self.core.clone(), self.name.clone())
@@ -100,6 +107,11 @@ impl<T> Collection<T> {
         Patch::new(self.core.clone(), self.key(id), merge)
     }
 
+    /// Atomically adds to a number in an existing document. A missing or null field counts as 0.
+    pub fn add(&self, id: impl Into<String>, field: &str, amount: impl Serialize) -> Add<T> {
+        Add::new(self.core.clone(), self.key(id), Counters::new(field, amount))
+    }
+
     /// Removes a document; returns whether it existed.
     pub fn delete(&self, id: impl Into<String>) -> Delete {
         Delete::new(self.core.clone(), self.key(id))
@@ -138,6 +150,22 @@ impl<T> Sorted<T> {
         merge: &P,
     ) -> Patch<T> {
         Patch::new(self.core.clone(), self.key(id, sort), merge)
+    }
+
+    /// Like [`Collection::add`].
+    pub fn add(
+        &self,
+        id: impl Into<String>,
+        sort: impl Into<String>,
+        field: &str,
+        amount: impl Serialize,
+    ) -> Add<T> {
+        Add::new(self.core.clone(), self.key(id, sort), Counters::new(field, amount))
+    }
+
+    /// Finds items of one partition through an index with partition scope.
+    pub fn query_partition(&self, id: impl Into<String>) -> Query<T> {
+        Query::new(self.core.clone(), self.name.clone(), Some(id.into()))
     }
 
     /// Removes an item; returns whether it existed.

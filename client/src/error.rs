@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::problem::{FullProblem, ProblemKind};
 
 use crate::document::Etag;
 
@@ -33,6 +34,8 @@ pub struct Refusal {
     pub retry_after: Option<Duration>,
     /// The document's current version, if the response included it.
     pub current: Option<Etag>,
+    /// The name of the index involved, if any.
+    pub index: Option<String>,
 }
 
 impl fmt::Display for Refusal {
@@ -148,6 +151,14 @@ pub enum Error {
     /// The status says nothing about the data, and the message names the address.
     #[error("{0}")]
     NotBorough(Box<Refusal>),
+    /// Another document has this value in a unique index.
+    #[error("{refusal}")]
+    #[non_exhaustive]
+    Taken { index: String, field: String, refusal: Box<Refusal> },
+    /// An `add` would take the field past its bound.
+    #[error("{refusal}")]
+    #[non_exhaustive]
+    OutOfBounds { field: String, refusal: Box<Refusal> },
 }
 
 /// Whether the problem has one of Borough's types, including those of newer versions.
@@ -159,7 +170,7 @@ impl Error {
     /// The error that a refusal is.
     pub(crate) fn from_refusal(refusal: Refusal) -> Self {
         let refusal = Box::new(refusal);
-        let Some(kind) = refusal.problem.problem_type() else { return Self::from_status(refusal) };
+        let Some(kind) = refusal.problem.problem_type() else { return Self::from_kind(refusal) };
         use ProblemType as Kind;
         match kind {
             Kind::DocumentNotFound | Kind::NotFound => Self::NotFound(refusal),
@@ -188,6 +199,18 @@ impl Error {
                 Self::Unavailable { retry_after: refusal.retry_after, refusal }
             }
             Kind::Internal | Kind::DeadlineExceeded => Self::Unknown(refusal),
+        }
+    }
+
+    /// For the problem types that [`ProblemType`] does not list.
+    fn from_kind(refusal: Box<Refusal>) -> Self {
+        let field = refusal.problem.field.clone().unwrap_or_default();
+        match ProblemKind::of(&refusal.problem) {
+            Some(ProblemKind::UNIQUE_VIOLATION) => {
+                Self::Taken { index: refusal.index.clone().unwrap_or_default(), field, refusal }
+            }
+            Some(ProblemKind::OUT_OF_BOUNDS) => Self::OutOfBounds { field, refusal },
+            _ => Self::from_status(refusal),
         }
     }
 
@@ -251,6 +274,8 @@ impl Error {
             | Self::PreconditionFailed { .. }
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
+            | Self::Taken { .. }
+            | Self::OutOfBounds { .. }
             | Self::Invalid(_)
             | Self::IdempotencyKeyReused(_)
             | Self::Unauthorized(_)
@@ -279,6 +304,8 @@ impl Error {
             | Self::PreconditionFailed { refusal, .. }
             | Self::AlreadyExists { refusal, .. }
             | Self::Conflict(refusal)
+            | Self::Taken { refusal, .. }
+            | Self::OutOfBounds { refusal, .. }
             | Self::Invalid(refusal)
             | Self::IdempotencyKeyReused(refusal)
             | Self::Unauthorized(refusal)
@@ -336,6 +363,8 @@ impl Error {
             | Self::PreconditionFailed { .. }
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
+            | Self::Taken { .. }
+            | Self::OutOfBounds { .. }
             | Self::Invalid(_)
             | Self::IdempotencyKeyReused(_)
             | Self::Unknown(_)
@@ -361,11 +390,13 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 
 impl Refusal {
     /// A refusal without an answer's headers; one that a retry helps says when to try again.
-    pub(crate) fn new(operation: &str, problem: Problem) -> Self {
+    pub(crate) fn new(operation: &str, problem: impl Into<FullProblem>) -> Self {
+        let FullProblem { base: problem, index, .. } = problem.into();
         let retry_after = matches!(problem.status, 429 | 503).then_some(RETRY_AFTER_DEFAULT);
         Self {
             operation: operation.to_owned(),
-            problem,
+            problem: *problem,
+            index,
             request_id: None,
             idempotency_key: None,
             retry_after,

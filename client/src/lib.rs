@@ -25,6 +25,7 @@
 //!
 //! # Features
 //!
+//! - **Queries and counts** ([`Query`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
 //! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
 //! - **Safe retries.** Every attempt of a write carries the same idempotency key, so it applies at most once.
 //! - **Write outcomes.** [`Error::outcome`] is applied, not applied or unknown. To resolve an unknown
@@ -41,28 +42,36 @@ mod batch;
 mod builder;
 mod client;
 mod collection;
+mod counter;
 mod document;
 mod error;
+mod indexes;
 mod listing;
 mod partition;
+mod query;
 mod request;
 mod session;
 mod tls;
+mod transaction;
 mod transport;
 
 pub use admin::Admin;
 pub use batch::{BatchGet, BatchWrite, ItemKey};
 pub use borough_proto::error::{Outcome, Problem, ProblemType};
 pub use borough_proto::http_api;
+pub use borough_proto::problem::ProblemKind;
 pub use borough_proto::session::BadToken;
 pub use builder::{BuildError, ClientBuilder};
 pub use client::{Client, Session};
 pub use collection::{Collection, Sorted};
+pub use counter::Add;
 pub use document::{Doc, Etag, Json, Written};
 pub use error::{Cause, Error, Refusal, Result};
 pub use listing::{Keyed, Listing, Page};
-pub use partition::{Partition, Target, Transact};
+pub use partition::{Partition, Target};
+pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
+pub use transaction::{DocumentKey, Snapshot, Transact};
 // For `borough bench`, which opens its own connections. Not part of the stable API.
 #[doc(hidden)]
 pub use tls::tls_config;

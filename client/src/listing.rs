@@ -75,6 +75,10 @@ impl<T> Listing<T> {
             Some(id) => format!("list {}/{id}", query.collection),
         };
         let call = core.read(operation);
+        Self::with_call(core, call, query)
+    }
+
+    pub(crate) fn with_call(core: Core, call: Call, query: ListQuery) -> Self {
         let (ready, fetching, ended) = (VecDeque::new(), None, false);
         Self { core, call, query, ready, fetching, ended, kind: PhantomData }
     }

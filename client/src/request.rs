@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Core;
-use crate::document::{Doc, Etag, Written};
+use crate::document::{Doc, Etag, RawDoc, Written};
 use crate::error::{Error, Result};
 use crate::transport::{Action, Call, Condition, Key, RawWritten, WriteRule};
 
@@ -58,7 +58,7 @@ macro_rules! write_options {
 /// Preconditions of a write to one document.
 macro_rules! conditions {
     () => {
-        /// Writes only when the document is at this version (compare-and-set), else [`Error::PreconditionFailed`].
+        /// Writes only when the document is at this version (compare-and-set), else [`Error::PreconditionFailed`](crate::Error::PreconditionFailed).
         pub fn if_match(mut self, etag: impl Into<Etag>) -> Self {
             self.rule.condition = Condition::Match(etag.into());
             self
@@ -84,7 +84,7 @@ macro_rules! ttl {
     };
 }
 
-pub(crate) use {call_options, read_options, write_options};
+pub(crate) use {call_options, conditions, read_options, ttl, write_options};
 
 /// Reads a document; `None` when there is none.
 #[derive(Debug, Clone)]
@@ -248,17 +248,21 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Patch<T> {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { core, call, key, merge, rule, .. } = self;
-        Box::pin(async move {
-            let written = core.data().write(&call, &key, &Action::Patch(merge?), &rule).await?;
-            let raw = crate::document::RawDoc {
-                json: written.document.unwrap_or_default(),
-                etag: written.etag,
-                expires: written.expires,
-                cache_hit: None,
-            };
-            raw.typed(&call.operation, key.id, key.sort, Outcome::Applied)
-        })
+        Box::pin(async move { update(&core, &call, key, &Action::Patch(merge?), &rule).await })
     }
+}
+
+/// Sends a write that returns the updated document.
+pub(crate) async fn update<T: DeserializeOwned>(
+    core: &Core,
+    call: &Call,
+    key: Key,
+    action: &Action,
+    rule: &WriteRule,
+) -> Result<Doc<T>> {
+    let RawWritten { document, etag, expires, .. } = core.data().write(call, &key, action, rule).await?;
+    let raw = RawDoc { json: document.unwrap_or_default(), etag, expires, cache_hit: None };
+    raw.typed(&call.operation, key.id, key.sort, Outcome::Applied)
 }
 
 /// Removes a document; returns whether it existed.
@@ -303,7 +307,7 @@ fn receipt(raw: RawWritten, key: Key) -> Written {
 }
 
 /// `get users/1`, for errors and logs.
-fn named(verb: &str, key: &Key) -> String {
+pub(crate) fn named(verb: &str, key: &Key) -> String {
     let Key { collection, id, sort } = key;
     match sort {
         None => format!("{verb} {collection}/{id}"),

@@ -3,16 +3,18 @@
 
 #[cfg(feature = "direct")]
 pub(crate) mod direct;
+mod items;
 pub(crate) mod rest;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{self, BatchKey, BatchReply, BatchWrite, TransactOp};
+use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp};
 use borough_proto::limits;
 use bytes::Bytes;
 
+pub(crate) use self::items::{AnyWrite, BatchItem, BatchReply};
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Result};
 use crate::session::SessionState;
@@ -78,6 +80,7 @@ pub(crate) fn check_collection(operation: &str, name: &str) -> Result<()> {
 pub(crate) enum Action {
     Put(Bytes),
     Patch(Bytes),
+    Add(AddRequest),
     Delete,
 }
 
@@ -128,6 +131,9 @@ pub(crate) struct ListQuery {
     pub keys: bool,
     /// Each as an [`http_api::Record`].
     pub full: bool,
+    /// With either of these, an index serves the listing.
+    pub filter: Option<String>,
+    pub order_by: Option<String>,
 }
 
 /// One of the two ways to the cluster.
@@ -188,6 +194,15 @@ impl Transport {
         either!(self.list(call, query))
     }
 
+    pub async fn count(&self, call: &Call, query: &ListQuery) -> Result<u64> {
+        check_collection(&call.operation, &query.collection)?;
+        if query.partition.is_some() {
+            let detail = "counts span the collection; to count in a partition, filter on an index that starts with \"id\"";
+            return Err(Error::refused(&call.operation, ProblemType::BadParameter, detail));
+        }
+        either!(self.count(call, &query.collection, query.filter.as_deref().unwrap_or_default()))
+    }
+
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
         check_items(call, keys.len())?;
@@ -200,7 +215,7 @@ impl Transport {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<BatchWrite>,
+        writes: Vec<AnyWrite>,
     ) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
         check_items(call, writes.len())?;
@@ -209,11 +224,18 @@ impl Transport {
         check_reply(call, asked, reply)
     }
 
-    pub async fn transact(&self, call: &Call, id: &str, ops: Vec<TransactOp>) -> Result<BatchReply> {
-        check_id(&call.operation, id)?;
+    pub async fn transact(
+        &self,
+        call: &Call,
+        partition: Option<&str>,
+        ops: Vec<TransactionOp>,
+    ) -> Result<BatchReply> {
+        if let Some(id) = partition {
+            check_id(&call.operation, id)?;
+        }
         check_items(call, ops.len())?;
         let asked = ops.len();
-        let reply = either!(self.transact(call, id, ops))?;
+        let reply = either!(self.transact(call, partition, ops))?;
         check_reply(call, asked, reply)
     }
 }

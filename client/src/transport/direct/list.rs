@@ -70,6 +70,9 @@ impl Direct {
         if query.partition.is_none() && (query.start.is_some() || query.end.is_some() || query.reverse) {
             return bad(ProblemType::BadParameter, "a range or direction needs a partition".to_owned());
         }
+        if query.filter.is_some() || query.order_by.is_some() {
+            return Box::pin(self.query(call, query, limit)).await;
+        }
         let cursor = match &query.page_token {
             None => Cursor::From(0),
             Some(token) => match Cursor::decode(token) {
@@ -153,7 +156,7 @@ impl Way<'_> {
         }
     }
 
-    fn item(&self, document: wire::Document, query: &ListQuery) -> Result<Json> {
+    pub(super) fn item(&self, document: wire::Document, query: &ListQuery) -> Result<Json> {
         if query.full {
             return serde_json::value::to_raw_value(&Record::from(document)).map_err(|_| self.misanswered());
         }

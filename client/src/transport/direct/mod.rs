@@ -6,6 +6,8 @@
 mod batch;
 mod list;
 mod ops;
+mod query;
+mod transact;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -14,9 +16,10 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::pool::PoolSettings;
-use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder, Why};
+use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
 use borough_proto::idempotency::{CLAIM, position_of};
-use borough_proto::{ClusterMap, ShardId, wire};
+use borough_proto::problem::FullProblem;
+use borough_proto::{ClusterMap, ShardId, add, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -26,6 +29,7 @@ use super::{Action, Call, Condition, Key, RawWritten, WriteRule};
 use crate::builder::BuildError;
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Result};
+use crate::request::encode;
 
 /// How long a call waits for the map to name a collection that was perhaps made just now.
 const NEW_COLLECTION: Duration = Duration::from_secs(1);
@@ -157,7 +161,13 @@ impl Way<'_> {
         let collection = self.collection(&key.collection, key.sort.is_some()).await?;
         let op = ops::op(&collection, &key.id, key.sort.as_deref(), action, rule)
             .map_err(|refused| refused.of(self.call))?;
+        let added = add::fields(&op);
+        let encoded;
         let (method, body) = match action {
+            Action::Add(request) => {
+                encoded = encode(&self.call.operation, request)?;
+                ("ADD", &*encoded)
+            }
             Action::Put(body) => ("PUT", &**body),
             Action::Patch(body) => ("PATCH", &**body),
             Action::Delete => ("DELETE", &[][..]),
@@ -166,16 +176,28 @@ impl Way<'_> {
         let unit = wire::Unit { ops: vec![op], idempotency, ..Default::default() };
         let reply = self.write_one(&key.id, unit).await?;
         let reply = reply.ops.into_iter().next().ok_or_else(|| self.misanswered())?;
-        ops::written(reply, &key.id, key.sort.as_deref()).map_err(|refused| refused.of(self.call))
+        self.written(reply, &key.id, key.sort.as_deref(), &added).map_err(|refused| refused.of(self.call))
+    }
+
+    /// [`ops::written`] for a write that an index, a counter's bound or a lock may have refused.
+    fn written(
+        &self,
+        reply: wire::OpReply,
+        id: &str,
+        sort: Option<&str>,
+        added: &[wire::AddField],
+    ) -> Result<RawWritten, ops::Refused> {
+        if !reply.succeeded()
+            && let Some(problem) = FullProblem::of_reply(&reply, &self.forwarder.watch().map(), added)
+        {
+            return Err(problem.into());
+        }
+        ops::written(reply, id, sort)
     }
 
     /// Claims the caller's key for a request whose body decides the shards; the note of the first claim.
     async fn claim(&mut self, collection: &str, key: wire::Idempotency) -> Result<Option<Bytes>> {
-        let info = match self.map.collection(collection) {
-            Some(info) => Arc::clone(info),
-            // Perhaps made just now; whether it is sorted is for the write to say.
-            None => self.collection(collection, false).await?,
-        };
+        let info = self.any_collection(collection).await?;
         let shard = self.shard(&key.key)?;
         let claimed = self.forwarder.claim(shard, info.id, key, self.until).await;
         let wire::UnitReply { ops, note, .. } = self.seen(claimed)?.body;
@@ -187,7 +209,7 @@ impl Way<'_> {
 
     /// The collection of that name. One that the map does not know may be new: the map is asked for once more, and
     /// waited for, since the next news may be of something else.
-    async fn collection(&mut self, name: &str, sorted: bool) -> Result<Arc<wire::CollectionInfo>> {
+    async fn any_collection(&mut self, name: &str) -> Result<Arc<wire::CollectionInfo>> {
         if self.map.collection(name).is_none() {
             let watch = self.forwarder.watch();
             watch.refresh();
@@ -201,6 +223,13 @@ impl Way<'_> {
             let detail = format!("there is no collection {name:?}");
             return Err(Error::refused(operation, ProblemType::CollectionNotFound, detail));
         };
+        Ok(Arc::clone(info))
+    }
+
+    /// The collection, which must be sorted exactly if the call has a sort key.
+    async fn collection(&mut self, name: &str, sorted: bool) -> Result<Arc<wire::CollectionInfo>> {
+        let info = self.any_collection(name).await?;
+        let operation = &self.call.operation;
         if info.sort_key != sorted {
             let detail = if info.sort_key { "is sorted and needs a sort key" } else { "is not sorted" };
             return Err(Error::refused(
@@ -209,7 +238,7 @@ impl Way<'_> {
                 format!("the collection {name:?} {detail}"),
             ));
         }
-        Ok(Arc::clone(info))
+        Ok(info)
     }
 
     fn shard(&self, id: &str) -> Result<ShardId> {
@@ -254,7 +283,13 @@ impl Way<'_> {
     }
 
     async fn write(&self, shard: ShardId, units: Vec<wire::Unit>) -> Result<Answer<wire::CommandReply>> {
-        self.seen(self.forwarder.write(shard, units, self.until).await)
+        let answer = self.seen(self.forwarder.write(shard, units, self.until).await)?;
+        if let Some(session) = &self.call.session {
+            for participant in answer.body.units.iter().flat_map(|unit| &unit.participants) {
+                session.observe(ShardId(participant.shard), participant.entry);
+            }
+        }
+        Ok(answer)
     }
 
     async fn write_one(&self, id: &str, unit: wire::Unit) -> Result<wire::UnitReply> {
@@ -272,18 +307,7 @@ impl Way<'_> {
     }
 
     fn failed(&self, error: ForwardError) -> Error {
-        use ProblemType as Kind;
-        let kind = match error.why {
-            Why::Internal => Kind::Internal,
-            // 503 promises that nothing was applied; after an attempt that may have been, it is 504.
-            _ if error.outcome == Outcome::Unknown => Kind::DeadlineExceeded,
-            Why::Unavailable | Why::OutdatedNode | Why::Contended => Kind::Unavailable,
-            Why::Overloaded | Why::DiskFull => Kind::Overloaded,
-            Why::DeadlineExceeded | Why::Forgotten => Kind::DeadlineExceeded,
-            Why::UnknownCollection => Kind::CollectionNotFound,
-            Why::Invalid => Kind::BadRequest,
-        };
-        let refused = ops::Refused::new(kind, error.detail).with_outcome(error.outcome);
+        let refused = ops::Refused::new(error.kind(), error.detail).with_outcome(error.outcome);
         let mut refused = refused.refusal(self.call);
         refused.retry_after = error.retry_after.or(refused.retry_after);
         Error::from_refusal(refused)

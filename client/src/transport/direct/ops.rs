@@ -3,9 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use borough_proto::document::{self, DocumentError, KeyField};
-use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::key::hash_id;
-use borough_proto::{limits, wire};
+use borough_proto::problem::{FullProblem, ProblemKind};
+use borough_proto::{add, limits, wire};
 
 use super::tag;
 use crate::document::{Etag, RawDoc};
@@ -15,14 +16,14 @@ use crate::transport::{Action, Call, Condition, RawWritten, WriteRule};
 /// A refusal that does not know its call yet.
 #[derive(Debug, Clone)]
 pub(super) struct Refused {
-    pub problem: Box<Problem>,
+    pub problem: FullProblem,
     /// The standing document's version.
     pub current: Option<Etag>,
 }
 
 impl Refused {
-    pub fn new(kind: ProblemType, detail: impl Into<String>) -> Self {
-        Self { problem: Box::new(Problem::new(kind, detail)), current: None }
+    pub fn new(kind: impl Into<ProblemKind>, detail: impl Into<String>) -> Self {
+        FullProblem::new(kind, detail).into()
     }
 
     pub fn with_outcome(mut self, outcome: Outcome) -> Self {
@@ -34,12 +35,18 @@ impl Refused {
         Refusal {
             current: self.current,
             idempotency_key: call.idempotency_key.clone(),
-            ..Refusal::new(&call.operation, *self.problem)
+            ..Refusal::new(&call.operation, self.problem)
         }
     }
 
     pub fn of(self, call: &Call) -> Error {
         Error::from_refusal(self.refusal(call))
+    }
+}
+
+impl From<FullProblem> for Refused {
+    fn from(problem: FullProblem) -> Self {
+        Self { problem, current: None }
     }
 }
 
@@ -75,6 +82,10 @@ pub(super) fn op(
         Action::Patch(merge) => {
             document::inspect(merge)?;
             (Wire::Merge(wire::Merge { patch: merge.clone() }), None)
+        }
+        Action::Add(request) => {
+            let invalid = |invalid| FullProblem::invalid(ProblemType::BadRequest, invalid);
+            (Wire::Add(add::from_request(request).map_err(invalid)?), None)
         }
         Action::Delete => (Wire::Delete(wire::Delete {}), None),
     };

@@ -67,6 +67,8 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::PreconditionFailed { .. }
         | Error::AlreadyExists { .. }
         | Error::Conflict(_)
+        | Error::Taken { .. }
+        | Error::OutOfBounds { .. }
         | Error::Invalid(_)
         | Error::IdempotencyKeyReused(_)
         | Error::Unauthorized(_)

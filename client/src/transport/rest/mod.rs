@@ -7,14 +7,12 @@ mod exchange;
 mod records;
 mod reply;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{
-    BatchGetRequest, BatchKey, BatchReply, BatchWrite, BatchWriteRequest, Page, TransactOp, TransactRequest,
-    format_ttl, headers,
-};
+use borough_proto::http_api::{BatchGetRequest, BatchKey, Count, Page, TransactionOp, format_ttl, headers};
 use bytes::Bytes;
 use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
@@ -25,9 +23,8 @@ use serde::de::DeserializeOwned;
 pub(crate) use connection::{Answer, Pool};
 pub(crate) use endpoints::{Endpoint, Endpoints};
 pub(crate) use exchange::Rest;
-pub(crate) use records::AnyWrite;
 
-use super::{Action, Call, Condition, Key, ListQuery, RawWritten, WriteRule};
+use super::{Action, AnyWrite, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule};
 use crate::document::{Etag, RawDoc, parse_time};
 use crate::error::{Error, Result};
 
@@ -41,7 +38,7 @@ fn encoded(text: &str) -> impl std::fmt::Display + '_ {
 }
 
 /// One path segment. `.` and `..` are refused: every URL parser takes them, encoded or not, for steps of the path.
-fn segment(operation: &str, text: &str) -> Result<String> {
+pub(crate) fn segment(operation: &str, text: &str) -> Result<String> {
     if text == "." || text == ".." {
         let detail = format!("{text:?} cannot be a URL path segment; use batch_get or batch_write");
         return Err(Error::refused(operation, ProblemType::BadId, detail));
@@ -92,10 +89,14 @@ impl Rest {
         action: &Action,
         rule: &WriteRule,
     ) -> Result<RawWritten> {
-        let target = format!("{}{}", target(&call.operation, key)?, ttl_query(rule.ttl));
+        let verb = if matches!(action, Action::Add(_)) { ":add" } else { "" };
+        let target = format!("{}{verb}{}", target(&call.operation, key)?, ttl_query(rule.ttl));
         let mut out = match action {
             Action::Put(document) => Outgoing::write(Method::PUT, target).body(JSON, document.clone()),
             Action::Patch(merge) => Outgoing::write(Method::PATCH, target).body(MERGE_PATCH, merge.clone()),
+            Action::Add(request) => {
+                Outgoing::write(Method::POST, target).json(body(&call.operation, request)?)
+            }
             Action::Delete => Outgoing::write(Method::DELETE, target),
         };
         match &rule.condition {
@@ -108,10 +109,10 @@ impl Rest {
         let etag = match action {
             // What was deleted has no version any more; the answer may say which one it was.
             Action::Delete => answer.header("etag").map_or_else(|| Etag::from_version(0), Etag::from),
-            Action::Put(_) | Action::Patch(_) => etag_of(call, &answer, Outcome::Applied)?,
+            Action::Put(_) | Action::Patch(_) | Action::Add(_) => etag_of(call, &answer, Outcome::Applied)?,
         };
         let (created, expires) = (answer.status == 201, expires_of(&answer));
-        let document = matches!(action, Action::Patch(_)).then_some(answer.body);
+        let document = matches!(action, Action::Patch(_) | Action::Add(_)).then_some(answer.body);
         Ok(RawWritten { id: None, created, etag, expires, document })
     }
 
@@ -136,7 +137,13 @@ impl Rest {
         if let Some(id) = &query.partition {
             target = format!("{target}/{}", segment(&call.operation, id)?);
         }
-        let texts = [("start", &query.start), ("end", &query.end), ("pageToken", &query.page_token)];
+        let texts = [
+            ("start", &query.start),
+            ("end", &query.end),
+            ("pageToken", &query.page_token),
+            ("filter", &query.filter),
+            ("orderBy", &query.order_by),
+        ];
         let mut parameters: Vec<String> = texts
             .into_iter()
             .filter_map(|(name, value)| value.as_deref().map(|value| format!("{name}={}", encoded(value))))
@@ -163,18 +170,35 @@ impl Rest {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<BatchWrite>,
+        writes: Vec<AnyWrite>,
     ) -> Result<BatchReply> {
-        let body = body(&call.operation, &BatchWriteRequest { writes })?;
+        let body = body(&call.operation, &BTreeMap::from([("writes", writes)]))?;
         let out = Outgoing::write(Method::POST, format!("/v1/{collection}:batchWrite")).body(JSON, body);
         decoded(call, &self.exchange(call, &out).await?, Outcome::Unknown)
     }
 
-    pub async fn transact(&self, call: &Call, id: &str, ops: Vec<TransactOp>) -> Result<BatchReply> {
-        let target = format!("/v1/partitions/{}:transact", segment(&call.operation, id)?);
-        let out = Outgoing::write(Method::POST, target)
-            .body(JSON, body(&call.operation, &TransactRequest { ops })?);
-        decoded(call, &self.exchange(call, &out).await?, Outcome::Applied)
+    pub async fn transact(
+        &self,
+        call: &Call,
+        partition: Option<&str>,
+        ops: Vec<TransactionOp>,
+    ) -> Result<BatchReply> {
+        let target = match partition {
+            Some(id) => format!("/v1/partitions/{}:transact", segment(&call.operation, id)?),
+            None => "/v1:transact".to_owned(),
+        };
+        let (out, outcome) = if ops.iter().all(|op| op.get) {
+            (Outgoing::read(Method::POST, target), Outcome::NotApplied)
+        } else {
+            (Outgoing::write(Method::POST, target), Outcome::Applied)
+        };
+        let out = out.json(body(&call.operation, &BTreeMap::from([("ops", ops)]))?);
+        decoded(call, &self.exchange(call, &out).await?, outcome)
+    }
+
+    pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
+        let out = read(call, Method::GET, format!("/v1/{collection}:count?filter={}", encoded(filter)));
+        Ok(decoded::<Count>(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?.count)
     }
 }
 

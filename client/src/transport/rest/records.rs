@@ -1,35 +1,19 @@
 //! Batch requests that carry records. Only routers serve them.
 
-use borough_proto::error::{Outcome, Problem};
-use borough_proto::http_api::{BatchGetRequest, BatchKey, BatchReply, BatchRestore, BatchWrite, Record};
-use serde::{Deserialize, Serialize};
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{BatchGetRequest, BatchKey, Record};
+use borough_proto::problem::FullProblem;
+use serde::Deserialize;
 
-use super::{Method, Outgoing, Rest, body, decoded, read};
+use super::{Method, Rest, body, decoded, read};
 use crate::error::{Error, Result};
-use crate::transport::{Call, check_collection, check_items, check_reply};
-
-/// Any write of a batch. [`BatchWrite`] is public and exhaustive, so it cannot gain a variant.
-#[derive(Serialize)]
-#[serde(untagged)]
-pub(crate) enum AnyWrite {
-    Plain(BatchWrite),
-    Restore { restore: BatchRestore },
-}
-
-impl AnyWrite {
-    pub fn plain(self) -> Option<BatchWrite> {
-        match self {
-            Self::Plain(write) => Some(write),
-            Self::Restore { .. } => None,
-        }
-    }
-}
+use crate::transport::{AnyWrite, BatchReply, Call, check_collection, check_items, check_reply};
 
 #[derive(Deserialize)]
 pub(crate) struct RecordItem {
     pub status: u16,
     pub record: Option<Record>,
-    pub problem: Option<Box<Problem>>,
+    pub problem: Option<FullProblem>,
 }
 
 impl Rest {
@@ -62,15 +46,9 @@ impl Rest {
         collection: &str,
         writes: Vec<AnyWrite>,
     ) -> Result<BatchReply> {
-        #[derive(Serialize)]
-        struct Request {
-            writes: Vec<AnyWrite>,
-        }
         let count = writes.len();
         check_collection(&call.operation, collection)?;
         check_items(call, count)?;
-        let body = body(&call.operation, &Request { writes })?;
-        let out = Outgoing::write(Method::POST, format!("/v1/{collection}:batchWrite")).json(body);
-        check_reply(call, count, decoded(call, &self.exchange(call, &out).await?, Outcome::Unknown)?)
+        check_reply(call, count, self.batch_write(call, collection, writes).await?)
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers;
+use borough_proto::problem::FullProblem;
 
 use super::Outgoing;
 use super::connection::Answer;
@@ -24,9 +25,10 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     if from_router && (200..300).contains(&answer.status) {
         return Ok(answer);
     }
-    let own = serde_json::from_slice(&answer.body).ok().filter(is_from_borough);
+    let own =
+        serde_json::from_slice(&answer.body).ok().filter(|problem: &FullProblem| is_from_borough(problem));
     let Some(mut problem) = own else {
-        let refusal = refusal(call, out, &answer, foreign_problem(endpoint, &answer));
+        let refusal = refusal(call, out, &answer, foreign_problem(endpoint, &answer).into());
         return Err(match answer.status {
             // These statuses would be taken as statements about the data.
             ..400 | 404 | 409 | 412 => Error::NotBorough(Box::new(refusal)),
@@ -36,7 +38,8 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     };
     let kind = problem.problem_type();
     let missing_data = matches!(kind, Some(ProblemType::DocumentNotFound | ProblemType::CollectionNotFound));
-    let missing_other = problem.status == 404 && !missing_data;
+    let missing_index = problem.field.as_deref() == Some("index");
+    let missing_other = problem.status == 404 && !missing_data && !missing_index;
     // A wrong prefix such as `/v1` can turn a request into a valid one for another collection.
     if missing_other || endpoint.has_prefix {
         problem.detail = format!("{} (router address: {})", problem.detail, endpoint.base);
@@ -51,7 +54,7 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     })
 }
 
-fn refusal(call: &Call, out: &Outgoing, answer: &Answer, mut problem: Problem) -> Refusal {
+fn refusal(call: &Call, out: &Outgoing, answer: &Answer, mut problem: FullProblem) -> Refusal {
     if !out.write {
         problem.outcome = Outcome::NotApplied;
     }

@@ -1,0 +1,83 @@
+//! Creating, listing and deleting indexes.
+
+use std::time::Duration;
+
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{Index, IndexDefinition, IndexList};
+use http::Method;
+
+use crate::admin::{Admin, collection_target};
+use crate::error::{Error, Result};
+use crate::request::encode;
+use crate::transport::rest::{Outgoing, segment};
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+impl Admin {
+    /// Creates an index unless it exists. It is built in the background by [`Index::operation`].
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the name has another definition, or a node is too old.
+    pub async fn put_index(
+        &self,
+        collection: &str,
+        name: &str,
+        definition: &IndexDefinition,
+    ) -> Result<Index> {
+        let (operation, target) = index_target("put", collection, name)?;
+        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, definition)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// An index and its state.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or when the request fails or times out.
+    pub async fn index(&self, collection: &str, name: &str) -> Result<Index> {
+        let (operation, target) = index_target("get", collection, name)?;
+        self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
+    }
+
+    /// Waits until the index serves queries. There is no overall timeout, and a build waits as long as documents
+    /// violate the index.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] when the build is cancelled.
+    pub async fn wait_for_index(&self, collection: &str, name: &str) -> Result<()> {
+        while !self.index(collection, name).await?.is_ready() {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// The indexes of a collection, oldest first.
+    ///
+    /// # Errors
+    /// When the request fails or times out.
+    pub async fn indexes(&self, collection: &str) -> Result<Vec<Index>> {
+        let operation = format!("list indexes of {collection}");
+        let out = Outgoing::read(Method::GET, collection_target(&operation, collection)? + "/indexes");
+        Ok(self.typed::<IndexList>(operation, out, Outcome::NotApplied).await?.items)
+    }
+
+    /// Deletes an index. Returns whether it existed.
+    ///
+    /// # Errors
+    /// When the request fails or times out.
+    pub async fn delete_index(&self, collection: &str, name: &str) -> Result<bool> {
+        let (operation, target) = index_target("delete", collection, name)?;
+        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The call's name for errors, and its path.
+fn index_target(verb: &str, collection: &str, name: &str) -> Result<(String, String)> {
+    let operation = format!("{verb} index {name} of {collection}");
+    let target =
+        format!("{}/indexes/{}", collection_target(&operation, collection)?, segment(&operation, name)?);
+    Ok((operation, target))
+}

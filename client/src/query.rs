@@ -1,0 +1,168 @@
+//! Queries and counts over secondary indexes.
+
+use std::marker::PhantomData;
+use std::ops::{Bound, RangeBounds};
+
+use futures::stream::{self, BoxStream};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::client::Core;
+use crate::error::Result;
+use crate::listing::{Listing, Page};
+use crate::request::{call_options, read_options};
+use crate::transport::{Call, ListQuery};
+
+/// Documents that meet all conditions. One index must serve the query: equality on its first fields, then at most one
+/// range. Otherwise the call fails with [`Error::Invalid`](crate::Error::Invalid), which names the index to create.
+///
+/// ```no_run
+/// # async fn run(products: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {
+/// let page = products.query().equals("tenant", "acme").range("price", 10..20).descending().page().await?;
+/// let total = products.query().equals("tenant", "acme").count().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use = "nothing happens until it is read"]
+pub struct Query<T> {
+    core: Core,
+    call: Call,
+    list: ListQuery,
+    /// The field of the range, or else of the first equality. It is the default order.
+    natural_order: Option<String>,
+    order: Vec<String>,
+    descending: bool,
+    kind: PhantomData<fn() -> T>,
+}
+
+impl<T> Query<T> {
+    pub(crate) fn new(core: Core, collection: String, partition: Option<String>) -> Self {
+        let call = core.read(format!("query {collection}"));
+        let list = ListQuery { collection, partition, ..Default::default() };
+        Self {
+            core,
+            call,
+            list,
+            natural_order: None,
+            order: Vec::new(),
+            descending: false,
+            kind: PhantomData,
+        }
+    }
+
+    call_options!();
+    read_options!();
+
+    /// The field has this value.
+    pub fn equals(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.natural_order.get_or_insert_with(|| field.to_owned());
+        self.compare(field, "=", value.into())
+    }
+
+    /// The field lies in this range. Null and missing fields lie in none.
+    pub fn range<V: Clone + Into<Value>>(mut self, field: &str, range: impl RangeBounds<V>) -> Self {
+        self.natural_order = Some(field.to_owned());
+        for (bound, inclusive, exclusive) in
+            [(range.start_bound(), ">=", ">"), (range.end_bound(), "<=", "<")]
+        {
+            self = match bound.cloned() {
+                Bound::Included(value) => self.compare(field, inclusive, value.into()),
+                Bound::Excluded(value) => self.compare(field, exclusive, value.into()),
+                Bound::Unbounded => self,
+            };
+        }
+        self
+    }
+
+    fn compare(self, field: &str, operator: &str, value: Value) -> Self {
+        self.filter(&format!("{}{operator}{value}", Value::from(field)))
+    }
+
+    /// Adds conditions in the syntax of the `filter` parameter. For untrusted values, use [`Self::equals`] and
+    /// [`Self::range`], which escape them.
+    pub fn filter(mut self, filter: &str) -> Self {
+        if !filter.trim().is_empty() {
+            let earlier = self.list.filter.map(|earlier| earlier + " AND ").unwrap_or_default();
+            self.list.filter = Some(earlier + filter);
+        }
+        self
+    }
+
+    /// Sorts by this field, after those given before.
+    pub fn order_by(mut self, field: &str) -> Self {
+        self.order.push(field.to_owned());
+        self
+    }
+
+    /// Reverses the order given by [`Self::order_by`], [`Self::range`] or [`Self::equals`].
+    pub fn descending(mut self) -> Self {
+        self.descending = true;
+        self
+    }
+
+    /// Documents per page: 100 by default, at most 1000.
+    pub fn page_size(mut self, items: u32) -> Self {
+        self.list.page_size = Some(items);
+        self
+    }
+
+    /// Continues from [`Page::next`] of the same query.
+    pub fn page_token(mut self, token: impl Into<String>) -> Self {
+        self.list.page_token = Some(token.into());
+        self
+    }
+
+    /// All matches. Pages are fetched as the stream is read.
+    pub fn stream(self) -> Listing<T> {
+        let (core, call, list) = self.finish();
+        Listing::with_call(core, call, list)
+    }
+
+    /// The exact number of matches in the collection. Without conditions it needs no index.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn count(self) -> Result<u64> {
+        self.core.data().count(&self.call, &self.list).await
+    }
+
+    fn finish(mut self) -> (Core, Call, ListQuery) {
+        if self.descending && self.order.is_empty() {
+            self.order.push(self.natural_order.unwrap_or_default());
+        }
+        let direction = if self.descending { " desc" } else { "" };
+        let keys: Vec<_> =
+            self.order.into_iter().map(|field| format!("{}{direction}", Value::from(field))).collect();
+        self.list.order_by = (!keys.is_empty()).then(|| keys.join(","));
+        (self.core, self.call, self.list)
+    }
+}
+
+impl<T: DeserializeOwned + Send + 'static> Query<T> {
+    /// The first match, if any.
+    ///
+    /// # Errors
+    /// Those of [`Listing::page`].
+    pub async fn first(self) -> Result<Option<T>> {
+        Ok(self.page_size(1).page().await?.items.pop())
+    }
+
+    /// One page.
+    ///
+    /// # Errors
+    /// Those of [`Listing::page`].
+    pub async fn page(self) -> Result<Page<T>> {
+        self.stream().page().await
+    }
+
+    /// All pages. An error ends the stream.
+    pub fn pages(self) -> BoxStream<'static, Result<Page<T>>> {
+        Box::pin(stream::try_unfold(Some(self.finish()), |state| async move {
+            let Some((core, call, list)) = state else { return Ok(None) };
+            let page = Listing::<T>::with_call(core.clone(), call.clone(), list.clone()).page().await?;
+            let next =
+                page.next.clone().map(|token| (core, call, ListQuery { page_token: Some(token), ..list }));
+            Ok(Some((page, next)))
+        }))
+    }
+}
