@@ -87,6 +87,7 @@ async fn serve(
 ) -> Result<()> {
     wait_ready(cluster, description).await?;
     print(&ready_message(cluster.router.port.number()))?;
+    say(&format!("borough dev: web console at {}/console", cluster.router_url()));
     let mut supervisors = BTreeMap::new();
     loop {
         for server in cluster.servers() {

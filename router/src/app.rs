@@ -198,7 +198,7 @@ impl App {
         denied.into()
     }
 
-    fn ready(&self) -> Result<Response, Refusal> {
+    pub fn ready(&self) -> Result<Response, Refusal> {
         let refuse =
             |why: &str| Err(Refusal::new(ProblemType::Unavailable, why).retry_after(Duration::from_secs(1)));
         if self.draining.load(Ordering::Relaxed) {

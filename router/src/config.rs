@@ -26,6 +26,9 @@ pub struct Config {
     /// gRPC addresses of nodes, `host:port`. One that answers is enough: it names the others.
     #[garde(custom(node_count), inner(custom(addr)))]
     pub nodes: Vec<String>,
+    /// Serve the web console at `/console`.
+    #[garde(skip)]
+    pub console: bool,
     /// The machine's IP address that connections to nodes are made from, where it has several; the system's choice when empty.
     #[garde(skip)]
     pub outbound_address: String,
@@ -146,6 +149,7 @@ impl Default for Config {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             nodes: Vec::new(),
+            console: true,
             outbound_address: String::new(),
             threads: 0,
             batch_scheduling: true,

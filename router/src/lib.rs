@@ -12,6 +12,7 @@ mod catalog;
 mod cluster_calls;
 mod config;
 mod connections;
+mod console;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
@@ -25,4 +26,4 @@ mod serve;
 mod tests;
 
 pub use config::{AuthConfig, Config, LimitsConfig, RateLimitConfig, TokenConfig};
-pub use serve::{RunError, run, run_with};
+pub use serve::{Handle, RunError, run, run_with, run_with_handle};

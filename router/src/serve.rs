@@ -68,6 +68,31 @@ pub async fn run_with(
     shutdown: CancellationToken,
     on_bound: impl FnOnce(SocketAddr),
 ) -> Result<(), RunError> {
+    run_with_handle(config, shutdown, |addr, _| on_bound(addr)).await
+}
+
+/// A running router.
+pub struct Handle(Arc<App>);
+
+impl Handle {
+    /// What `/readyz` reports.
+    ///
+    /// # Errors
+    /// The reason why the router is not ready.
+    pub fn ready(&self) -> Result<(), String> {
+        self.0.ready().map(drop).map_err(|refusal| refusal.into_problem().detail)
+    }
+}
+
+/// [`run_with`], also passing a [`Handle`].
+///
+/// # Errors
+/// [`RunError`].
+pub async fn run_with_handle(
+    config: Config,
+    shutdown: CancellationToken,
+    on_bound: impl FnOnce(SocketAddr, Handle),
+) -> Result<(), RunError> {
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
     let bound = tcp.local_addr();
@@ -76,7 +101,7 @@ pub async fn run_with(
     let app = Arc::new(App::new(config, forwarder));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
     info!(%bound, auth = app.auth.is_on(), nodes = ?app.config.nodes, "router listening");
-    on_bound(bound);
+    on_bound(bound, Handle(Arc::clone(&app)));
     // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
     let served =
         stop.run_until_cancelled(serve(&app, tcp, shutdown)).await.unwrap_or(Err(RunError::TaskStopped));
@@ -190,6 +215,11 @@ fn is_host(value: &HeaderValue) -> bool {
 }
 
 async fn handle(State(app): State<Arc<App>>, request: Request<Body>) -> Response {
+    if app.config.console
+        && let Some(response) = crate::console::respond(&request)
+    {
+        return response;
+    }
     app.handle(request, false).await
 }
 

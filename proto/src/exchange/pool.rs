@@ -237,6 +237,12 @@ impl Pool {
         }
     }
 
+    /// Whether `node` has an open stream and can be called. Asking starts to open one.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.in_flight(node).is_some()
+            && self.peers.load().get(&node).is_some_and(|peer| peer.current.load().is_some())
+    }
+
     /// Nodes with an open stream.
     pub fn connected(&self) -> usize {
         self.peers.load().values().filter(|peer| peer.current.load().is_some()).count()

@@ -16,15 +16,17 @@ use super::preconditions::check_collection;
 use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
 use crate::http::json::parse;
-use crate::http::query::Query;
+use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
-/// `GET /admin/v1/cluster`: made by the meta leader, passed on as it is.
+/// `GET /admin/v1/cluster`: made by the meta leader, or by this router with `source=router`.
 ///
 /// # Errors
 /// 503 when no node answers within the deadline.
 pub async fn cluster(call: &Call<'_>) -> Result<Response, Refusal> {
-    Query::parse(call.head.uri.query(), &[])?;
+    if Query::parse(call.head.uri.query(), &[Param::Source])?.from_router {
+        return Ok(json_value(StatusCode::OK, &super::router_view::status(call).await?));
+    }
     let status = call.app.cluster.status(call.deadline).await?;
     Ok(json(StatusCode::OK, status.json))
 }

@@ -12,6 +12,7 @@ pub mod operations;
 pub mod page_token;
 pub mod preconditions;
 pub mod query;
+mod router_view;
 pub mod settle;
 mod snapshot;
 pub mod transact;

@@ -12,6 +12,7 @@ use super::refusal::Refusal;
 pub enum Param {
     Ttl,
     View,
+    Source,
     Keys,
     Full,
     PageSize,
@@ -30,6 +31,7 @@ impl Param {
         match self {
             Self::Ttl => "ttl",
             Self::View => "view",
+            Self::Source => "source",
             Self::PageSize => "pageSize",
             Self::Keys => "keys",
             Self::Full => "full",
@@ -51,6 +53,8 @@ pub struct Query {
     pub ttl_ms: Option<u64>,
     /// Documents exactly as they were imported, without `id` and `sort` added.
     pub stored: bool,
+    /// The cluster status comes from this router instead of the meta leader.
+    pub from_router: bool,
     /// Items of a listing are `{"id", "sort", "document"}`.
     pub keys: bool,
     /// Documents are returned as records, with exact bytes and expiry time.
@@ -74,6 +78,7 @@ impl Default for Query {
         Self {
             ttl_ms: None,
             stored: false,
+            from_router: false,
             keys: false,
             full: false,
             page_size: PAGE_SIZE_DEFAULT,
@@ -148,6 +153,12 @@ impl Query {
                     return Err(bad("view", format!("view must be \"stored\" or absent, not {value:?}")));
                 }
                 self.stored = true;
+            }
+            Param::Source => {
+                if value != "router" {
+                    return Err(bad("source", format!("source must be \"router\" or absent, not {value:?}")));
+                }
+                self.from_router = true;
             }
             Param::PageSize => self.page_size = page_size(&value)?,
             Param::PageToken => self.page_token = Some(value).filter(|token| !token.is_empty()),

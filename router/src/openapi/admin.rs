@@ -7,11 +7,11 @@ use borough_proto::http_api::{
     RebalancePlan,
 };
 
-use super::parameters::{Existence, OfName, OfNumber, Timeout, ValidateOnly};
+use super::parameters::{Existence, OfName, OfNumber, Source, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 /// Get the cluster status
-#[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Timeout),
+#[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
     responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]
 fn cluster_status() {}
 

@@ -54,6 +54,15 @@ pub struct OfNumber {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
+pub struct Source {
+    /// `router`: respond from this router's map and connections, which needs no quorum. Nodes that it cannot reach are
+    /// `down`, sizes and rates are zero, and `operations` is empty.
+    #[param(required = false, pattern = "^router$")]
+    source: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct ValidateOnly {
     /// Return the plan without running it.
     #[param(rename = "validateOnly", required = false)]

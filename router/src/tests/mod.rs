@@ -4,6 +4,7 @@ mod answers;
 mod auth;
 mod batches;
 mod connections;
+mod console;
 mod description;
 mod documents;
 mod fake;

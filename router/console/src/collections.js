@@ -1,0 +1,80 @@
+// Lists, creates and deletes collections and their indexes.
+/** @import { Collection, Index } from "./types.js" */
+import { admin, may, query, session } from "./api.js";
+import { div, h, replace } from "./dom.js";
+import { ask, badge, button, card, checkbox, code, field, form, submit, table, toast } from "./ui.js";
+
+/** @param {string} name */
+const path = (name) => `collections/${encodeURIComponent(name)}`;
+
+/** @param {string} collection */
+const link = (collection) => `#documents?${query({ collection })}`;
+
+/** Only admins can list collections; others see those that their token names. @returns {Promise<Collection[]>} */
+export async function listCollections() {
+  if (may("admin")) return (await admin("GET", "collections")).items;
+  return [...new Set(session.identity?.grants.flatMap((grant) => grant.collections ?? []))].map((name) => ({ name }));
+}
+
+/** @param {Collection[]} all @param {string | undefined} current */
+export function collectionPicker(all, current) {
+  const list = div("list");
+  const show = (text = "") => replace(list, all.filter(({ name }) => name.includes(text)).slice(0, 500)
+    .map(({ name }) => h("a", { href: link(name), "aria-current": name === current && "true" }, name)));
+  show();
+  const search = h("input", { name: "name", "aria-label": "Collection name", placeholder: "Name", required: true });
+  search.oninput = () => show(search.value);
+  return card("Collections", null, div("pad", form(({ name }) => location.assign(link(name)), search)), list);
+}
+
+export function createCollection() {
+  ask("New collection", [
+    field("Name", "name", { required: true, placeholder: "orders" }),
+    field("Default TTL (seconds)", "ttl", { type: "number", min: 1, placeholder: "Documents never expire" }),
+    checkbox("Sorted: many documents per id, ordered by a sort key", "sorted"),
+    checkbox("Require If-Match or If-None-Match on writes", "strict"),
+  ], submit("Create"), async ({ name, ttl, sorted, strict }) => {
+    const options = { sortKey: Boolean(sorted), defaultTtl: ttl ? `${ttl}s` : null, requirePreconditions: Boolean(strict) };
+    await admin("PUT", path(name), options, { "if-none-match": "*" });
+    location.assign(link(name));
+  });
+}
+
+/** @param {string} name */
+export function deleteCollection(name) {
+  const content = [h("p", {}, "All its documents are deleted permanently."), field(`Type ${name} to confirm`, "typed")];
+  ask(`Delete ${name}?`, content, submit("Delete collection", "danger"), async ({ typed }) => {
+    if (typed !== name) throw new Error("The name does not match.");
+    await admin("DELETE", path(name));
+    toast(`Deleted ${name}`);
+    location.assign("#documents");
+  });
+}
+
+/** @param {string} collection */
+export async function showIndexes(collection) {
+  const base = `${path(collection)}/indexes`;
+  const list = div("card");
+  /** @param {Index} index */
+  const row = ({ name, fields, unique, state }) => [
+    name, [code(fields.map((part) => part.field).join(", ")), unique && " (unique)"], badge(state),
+    button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
+      () => admin("DELETE", `${base}/${name}`).then(load))),
+  ];
+  async function load() {
+    const rows = (await admin("GET", base)).items.map(row);
+    replace(list, table("Indexes", ["Name", "Fields", "State", "Actions"], rows, "A filter needs an index on its fields."));
+  }
+  await load();
+  ask(`Indexes of ${collection}`, [
+    list,
+    div("fields",
+      field("Name", "name", { required: true, placeholder: "byPrice" }),
+      field("Fields", "fields", { required: true, placeholder: "tenant, price:number" })),
+    checkbox("Unique", "unique"),
+  ], submit("Create index"), async ({ name, fields, unique }) => {
+    const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, type]) => ({ field, type }));
+    await admin("PUT", `${base}/${encodeURIComponent(name)}`, { fields: parts, unique: Boolean(unique) });
+    toast(`Building ${name}. Operations shows the progress.`);
+  });
+}

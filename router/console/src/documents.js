@@ -1,0 +1,66 @@
+// The documents page. The collection and the search are in the URL, so that they can be shared.
+/** @import { Collection, Page } from "./types.js" */
+import { may, query, session } from "./api.js";
+import { collectionPicker, createCollection, deleteCollection, listCollections, showIndexes } from "./collections.js";
+import { div, replace } from "./dom.js";
+import { createDocument } from "./editor.js";
+import { results } from "./results.js";
+import { badge, button, card, checkbox, field, form, heading, submit } from "./ui.js";
+
+/** @param {Collection} collection @param {Record<string, string>} search */
+function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse }) {
+  return [
+    div("fields",
+      field("Filter", "filter", { id: "search", value: filter, placeholder: 'city="London" AND age>=30' }, "grow"),
+      field("Order by", "orderBy", { value: orderBy, placeholder: "age desc" }),
+      field("Id", "id", { value: id }),
+      submit("Search", "")),
+    sortKey !== false && div("fields",
+      field("From sort key", "start", { value: start }),
+      field("Before sort key", "end", { value: end }),
+      checkbox("Descending", "reverse", Boolean(reverse))),
+  ];
+}
+
+/** The partition to which the token is confined in this collection, if any. @param {string} name */
+function ownPartition(name) {
+  const grants = session.identity?.grants.filter((grant) => grant.collections?.includes(name) ?? true) ?? [];
+  return grants.every((grant) => grant.partition) ? (grants[0]?.partition ?? "") : "";
+}
+
+/** @param {Collection} collection @param {URLSearchParams} params */
+function browser(collection, params) {
+  const { name, sortKey, defaultTtl } = collection;
+  const output = div("", div("empty", "This token cannot read documents."));
+  let reload = () => {};
+
+  /** @param {Record<string, string>} search */
+  function run(search) {
+    history.replaceState(null, "", `#documents?${query({ collection: name, ...search })}`);
+    if (!may("read")) return;
+    const found = results(collection, search);
+    replace(output, found.element);
+    reload = found.reload;
+    reload();
+  }
+
+  const search = { id: ownPartition(name), ...Object.fromEntries(params) };
+  run(search);
+  return card(name, [
+    sortKey && badge("", "sorted"),
+    defaultTtl && badge("", `TTL ${defaultTtl}`),
+    may("admin") && [button("Indexes", () => showIndexes(name)), button("Delete collection…", () => deleteCollection(name))],
+    may("write") && button("New document", () => createDocument(collection, () => reload()), { class: "primary" }),
+  ], may("read") && div("pad", form(run, searchFields(collection, search))), output);
+}
+
+/** @type {Page} */
+export async function documents(root, params, signal) {
+  root.append(heading("Documents", "Browse, query and edit", may("admin") && button("New collection", createCollection)));
+  const all = await listCollections();
+  if (signal.aborted) return;
+  const name = params.get("collection") ?? all.at(0)?.name;
+  const collection = name && (all.find((known) => known.name === name) ?? { name });
+  const hint = may("admin") ? "Create a collection to begin." : "Enter the name of a collection.";
+  root.append(div("split", collectionPicker(all, name), collection ? browser(collection, params) : div("card empty", hint)));
+}

@@ -1,0 +1,90 @@
+// The document editor. Every save is conditional; on a conflict it shows both versions.
+/** @import { Collection, Key, Stored } from "./types.js" */
+import { hasStatus, may } from "./api.js";
+import { div, h, replace } from "./dom.js";
+import { time } from "./format.js";
+import { checkObject, compact, pretty } from "./json.js";
+import { load, remove, save } from "./store.js";
+import { ask, button, code, dialog, field, form, labelled, muted, submit, toast } from "./ui.js";
+
+/** @param {string} text @param {string} label */
+const textArea = (text, label, readonly = !may("write")) =>
+  h("textarea", { rows: 16, readonly, "aria-label": label }, pretty(text));
+
+/** @param {HTMLTextAreaElement} area */
+const formatButton = (area) => button("Format", () => (area.value = pretty(checkObject(area.value))));
+
+/** @param {string} placeholder */
+const ttlField = (placeholder) => field("Expire after (seconds)", "ttl", { type: "number", min: 1, placeholder });
+
+/** Opens a dialog that asks before discarding edits. @param {string} title @param {HTMLTextAreaElement} area @param {Node} content */
+function open(title, area, content) {
+  const element = dialog(title, content);
+  element.className = "wide";
+  element.oncancel = (event) => {
+    if (area.value === area.defaultValue || !event.cancelable) return;
+    event.preventDefault();
+    ask("Discard your changes?", null, submit("Discard", "danger"), () => element.close());
+  };
+  return element;
+}
+
+/** @param {Collection} collection @param {() => unknown} changed */
+export function createDocument({ name, sortKey, defaultTtl }, changed) {
+  const area = textArea("{}", "Document");
+  const element = open(`New document in ${name}`, area, form(
+    async ({ id, sort, ttl }) => {
+      await save({ collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttl && `${ttl}s`);
+      element.close();
+      toast("Document created");
+      changed();
+    },
+    div("fields",
+      field("Id", "id", sortKey ? { required: true } : { placeholder: "Generated if empty" }),
+      sortKey !== false && field("Sort key", "sort", { required: sortKey }),
+      ttlField(defaultTtl ?? "Collection default")),
+    area,
+    div("row end", formatButton(area), submit("Create"))));
+}
+
+/** @param {Stored} stored */
+const describe = ({ etag, expires }) =>
+  muted("Version ", code(etag), expires ? ` · expires ${time(expires)}` : " · never expires");
+
+/** @param {Key} key @param {() => unknown} changed */
+export async function editDocument(key, changed) {
+  /** @type {Stored | undefined} */
+  let base = await load(key);
+  const title = [key.collection, key.id, key.sort].filter(Boolean).join(" / ");
+  const area = textArea(base.text, "Document");
+  const [status, panes, confirm] = [div("", describe(base)), div("columns", area), submit("Save")];
+
+  /** @param {string} result */
+  function finish(result) {
+    element.close();
+    toast(result);
+    changed();
+  }
+
+  async function showConflict() {
+    base = await load(key).catch((error) => (hasStatus(error, 404) ? undefined : Promise.reject(error)));
+    const notice = `Not saved: the document was ${base ? "changed" : "deleted"} after you opened it.`;
+    replace(status, h("p", { class: "notice warn", role: "alert" }, notice));
+    replace(panes, labelled("Your document", area), base && labelled("Stored version", textArea(base.text, "Stored version", true)));
+    replace(confirm, base ? "Overwrite" : "Create again");
+    area.focus();
+  }
+
+  const confirmDelete = () => ask("Delete this document?", code(title), submit("Delete", "danger"), async () => {
+    if (base) await remove(key, base);
+    finish("Document deleted");
+  });
+
+  const element = open(title, area, form(
+    ({ ttl }) => save(key, compact(checkObject(area.value)), ttl && `${ttl}s`, base).then(
+      () => finish("Document saved"),
+      (error) => (hasStatus(error, 412) ? showConflict() : Promise.reject(error))),
+    status,
+    panes,
+    may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), confirm)));
+}

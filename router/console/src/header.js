@@ -1,0 +1,39 @@
+// The header: cluster health, the theme switch, and signing out.
+import { session } from "./api.js";
+import { byId, patch } from "./dom.js";
+import { plural, words } from "./format.js";
+import { live, members } from "./live.js";
+import { badge, button, icon, muted } from "./ui.js";
+
+/** A live region, so it contains only states and no changing figures. */
+export function showHealth() {
+  const { cluster, source } = live;
+  if (!cluster || source === "none") return patch(byId("health"), source === "none" && badge("down", "Status unavailable"));
+  const nodes = members(cluster);
+  const up = nodes.filter(({ state }) => state === "up" || state === "draining").length;
+  const count = (/** @type {string} */ state) => cluster.shards.filter((shard) => shard.state === state).length;
+  const worst = ["unavailable", "underReplicated", "moving"].find(count) ?? "healthy";
+  patch(byId("health"),
+    badge(up === nodes.length ? "up" : "suspect", `${up} of ${plural(nodes.length, "node")} up`),
+    badge(worst, `${plural(count(worst), "shard")} ${words(worst)}`));
+}
+
+function switchTheme() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const next = (localStorage.getItem("theme") || system) === "dark" ? "light" : "dark";
+  localStorage.setItem("theme", next === system ? "" : next);
+  showAccount();
+}
+
+function signOut() {
+  sessionStorage.clear();
+  location.reload();
+}
+
+export function showAccount() {
+  document.documentElement.style.colorScheme = localStorage.getItem("theme") ?? "";
+  const theme = { class: "quiet", "aria-label": "Switch between light and dark" };
+  patch(byId("account"),
+    session.identity && session.token && [muted(session.identity.name), button("Sign out", signOut, { class: "quiet" })],
+    button(icon("M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18v18m0-13h8m-8 4h9m-9 4h8"), switchTheme, theme));
+}

@@ -1,0 +1,102 @@
+// Polls the cluster status while the tab is visible, and keeps the last known state during an outage.
+/** @import { Cluster, Sample, Shard } from "./types.js" */
+import { fetchText, hasStatus } from "./api.js";
+import { div, h } from "./dom.js";
+import { duration } from "./format.js";
+import { between, parseScrape } from "./metrics.js";
+import { message } from "./ui.js";
+
+export const SAMPLES_MAX = 60;
+
+export const live = {
+  /** @type {Cluster | undefined} */
+  cluster: undefined,
+  /** When the meta leader last responded; 0 if it never has. */
+  updated: 0,
+  /** @type {"cluster" | "router" | "none"} Who answered the last poll. */
+  source: "cluster",
+  error: "",
+  /** @type {Sample[]} */
+  samples: [],
+};
+
+const changes = new EventTarget();
+/** The last scrape of each router, because a load balancer may alternate between them. */
+const scrapes = new Map();
+let metricsBlocked = false;
+
+/** Calls `render` now and after every poll. @param {() => unknown} render @param {AbortSignal} signal */
+export function watch(render, signal) {
+  changes.addEventListener("change", render, { signal });
+  render();
+}
+
+/** @param {Shard[]} shards @param {"keys" | "bytes" | "readsPerSecond" | "writesPerSecond"} name */
+export const total = (shards, name) => shards.reduce((sum, shard) => sum + shard[name], 0);
+
+/** @param {Cluster} cluster */
+export const members = (cluster) => cluster.nodes.filter((node) => node.state !== "removed");
+
+/** @param {string} path */
+const get = (path) => fetchText({ method: "GET", path, headers: { "borough-timeout-ms": "4000" } });
+
+/** @template {{ id: number, state: string }} T @param {T[]} current @param {T[]} known */
+function withKnownFigures(current, known = []) {
+  const byId = new Map(known.map((item) => [item.id, item]));
+  return current.map((item) => ({ ...(byId.get(item.id) ?? item), state: item.state }));
+}
+
+async function fallBackToRouter() {
+  /** @type {Cluster} */
+  const view = JSON.parse(await get("/admin/v1/cluster?source=router"));
+  const nodes = withKnownFigures(view.nodes, live.cluster?.nodes);
+  live.cluster = { ...view, ...live.cluster, nodes, shards: withKnownFigures(view.shards, live.cluster?.shards) };
+  live.source = "router";
+}
+
+export async function refresh() {
+  try {
+    Object.assign(live, { cluster: JSON.parse(await get("/admin/v1/cluster")), updated: Date.now(), source: "cluster" });
+  } catch {
+    await fallBackToRouter().catch((error) => Object.assign(live, { source: "none", error: message(error) }));
+  }
+  changes.dispatchEvent(new Event("change"));
+}
+
+/** @returns {Promise<Sample>} */
+async function routerRates() {
+  if (metricsBlocked) return {};
+  try {
+    const scrape = parseScrape(await get("/metrics"), performance.now());
+    const before = scrapes.get(scrape.process);
+    scrapes.set(scrape.process, scrape);
+    return before ? between(before, scrape) : {};
+  } catch (error) {
+    metricsBlocked = hasStatus(error, 403, 404);
+    return {};
+  }
+}
+
+/** @param {AbortSignal} signal */
+export async function poll(signal) {
+  while (!signal.aborted) {
+    if (!document.hidden) {
+      const [rates] = await Promise.all([routerRates(), refresh()]);
+      const shards = live.source === "cluster" ? live.cluster?.shards : undefined;
+      const load = shards && { reads: total(shards, "readsPerSecond"), writes: total(shards, "writesPerSecond") };
+      live.samples = [...live.samples, { ...rates, ...load }].slice(-SAMPLES_MAX);
+      changes.dispatchEvent(new Event("change"));
+    }
+    await new Promise((resolve) => setTimeout(resolve, (live.cluster?.shards.length ?? 0) > 512 ? 10000 : 2000));
+  }
+}
+
+/** Says so when the page is not current. */
+export function staleNotice() {
+  if (live.source === "cluster") return !live.cluster && div("empty", "Loading…");
+  const cause = live.source === "router"
+    ? "The meta leader is not responding. States show which nodes this router can reach."
+    : `${live.error}.`;
+  const age = live.updated ? `Figures are ${duration(Date.now() - live.updated)} old.` : "Figures are not available.";
+  return h("p", { class: "notice warn" }, `${cause} ${age}`);
+}

@@ -1,0 +1,89 @@
+// The operations page: plans rebalances, controls operations, and drains or removes nodes.
+/** @import { ClusterNode, Move, Operation, Page, Plan } from "./types.js" */
+import { admin } from "./api.js";
+import { div, h, patch } from "./dom.js";
+import { bytes, duration, plural, time } from "./format.js";
+import { live, members, refresh, staleNotice, watch } from "./live.js";
+import { ask, badge, button, card, code, dialog, heading, muted, submit, table } from "./ui.js";
+
+/** @param {Operation} operation */
+export const isOpen = ({ state }) => state === "running" || state === "paused";
+
+/** @param {string} path */
+const post = (path) => admin("POST", path).then(refresh);
+
+/** @param {string} verb @param {string} object @param {string} effect @param {string} path */
+function confirmed(verb, object, effect, path) {
+  const title = `${verb} ${object}`;
+  const confirm = () => ask(`${title}?`, h("p", {}, effect), submit(title, "danger"), () => post(path));
+  return button(`${verb}…`, confirm, { "aria-label": title });
+}
+
+/** @param {Move[]} moves */
+function moveTable(moves) {
+  const rows = moves.map((move) => [
+    move.shard ?? "Meta group", move.from ?? "–", move.to ?? "–", bytes(move.bytes), [badge(move.step), " ", muted(move.waits)],
+  ]);
+  return div("card", table("Moves", ["Shard", "From node", "To node", "Size", "Step"], rows, "No replica moves."));
+}
+
+/** @param {Operation} operation */
+function operationRow(operation) {
+  const { id, kind, state, node, movesDone, movesTotal, startedMs, endedMs } = operation;
+  const path = `operations/${id}`;
+  const details = async () => dialog(`Operation ${id}`, moveTable((await admin("GET", path)).moves ?? []));
+  const toggle = state === "paused" ? "Resume" : "Pause";
+  const effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
+  return [
+    button(`#${id} ${kind}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
+    badge(state),
+    [
+      h("progress", { value: movesDone, max: movesTotal || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,
+      operation.bytesTotal > 0 && muted(`· ${bytes(operation.bytesDone)} of ${bytes(operation.bytesTotal)}`),
+      operation.waits && div("muted wrap", operation.waits),
+    ],
+    [time(startedMs), muted(` · ${duration((endedMs ?? Date.now()) - startedMs)}`)],
+    isOpen(operation) && div("row",
+      button(toggle, () => post(`${path}:${toggle.toLowerCase()}`)),
+      confirmed("Cancel", `operation ${id}`, effect, `${path}:cancel`)),
+  ];
+}
+
+/** @param {Operation[]} list */
+export const operationTable = (list) =>
+  table("Operations", ["Operation", "State", "Progress", "Started", "Actions"], list.map(operationRow), "No operations.");
+
+/** @param {ClusterNode} node */
+function nodeRow({ id, state, addr, replicas }) {
+  const [name, path] = [`node ${id}`, `nodes/${id}`];
+  return [h("b", {}, `Node ${id}`), badge(state), code(addr), replicas, div("row",
+    state === "draining"
+      ? button("Undrain", () => post(`${path}:undrain`), { "aria-label": `Undrain ${name}` })
+      : confirmed("Drain", name, "Its replicas move to the other nodes while requests continue.", `${path}:drain`),
+    confirmed("Remove", name, "The node is drained and leaves the cluster permanently.", `${path}:remove`))];
+}
+
+async function planRebalance() {
+  /** @type {Plan} */
+  const plan = await admin("POST", "rebalances?validateOnly=true");
+  if (!plan.moves.length && !plan.transfers) return dialog("Rebalance plan", "The cluster is already balanced.");
+  const shares = plan.nodes.map(({ id, before, after }) =>
+    [`Node ${id}`, `${before.replicas} → ${after.replicas}`, `${before.leaders} → ${after.leaders}`]);
+  ask("Rebalance plan", [
+    h("p", {}, `${plural(plan.moves.length, "move")} (${bytes(plan.bytes)}), ${plural(plan.transfers, "leader transfer")}.`),
+    div("card", table("Result", ["Node", "Replicas", "Shards led"], shares)),
+    moveTable(plan.moves),
+  ], submit("Start rebalance"), () => post("rebalances"));
+}
+
+/** @type {Page} */
+export function operations(root, _params, signal) {
+  watch(() => patch(root,
+    heading("Operations", "Rebalances, drains, repairs and index builds",
+      button("Plan a rebalance", planRebalance, { class: "primary" })),
+    staleNotice(),
+    live.cluster && [
+      live.updated > 0 && card("Recent operations", null, operationTable(live.cluster.operations)),
+      card("Nodes", null, table("Nodes", ["Node", "State", "Address", "Replicas", "Actions"], members(live.cluster).map(nodeRow))),
+    ]), signal);
+}

@@ -1,0 +1,80 @@
+// The overview page: load, nodes, shards, open operations and hot keys.
+/** @import { Cluster, ClusterNode, HotKey, Page, Sample } from "./types.js" */
+import { admin, may, query } from "./api.js";
+import { div, h, patch, svg } from "./dom.js";
+import { bytes, duration, number, plural } from "./format.js";
+import { SAMPLES_MAX, live, members, staleNotice, total, watch } from "./live.js";
+import { isOpen, operationTable } from "./operations.js";
+import { shardMap } from "./shards.js";
+import { badge, card, code, heading, message, muted, table } from "./ui.js";
+
+/** @param {string} title @param {string} scope @param {keyof Sample} name @param {(value: number) => string} format */
+function chart(title, scope, name, format = (value) => `${number(value)}/s`) {
+  const values = live.samples.map((sample) => sample[name]);
+  const top = Math.max(1, ...values.map((value) => value ?? 0));
+  const step = SAMPLES_MAX / Math.max(values.length - 1, 1);
+  const points = values.flatMap((value, index) => (value === undefined ? [] : [[index * step, 38 - (34 * value) / top]]));
+  const latest = values.at(-1);
+  const line = `M${points.join("L")}`;
+  return div(`card chart ${name}`,
+    div("row spread", h("h2", {}, title), muted(scope)),
+    h("strong", {}, latest === undefined ? "–" : format(latest)),
+    svg("svg", { viewBox: `0 0 ${SAMPLES_MAX} 40`, preserveAspectRatio: "none", "aria-hidden": "true" },
+      points.length > 1 && [svg("path", { d: `${line}V40H${points[0][0]}` }), svg("path", { d: line })]));
+}
+
+/** @param {ClusterNode} node */
+function nodeRow(node) {
+  const reports = live.updated && (node.state === "up" || node.state === "draining");
+  const led = h("progress", { value: node.leaders, max: node.replicas || 1, "aria-hidden": "true" });
+  const figures = [bytes(node.bytes), bytes(node.diskFreeBytes), `${number(node.cache.hitRatio * 100)}%`];
+  return [
+    h("b", {}, `Node ${node.id}`), badge(node.state), code(node.addr), node.zone || "–",
+    [led, `${node.leaders} of ${node.replicas}`], ...figures.map((figure) => (reports ? figure : "–")), muted(node.version),
+  ];
+}
+
+/** @param {HotKey} key */
+function hotKeyRow({ collection, id, sort, nodes, readsPerSecond, writesPerSecond }) {
+  const name = code([collection, id, sort].filter(Boolean).join("/"));
+  const link = may("read") ? h("a", { href: `#documents?${query({ collection, id, start: sort })}` }, name) : name;
+  return [div("clip", link), number(readsPerSecond), number(writesPerSecond), nodes.join(", ")];
+}
+
+/** @param {Cluster} cluster */
+function summary({ shards, replicationFactor }) {
+  const size = `${plural(total(shards, "keys"), "document")} · ${bytes(total(shards, "bytes"))} · `;
+  return `${live.updated ? size : ""}${plural(replicationFactor, "replica")} per shard`;
+}
+
+/** @type {Page} */
+export function overview(root, _params, signal) {
+  const hot = { keys: /** @type {HotKey[]} */ ([]), empty: "Loading…", due: 0 };
+
+  async function loadHotKeys() {
+    hot.due = Infinity;
+    try {
+      Object.assign(hot, { keys: (await admin("GET", "hot-keys")).items, empty: "No key is busy right now." });
+    } catch (error) {
+      Object.assign(hot, { keys: [], empty: message(error) });
+    }
+    hot.due = Date.now() + 5000;
+    render();
+  }
+
+  function render() {
+    const { cluster } = live;
+    if (Date.now() >= hot.due) loadHotKeys();
+    const columns = ["Node", "State", "Address", "Zone", "Shards led", "Data", "Disk free", "Cache hits", "Version"];
+    patch(root, heading("Overview", cluster && summary(cluster)), staleNotice(), cluster && [
+      div("charts", chart("Reads", "cluster", "reads"), chart("Writes", "cluster", "writes"),
+        chart("Errors", "this router", "errors"), chart("p99", "this router", "p99", duration)),
+      card("Nodes", muted("Cluster ", code(cluster.clusterId)), table("Nodes", columns, members(cluster).map(nodeRow))),
+      cluster.operations.some(isOpen) && card("In progress", null, operationTable(cluster.operations.filter(isOpen))),
+      div("columns", shardMap(cluster.shards), card("Hot keys", muted("sampled"),
+        table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], hot.keys.slice(0, 8).map(hotKeyRow), hot.empty))),
+    ]);
+  }
+
+  watch(render, signal);
+}

@@ -1,0 +1,40 @@
+// Reads and writes single documents as text. It uses the batch routes, which reach ids such as ".." that a browser
+// removes from a path, and can write a document back with its exact expiry time.
+/** @import { Key, Stored } from "./types.js" */
+import { ApiError, fetchText, query } from "./api.js";
+import { items, members } from "./json.js";
+
+/** @param {string} collection */
+export const collectionPath = (collection) => `/v1/${encodeURIComponent(collection)}`;
+
+/** Returns the text of the only item. @param {string} collection @param {string} verb @param {string} body */
+async function batch(collection, verb, body) {
+  const [item] = items(await fetchText({ method: "POST", path: `${collectionPath(collection)}:${verb}`, body }));
+  const { problem } = JSON.parse(item);
+  if (problem) throw new ApiError(problem);
+  return item;
+}
+
+/** @param {Key} key @returns {Promise<Stored>} */
+export async function load({ collection, id, sort }) {
+  const item = await batch(collection, "batchGet?full=true", JSON.stringify({ ids: [sort ? { id, sort } : id] }));
+  const { etag, record } = JSON.parse(item);
+  return { etag, expires: record.expires, text: record.text ?? members(members(item).get("record") ?? "").get("document") };
+}
+
+/**
+ * Replaces version `base`, or creates the document if there is no base. Without `ttl`, the base's expiry time stays.
+ * @param {Key} key An empty id is generated. @param {string} text @param {string} ttl @param {Stored} [base]
+ */
+export function save({ collection, id, sort }, text, ttl, base) {
+  if (!id) return fetchText({ method: "POST", path: `${collectionPath(collection)}?${query({ ttl })}`, body: text });
+  const condition = base ? { ifMatch: base.etag } : { ifAbsent: true };
+  const write = base && !ttl
+    ? JSON.stringify({ restore: { record: { id, sort, text, expires: base.expires }, ...condition } })
+    : `{"put":{"document":${text},${JSON.stringify({ id, sort, ttl: ttl || undefined, ...condition }).slice(1)}}`;
+  return batch(collection, "batchWrite", `{"writes":[${write}]}`);
+}
+
+/** @param {Key} key @param {Stored} base */
+export const remove = ({ collection, id, sort }, base) =>
+  batch(collection, "batchWrite", JSON.stringify({ writes: [{ delete: { id, sort, ifMatch: base.etag } }] }));

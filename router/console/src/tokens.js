@@ -1,0 +1,68 @@
+// The tokens page: lists, creates and revokes bearer tokens.
+/** @import { Page, Token } from "./types.js" */
+import { admin, session } from "./api.js";
+import { div, h, patch, replace } from "./dom.js";
+import { time } from "./format.js";
+import { ask, badge, button, checkbox, code, copyable, dialog, field, form, heading, muted, submit, table, toast } from "./ui.js";
+
+const RIGHTS = ["read", "write", "admin"];
+
+/** @param {() => unknown} changed */
+function createToken(changed) {
+  const element = dialog("New token", form(
+    async (values) => {
+      const { token } = await admin("POST", "tokens", {
+        name: values.name,
+        rights: RIGHTS.filter((right) => values[right]),
+        collections: values.collections.match(/[^\s,]+/g) ?? undefined,
+        partition: values.partition || undefined,
+        ttl: values.days ? `${values.days}d` : undefined,
+      });
+      element.close();
+      dialog("Token created", h("p", { class: "notice warn" }, "Copy it now. It cannot be shown again."), copyable("Token", token));
+      await changed();
+    },
+    div("fields",
+      field("Name", "name", { required: true }),
+      field("Expire after (days)", "days", { type: "number", min: 1, value: 90, placeholder: "Never" })),
+    h("fieldset", { class: "row" }, h("legend", {}, "Rights"), RIGHTS.map((right) => checkbox(right, right, right === "read"))),
+    div("fields",
+      field("Collections, comma-separated", "collections", { placeholder: "All" }),
+      field("Partition (id)", "partition", { placeholder: "All" })),
+    div("row end", submit("Create"))));
+}
+
+/** @param {Token} token @param {() => unknown} changed */
+function tokenRow({ name, rights, collections, partition, created, expires, source }, changed) {
+  const effect = name === session.identity?.name ? "You are signed in with this token." : "Its users lose access within seconds.";
+  const revoke = () => ask(`Revoke ${name}?`, effect, submit("Revoke", "danger"), async () => {
+    await admin("DELETE", `tokens/${encodeURIComponent(name)}`);
+    toast(`Revoked ${name}`);
+    await changed();
+  });
+  return [
+    h("b", {}, name),
+    div("row", rights.map((right) => badge("", right))),
+    div("wrap", collections?.join(", ") || "All collections", partition && [", partition ", code(partition)]),
+    created ? time(created) : "–",
+    expires ? [time(expires), " ", new Date(expires) < new Date() && badge("expired")] : "Never",
+    source === "catalog" ? button("Revoke…", revoke, { "aria-label": `Revoke ${name}` }) : muted("Set in the router's file"),
+  ];
+}
+
+/** @type {Page} */
+export async function tokens(root) {
+  const list = div("card");
+  async function load() {
+    /** @type {Token[]} */
+    const all = (await admin("GET", "tokens")).items;
+    const columns = ["Name", "Rights", "Scope", "Created", "Expires", "Actions"];
+    patch(list, table("Tokens", columns, all.map((token) => tokenRow(token, load)), "No tokens yet."));
+  }
+  replace(root,
+    heading("Tokens", "Changes reach all routers without a restart", button("New token", () => createToken(load), { class: "primary" })),
+    !session.identity?.tokensRequired && h("p", { class: "notice warn" },
+      "This cluster accepts requests without a token. Create an admin token, then run ", code("borough auth require"), "."),
+    list);
+  await load();
+}

@@ -1,0 +1,151 @@
+// Components shared by the pages.
+/** @import { Child, Props } from "./types.js" */
+import { byId, div, h, replace, svg } from "./dom.js";
+import { number, words } from "./format.js";
+
+const ROWS_MAX = 500;
+const TONES = {
+  good: ["up", "healthy", "done", "ready"],
+  info: ["moving", "running", "copying", "draining", "building"],
+  warn: ["suspect", "underReplicated", "paused", "undoing"],
+  bad: ["down", "unavailable", "failed", "expired"],
+};
+
+/** @param {string} state */
+export const tone = (state) => Object.entries(TONES).find(([, states]) => states.includes(state))?.[0] ?? "";
+
+/** @param {string} state @param {string} label */
+export const badge = (state, label = words(state)) => h("span", { class: `badge ${tone(state)}` }, label);
+
+/** @param {Child[]} children */
+export const muted = (...children) => h("span", { class: "muted" }, children);
+
+/** @param {Child[]} children */
+export const code = (...children) => h("code", {}, children);
+
+/** @param {string} d */
+export const icon = (d) => svg("svg", { class: "icon", viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d }));
+
+/** @param {string} title @param {Child} subtitle @param {Child[]} actions */
+export const heading = (title, subtitle, ...actions) =>
+  div("heading", div("", h("h1", {}, title), muted(subtitle)), div("row", actions));
+
+/** @param {string} title @param {Child} aside @param {Child[]} children */
+export const card = (title, aside, ...children) =>
+  h("section", { class: "card", "data-key": title }, div("bar", h("h2", {}, title), div("row", aside)), children);
+
+/** @param {unknown} error */
+export const message = (error) => (error instanceof Error ? error.message : String(error));
+
+/** @param {unknown} error */
+export const failure = (error) => h("p", { class: "notice bad", role: "alert" }, message(error));
+
+let toastTimer = 0;
+
+/** @param {string} text */
+export function toast(text) {
+  replace(byId("toast"), text);
+  clearTimeout(toastTimer);
+  toastTimer = window.setTimeout(() => replace(byId("toast")), 6000);
+}
+
+/** Runs one action at a time per form or button, and shows its error. @param {Event} event @param {() => unknown} action */
+async function act(event, action) {
+  event.preventDefault();
+  const source = /** @type {HTMLElement} */ (event.currentTarget);
+  if (source.ariaBusy) return;
+  const errors = source.closest("form")?.querySelector(".errors");
+  errors?.replaceChildren();
+  source.ariaBusy = "true";
+  try {
+    await action();
+  } catch (error) {
+    if (errors) replace(errors, failure(error));
+    else dialog("The request failed", failure(error));
+    errors?.scrollIntoView({ block: "nearest" });
+  } finally {
+    source.ariaBusy = null;
+  }
+}
+
+/** @param {Child} label @param {() => unknown} action @param {Props} props */
+export const button = (label, action, props = {}) =>
+  h("button", { type: "button", onclick: (event) => act(event, action), ...props }, label);
+
+/** @param {string} label */
+export const submit = (label, style = "primary") => h("button", { class: style }, label);
+
+/** Ctrl+Enter also submits. @param {(values: Record<string, string>) => unknown} action @param {Child[]} children */
+export function form(action, ...children) {
+  const element = h("form", { autocomplete: "off", spellcheck: "false", autocapitalize: "off" }, children, div("errors"));
+  const values = () => Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value)]));
+  element.onsubmit = (event) => act(event, () => action(values()));
+  element.onkeydown = (event) => {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) element.requestSubmit();
+  };
+  return element;
+}
+
+/** @param {string} label @param {HTMLElement} control */
+export const labelled = (label, control, style = "") => h("label", { class: `field ${style}` }, label, control);
+
+/** @param {string} label @param {string} name @param {Props} props */
+export const field = (label, name, props = {}, style = "") => labelled(label, h("input", { name, ...props }), style);
+
+/** @param {string} label @param {string} name */
+export const checkbox = (label, name, checked = false) =>
+  h("label", { class: "check" }, h("input", { type: "checkbox", name, checked, value: "true" }), label);
+
+/** @param {string} name @param {string[]} columns @param {Child[][]} rows @param {string} empty */
+export function table(name, columns, rows, empty = "None.") {
+  if (!rows.length) return h("p", { class: "empty" }, empty);
+  const body = rows.slice(0, ROWS_MAX).map((cells) => {
+    const row = h("tr", {}, cells.map((cell) => h("td", {}, cell)));
+    row.dataset.key = row.cells[0].textContent;
+    return row;
+  });
+  const head = h("tr", {}, columns.map((column) => h("th", { scope: "col" }, column)));
+  return h("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": name },
+    h("table", {}, h("thead", {}, head), h("tbody", {}, body)),
+    rows.length > ROWS_MAX && h("p", { class: "empty" }, `The first ${ROWS_MAX} of ${number(rows.length)} rows.`));
+}
+
+/** @param {Record<string, Child>} values */
+export const facts = (values) =>
+  h("dl", {}, Object.entries(values).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+
+/** Opens a modal dialog. Its `cancel` event can prevent closing. @param {string} title @param {Child[]} children */
+export function dialog(title, ...children) {
+  const cancel = () => element.dispatchEvent(new Event("cancel", { cancelable: true })) && element.close();
+  const close = button(icon("M6 6l12 12M18 6 6 18"), cancel, { class: "quiet", "aria-label": "Close" });
+  const element = h("dialog", { "aria-label": title }, div("bar", h("h2", {}, title), close), div("pad stack", children));
+  element.onclose = () => element.remove();
+  document.body.append(element);
+  element.showModal();
+  /** @type {HTMLElement | null} */ (element.querySelector("input, textarea"))?.focus();
+  return element;
+}
+
+/**
+ * A dialog with a form, which closes when the action succeeds.
+ * @param {string} title @param {Child} content @param {HTMLElement} confirm
+ * @param {(values: Record<string, string>) => unknown} action
+ */
+export function ask(title, content, confirm, action) {
+  const element = dialog(title, form(async (values) => {
+    await action(values);
+    element.close();
+  }, content, div("row end", confirm)));
+}
+
+/** Shows text and copies it on request. @param {string} label @param {string} text */
+export function copyable(label, text) {
+  const area = h("textarea", { readonly: true, rows: Math.min(12, text.split("\n").length + 1), "aria-label": label }, text);
+  const status = h("span", { class: "muted", role: "status" });
+  const copy = () => {
+    area.select();
+    // navigator.clipboard does not exist on plain HTTP pages.
+    replace(status, document.execCommand("copy") ? "Copied" : "Press Ctrl+C to copy");
+  };
+  return [area, div("row end", status, button("Copy", copy, { class: "primary" }))];
+}

@@ -1,0 +1,137 @@
+// Browsing, querying and editing documents, and sending requests.
+import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
+import { test } from "node:test";
+import { setUp, visit } from "../browser.js";
+import { AUTH, TOKEN } from "../cluster.js";
+
+const cluster = setUp({ env: AUTH });
+const MARKUP = `<i>'"$(echo a)</i>&amp;?#%`;
+
+for (const name of ["mouse", "keyboard"]) {
+  test(`create, edit, conflict and delete by ${name}`, async (t) => {
+    const user = await visit(t, cluster, { keyboard: name === "keyboard" });
+    const path = `/v1/${name}/42`;
+    const expiry = async () => (await cluster.fetch("HEAD", path)).headers.get("borough-expires");
+    await user.signIn();
+    await user.press("Documents", "link");
+    await user.press("New collection");
+    await user.submit({ Name: "users" }, "Create");
+    await user.top.getByRole("alert").waitFor();
+    await user.submit({ Name: name }, "Create");
+    await user.page.getByRole("heading", { name }).waitFor();
+    await user.press("New document");
+    await user.submit({ Id: "42", Document: "[]", "Expire after (seconds)": "3600" }, "Create");
+    await user.sees("must be a JSON object");
+    await user.submit({ Document: '{"name": "Ada", "7": 9007199254740993, "price": 1.50}' }, "Create");
+    await user.seesRow(/42 Ada 9007199254740993 1\.50/);
+    const expires = await expiry();
+    assert.ok(expires);
+
+    await user.press("42");
+    const edited = (await user.field("Document").inputValue()).replace("Ada", "Grace");
+    await cluster.call("PATCH", path, { name: "Alan" });
+    await user.submit({ Document: edited }, "Save");
+    assert.match(await user.field("Stored version").inputValue(), /Alan/);
+    assert.match(await cluster.call("GET", path), /Alan/);
+    await user.screenshot("conflict");
+    await user.press("Overwrite");
+    await user.seesRow(/42 Grace/);
+    assert.equal(await cluster.call("GET", `${path}?view=stored`), '{"name":"Grace","7":9007199254740993,"price":1.50}');
+    assert.equal(await expiry(), expires);
+
+    for (const button of ["42", "Delete…", "Delete"]) await user.press(button);
+    await user.sees("No documents.");
+    await user.press("Delete collection…");
+    await user.press("Delete collection");
+    await user.sees("does not match");
+    await user.submit({ [`Type ${name} to confirm`]: name }, "Delete collection");
+    await user.dialogsClosed();
+    assert.equal((await cluster.fetch("GET", `/v1/${name}`)).status, 404);
+  });
+}
+
+test("markup stays text and any id can be edited", async (t) => {
+  const ids = [MARKUP, "..", "a:b/é 😀"];
+  await cluster.call("POST", "/v1/users:batchWrite", { writes: ids.map((id) => ({ put: { id, document: { [MARKUP]: MARKUP } } })) });
+  const user = await visit(t, cluster, { hash: "#documents?collection=users" });
+  await user.signIn();
+  for (const id of ids) {
+    await user.submit({ Id: id }, "Search");
+    await user.press(id);
+    assert.deepEqual(JSON.parse(await user.field("Document").inputValue()), { [MARKUP]: MARKUP });
+    assert.equal(await user.page.locator("i").count(), 0);
+    await user.submit({ Document: '{"state":"edited"}' }, "Save");
+    await user.seesRow(/edited/);
+  }
+  await user.press("New document");
+  await user.submit({ Document: '{"state":"generated"}' }, "Close");
+  await user.sees("Discard your changes?");
+  await user.page.keyboard.press("Escape");
+  await user.press("Create");
+  await user.dialogsClosed();
+  assert.match(await cluster.call("GET", "/v1/users"), /generated/);
+});
+
+test("pages and ranges of a sorted collection", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/posts", { sortKey: true });
+  const writes = Array.from({ length: 60 }, (_, n) => ({ put: { id: "7", sort: `${n + 10}`, document: {} } }));
+  await cluster.call("POST", "/v1/posts:batchWrite", { writes });
+  const user = await visit(t, cluster, { hash: "#documents?collection=posts&id=7" });
+  await user.signIn();
+  await user.press("Next");
+  await user.sees("7 / 69");
+  await user.press("Previous");
+  await user.sees("7 / 10");
+  await user.press("Descending", "checkbox");
+  await user.submit({ "From sort key": "20", "Before sort key": "22" }, "Search");
+  await user.page.reload();
+  await user.sees("7 / 21");
+  assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["7 / 21", "7 / 20"]);
+});
+
+test("queries and counts use an index created in the console", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/products", {});
+  for (const price of [5, 10, 20]) await cluster.call("PUT", `/v1/products/p${price}`, { price });
+  const user = await visit(t, cluster, { hash: "#documents?collection=products" });
+  await user.signIn();
+  await user.sees("3 documents");
+  await user.submit({ Filter: "price>=10" }, "Search");
+  assert.match(await user.top.getByRole("alert").innerText(), /index/);
+  await user.press("Indexes");
+  await user.submit({ Name: "byPrice", Fields: "price:number" }, "Create index");
+  await user.press("Operations", "link");
+  await user.seesRow(/index done/);
+  await user.page.goBack();
+  await user.submit({ "Order by": "price desc" }, "Search");
+  await user.sees("2 documents");
+  await user.sees("p20");
+  assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["p20", "20", "p10", "10"]);
+  await user.press("Indexes");
+  await user.seesRow(/byPrice price ready/);
+  for (const button of ["Delete…", "Delete"]) await user.press(button);
+  await user.sees("A filter needs an index");
+});
+
+test("a request is remembered and its curl command does the same", async (t) => {
+  const user = await visit(t, cluster, { keyboard: true });
+  const [path, body] = ["/v1/users/o'neil", `{"text":${JSON.stringify(MARKUP)},"n":9007199254740993}`];
+  await user.signIn();
+  await user.page.keyboard.type("gr");
+  await user.top.getByRole("combobox").selectOption("PUT");
+  await user.submit({ Path: "v1/users" }, "Send");
+  await user.sees("must start with /");
+  await user.submit({ Path: path, Headers: "If-None-Match: *", Body: body }, "Send");
+  await user.sees("201 Created");
+  assert.match(await user.top.locator("pre").innerText(), /<i>[^]*9007199254740993/);
+
+  await user.page.reload();
+  await user.press(`PUT ${path} 201`);
+  for (const button of ["Copy as curl", "Copy"]) await user.press(button);
+  const command = await user.page.evaluate(() => navigator.clipboard.readText());
+  assert.ok(command.includes(cluster.url) && !command.includes(TOKEN), command);
+  assert.equal(await user.page.locator("i").count(), 0);
+  await cluster.call("DELETE", path);
+  execSync(command, { env: { PATH: process.env.PATH, BOROUGH_TOKEN: TOKEN }, stdio: "pipe" });
+  assert.equal(await cluster.call("GET", `${path}?view=stored`), body);
+});
