@@ -18,6 +18,7 @@ mod dev;
 mod documents;
 pub mod exit;
 mod export;
+mod generate;
 mod hints;
 mod import;
 pub mod local_cluster;
@@ -32,6 +33,7 @@ mod service;
 pub mod settings;
 mod shutdown;
 mod status;
+mod systemd;
 mod terminal;
 #[cfg(test)]
 mod testing;
@@ -133,6 +135,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::List(args) => failing(documents::list(args)),
         Command::Import(args) => failing(import::run(args)),
         Command::Export(args) => failing(export::run(args)),
+        Command::Generate(command) => failing(async { generate::run(command) }),
     }
 }
 

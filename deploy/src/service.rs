@@ -1,7 +1,9 @@
 //! `borough node` and `borough router`: settings, then the service until a signal.
 
+use std::cell::OnceCell;
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use borough_node::RunError;
 use tokio_util::task::TaskTracker;
 
@@ -9,7 +11,7 @@ use crate::cli::{NodeArgs, RouterArgs};
 use crate::exit::{Failure, print};
 use crate::process::die_with_parent;
 use crate::settings::{self, Flag, Settings, Sources};
-use crate::{open_files, shutdown};
+use crate::{open_files, shutdown, systemd};
 
 /// What a node is told by its flags, its environment and its file.
 ///
@@ -30,7 +32,10 @@ pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     borough_node::exit_on_panic();
     open_files::check_node_limit();
-    borough_node::run(config, shutdown).await.map_err(|error| match error {
+    let data_dir = config.data_dir.clone();
+    let ready = async || systemd::node_ready(&data_dir).await;
+    let node = Box::pin(borough_node::run(config, shutdown.clone()));
+    systemd::notifying(node, ready, &shutdown).await.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
         RunError::Config(_) | RunError::Listen { .. } | RunError::Failed(_) => Failure::Failed(error.into()),
     })
@@ -52,11 +57,15 @@ pub fn router_config(args: &RouterArgs) -> Result<borough_router::Config, Failur
 /// Whatever ended the router.
 pub async fn router(config: borough_router::Config) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
-    let announce = |addr| {
+    let running = OnceCell::<borough_router::Handle>::new();
+    let ready = async || running.get().context("starting")?.ready().map_err(anyhow::Error::msg);
+    let announce = |addr, handle| {
+        running.get_or_init(|| handle);
         // Whoever started a router with nobody at its stdout does not want to know.
         let _unread = print(&format!("listening: http://{addr}\n"));
     };
-    borough_router::run_with(config, shutdown, announce).await.map_err(|error| Failure::Failed(error.into()))
+    let router = Box::pin(borough_router::run_with_handle(config, shutdown.clone(), announce));
+    systemd::notifying(router, ready, &shutdown).await.map_err(|error| Failure::Failed(error.into()))
 }
 
 fn follow(parent: Option<u32>) -> Result<(), Failure> {

@@ -17,8 +17,12 @@ use serde::de::DeserializeOwned;
 
 use crate::{scheduling, text};
 
+mod environment;
+pub mod reference;
 #[cfg(test)]
 mod tests;
+
+pub use environment::unread_variables;
 
 /// Prefix of the environment variables that are settings; `__` separates the levels.
 const ENV_PREFIX: &str = "BOROUGH_";
@@ -147,7 +151,7 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
     if let Some(path) = &sources.file {
         read_file(path, &defaults, &mut leaves, &mut faults);
     }
-    read_environment(sources, &defaults, &mut leaves, &mut faults);
+    environment::read(sources, &defaults, &mut leaves, &mut faults);
     leaves.extend(sources.flags.iter().map(|flag| from_flag(flag, &defaults)));
 
     let mut tree = defaults.clone();
@@ -251,24 +255,6 @@ fn flatten(prefix: &str, dict: Dict, defaults: &Dict, origin: &str, leaves: &mut
                 flatten(&key, inner, known, origin, leaves)
             }
             (value, _) => leaves.push(Leaf { key, readings: vec![value], origin: origin.to_owned() }),
-        }
-    }
-}
-
-fn read_environment(sources: &Sources, defaults: &Dict, leaves: &mut Vec<Leaf>, faults: &mut Vec<Fault>) {
-    let mut variables: Vec<_> = sources.environment.iter().collect();
-    variables.sort();
-    for (name, value) in variables {
-        let Some(name) = name.to_str().filter(|name| !ENV_RESERVED.contains(name)) else { continue };
-        let Some(rest) = name.strip_prefix(ENV_PREFIX) else { continue };
-        let key = rest.to_lowercase().replace("__", ".").replace('_', "-");
-        if find(defaults, &key).is_none() && sources.others.iter().any(|other| find(other, &key).is_some()) {
-            continue;
-        }
-        let origin = format!("the environment, {name}");
-        match value.to_str() {
-            Some(text) => leaves.push(Leaf { readings: readings(text, find(defaults, &key)), key, origin }),
-            None => faults.push(Fault { key, what: "not UTF-8".to_owned(), origin }),
         }
     }
 }

@@ -60,7 +60,7 @@ fn all_faults_of_all_sources_are_reported_together() {
         environment: environment(&[
             ("BOROUGH_ENGINE", "rocks"),
             ("BOROUGH_RAFT__DOWN_AFTER", "1s"),
-            ("BOROUGH_NOSUCH", "1"),
+            ("BOROUGH_THRADS", "1"),
             ("BOROUGH_OUTBOUND_ADDRESS", "10.0.0.1:7070"),
             ("BOROUGH_LIMITS__REQUESTS_MAX", "-3"),
         ]),
@@ -77,7 +77,7 @@ fn all_faults_of_all_sources_are_reported_together() {
         ("log.segment-bytes", &file),
         ("engine", "BOROUGH_ENGINE"),
         ("raft.down-after", "BOROUGH_RAFT__DOWN_AFTER"),
-        ("nosuch", "BOROUGH_NOSUCH"),
+        ("thrads", "BOROUGH_THRADS"),
         ("outbound-address", "BOROUGH_OUTBOUND_ADDRESS"),
         ("limits.requests-max", "BOROUGH_LIMITS__REQUESTS_MAX"),
         ("listen", "--listen"),
@@ -108,6 +108,35 @@ fn variables_of_the_command_line_and_of_other_services_are_no_settings() {
     };
     let config: Config = load(&sources).unwrap();
     assert_eq!(config.data_dir, Path::new("17"), "a text stays a text even when it looks like a number");
+}
+
+#[test]
+fn service_links_and_unknown_variables_do_not_stop_a_service() {
+    let environment = environment(&[
+        ("BOROUGH_DATA_DIR", "/d"),
+        ("BOROUGH_SERVICE_HOST", "10.0.0.1"),
+        ("BOROUGH_NODE_SERVICE_PORT_GRPC", "7070"),
+        ("BOROUGH_PORT", "tcp://10.0.0.1:8080"),
+        ("BOROUGH_PORT_8080_TCP_PROTO", "tcp"),
+        ("BOROUGH_LISTEN", "udp://10.0.0.1:53"),
+        ("BOROUGH_VERSION", "1"),
+    ]);
+    let sources = Sources { environment, ..Sources::default() };
+    assert_eq!(load::<Config>(&sources).unwrap().listen, Config::default().listen);
+    assert_eq!(unread_variables(&sources), ["BOROUGH_VERSION"]);
+}
+
+#[test]
+fn a_misspelled_variable_is_rejected_with_the_right_name() {
+    for (name, hint) in [
+        ("BOROUGH_RAFT_HEARTBEAT", "did you mean BOROUGH_RAFT__HEARTBEAT?"),
+        ("BOROUGH_CONFG", "did you mean BOROUGH_CONFIG?"),
+        ("BOROUGH_RAFT__PULSE", "expected one of: heartbeat"),
+    ] {
+        let environment = environment(&[("BOROUGH_DATA_DIR", "/d"), (name, "1s")]);
+        let faults = faults(&Sources { environment, ..Sources::default() });
+        assert!(faults.len() == 1 && faults[0].contains(hint), "{faults:?}");
+    }
 }
 
 #[test]

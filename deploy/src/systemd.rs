@@ -1,0 +1,59 @@
+//! Reports readiness to systemd (`Type=notify`), so that `systemctl restart` returns once `/readyz` succeeds.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use sd_notify::NotifyState;
+use tokio_util::sync::CancellationToken;
+
+use crate::local_cluster::read_runtime;
+use crate::plain_http::Http;
+
+const POLL: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `service`. Under systemd, the error of `ready` is the unit's status until it first succeeds.
+pub async fn notifying<T>(
+    service: impl Future<Output = T>,
+    ready: impl AsyncFn() -> Result<()>,
+    shutdown: &CancellationToken,
+) -> T {
+    let report = async {
+        shutdown.run_until_cancelled(report_ready(ready)).await;
+        shutdown.cancelled().await;
+        send(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        never = report, if std::env::var_os("NOTIFY_SOCKET").is_some() => never,
+        result = service => result,
+    }
+}
+
+async fn report_ready(ready: impl AsyncFn() -> Result<()>) {
+    let mut reported = String::new();
+    while let Err(error) = ready().await {
+        let status = error.root_cause().to_string().replace('\n', " ");
+        if status != reported {
+            send(&[NotifyState::Status(&status)]);
+            reported = status;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    send(&[NotifyState::Ready, NotifyState::Status("ready")]);
+}
+
+fn send(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Asks `/readyz` of the node that runs in this process.
+pub async fn node_ready(data_dir: &Path) -> Result<()> {
+    let runtime = read_runtime(data_dir).filter(|runtime| runtime.pid == std::process::id());
+    let admin = runtime.context("opening the data directory")?.admin;
+    Http::new().get(&format!("http://{admin}/readyz"), PROBE_TIMEOUT).await.map(drop)
+}
