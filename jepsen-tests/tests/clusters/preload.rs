@@ -447,6 +447,33 @@ async fn the_log_is_not_let_go_for_what_a_failed_fsync_of_the_engine_left() -> a
     Ok(())
 }
 
+/// A disk may persist the reuse of a segment and lose the newer copy of its pages.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sled_keeps_checkpointed_data_when_a_power_loss_reorders_writes() -> anyhow::Result<()> {
+    const ROUNDS: [&str; 3] = ["a", "b", "c"];
+    for seed in [3, 7, 9, 13] {
+        let preload = Some(Preload { library: library()?.to_owned(), journal: true });
+        let env = vec![("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_owned())];
+        let options = Options { nodes: 1, shards: 1, replicas: 1, preload, env, ..Options::default() };
+        let mut cluster = Cluster::start(options).await?;
+        let http = cluster.http();
+        for round in ROUNDS {
+            write_round(&http, round).await?;
+        }
+        let node = cluster.node_mut(1)?;
+        node.kill()?;
+        node.shim()?.lose_power(&mut StdRng::seed_from_u64(seed))?;
+        node.launch().await.with_context(|| format!("seed {seed}"))?;
+        cluster.wait_whole(HEAL_LIMIT).await?;
+        for round in ROUNDS {
+            for number in 0..ROUND {
+                http.get(&format!("/v1/users/{round}-{number}")).expect(200).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// For a node to find that its disk is full, and for others to lead.
 const TAKE_OVER_LIMIT: Duration = Duration::from_secs(15);
 

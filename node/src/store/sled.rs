@@ -1,7 +1,8 @@
 //! The default engine: one sled database for each space, in a directory that goes away with it.
 //!
 //! sled 0.34 is contained here; nothing else may name it.
-//! * Its flush does not fsync, so [`Space::flush`] syncs the files itself (I2), and leaves a checkpoint
+//! * It would reuse segments before their replacements are durable; `fsync` prevents that.
+//! * Its flush misses some files, so [`Space::flush`] syncs them itself (I2), and leaves a checkpoint
 //!   number beside them: sled takes damage in the middle of its log for the log's end and would come up older.
 //! * It panics on damage: every call is run where a panic becomes [`StoreError::Damaged`] (I10).
 //! * Pages above 128 KiB become files that it never syncs, and a page holds up to 17 values: larger values are
@@ -13,6 +14,8 @@
 //!   live bytes however often they are overwritten or replaced, and at its peak after removals. So no rewriting.
 
 mod eviction;
+#[cfg(target_os = "linux")]
+mod fsync;
 mod parts;
 
 use std::fmt;
@@ -212,7 +215,9 @@ impl SledSpace {
         match contain(work) {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(Fault::Damaged(detail))) => Err(self.damaged_error(detail)),
-            Ok(Err(Fault::Sled(error))) => Err(convert(operation, self.id, &self.dir, error)),
+            Ok(Err(Fault::Sled(error))) => {
+                unsynced::noted_in(&self.dir, Err(convert(operation, self.id, &self.dir, error)))
+            }
             Ok(Err(Fault::Halfway)) => Err(self.engine_error(operation, HALFWAY.to_owned())),
             Err(panicked) => {
                 self.damaged.store(true, Ordering::Relaxed);
