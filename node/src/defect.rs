@@ -28,6 +28,36 @@ pub enum Defect {
     OlderMaps,
     /// A process started from a copied data directory replaces the live node (I11).
     CopyWins,
+    /// Recovery aborts a prepare without asking the coordinator's shard (I12).
+    CommitByGuess,
+    /// An inquiry answers "aborted" without writing an abort record (I12).
+    NoFence,
+    /// Locks are not loaded after a restart or a snapshot (I12).
+    ForgetReservation,
+    /// Reads do not wait for locks (I12).
+    ReadPastReservation,
+    /// A commit record applies to any prepare of the transaction, also a late copy (I12).
+    FinishAnyVersion,
+    /// The index row of a changed value is not removed (I13).
+    RowLeftBehind,
+    /// A claim is taken over without reading its owner (I13).
+    ClaimWithoutOwnerCheck,
+    /// An expired document keeps its unique values when it is overwritten (I13).
+    ExpiredOwnerCounts,
+    /// A backfill does not wait for transactions that were prepared before the index existed (I13).
+    BuildSkipsReserved,
+    /// A commit record is dropped before all participants have resolved (I12).
+    ForgetDecisionEarly,
+    /// A rehearsal that succeeds is applied without the rest of its transaction (I12).
+    ProposeHalf,
+    /// A participant's refusal is answered without going through the coordinator's log (I9).
+    RefuseUnrecorded,
+    /// A replayed success commits the prepares of the retry too (I12).
+    CommitOnRepeat,
+    /// A duplicate prepare replaces the first one (I12).
+    CopyReplaces,
+    /// A document is seen to expire while a transaction that checked it is undecided (I12).
+    TrustClocks,
 }
 
 #[cfg(feature = "defects")]
@@ -36,7 +66,7 @@ mod chosen {
 
     use super::Defect;
 
-    const ALL: [(&str, Defect); 11] = [
+    const ALL: [(&str, Defect); 26] = [
         ("answer-before-sync", Defect::AnswerBeforeSync),
         ("skip-directory-sync", Defect::SkipDirectorySync),
         ("read-without-quorum", Defect::ReadWithoutQuorum),
@@ -48,6 +78,21 @@ mod chosen {
         ("ignore-epoch", Defect::IgnoreEpoch),
         ("older-maps", Defect::OlderMaps),
         ("copy-wins", Defect::CopyWins),
+        ("commit-by-guess", Defect::CommitByGuess),
+        ("no-fence", Defect::NoFence),
+        ("forget-reservation", Defect::ForgetReservation),
+        ("read-past-reservation", Defect::ReadPastReservation),
+        ("finish-any-version", Defect::FinishAnyVersion),
+        ("row-left-behind", Defect::RowLeftBehind),
+        ("claim-without-owner-check", Defect::ClaimWithoutOwnerCheck),
+        ("expired-owner-counts", Defect::ExpiredOwnerCounts),
+        ("build-skips-reserved", Defect::BuildSkipsReserved),
+        ("forget-decision-early", Defect::ForgetDecisionEarly),
+        ("propose-half", Defect::ProposeHalf),
+        ("refuse-unrecorded", Defect::RefuseUnrecorded),
+        ("commit-on-repeat", Defect::CommitOnRepeat),
+        ("copy-replaces", Defect::CopyReplaces),
+        ("trust-clocks", Defect::TrustClocks),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {
@@ -75,5 +120,18 @@ mod chosen {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Plants a defect in one unit test.
+    pub static PLANTED: std::cell::Cell<Option<Defect>> = const { std::cell::Cell::new(None) };
+}
+
 /// Whether this process has the defect.
-pub use chosen::has;
+#[inline]
+pub fn has(defect: Defect) -> bool {
+    #[cfg(test)]
+    if PLANTED.get() == Some(defect) {
+        return true;
+    }
+    chosen::has(defect)
+}

@@ -1,6 +1,6 @@
 //! The storage-and-cache node of Borough.
 //!
-//! Dependencies point one way: `lifecycle → {rpc, background} → control → node → {placement, shard} → raft →
+//! Dependencies point one way: `lifecycle → {rpc, background} → {transactions, control} → node → {placement, shard} → raft →
 //! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft and only `store/sled.rs` names sled.
 
 pub mod background;
@@ -29,6 +29,7 @@ pub mod rpc;
 pub mod shard;
 pub mod state;
 pub mod store;
+pub mod transactions;
 pub mod wal;
 
 pub use config::Config;

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
+use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use parking_lot::Mutex;
@@ -45,6 +46,8 @@ pub struct Node {
     pub map: MapCell,
     pub groups: Arc<Groups>,
     pub peers: Arc<Peers>,
+    /// Reaches other shards. Started by the first transaction that needs it.
+    pub forwarder: OnceLock<Arc<Forwarder>>,
     pub cache: Arc<Cache>,
     pub wal: crate::wal::Wal,
     pub catalog: Arc<CatalogMachine>,
@@ -212,7 +215,11 @@ impl Node {
                 failures.push(error.to_string());
             }
         }
-        if let Err(error) = self.registry.forget(&self.dir, map) {
+        if let Err(error) = self
+            .registry
+            .forget(&self.dir, map)
+            .and(self.registry.record_format(&self.dir, map.wire().format))
+        {
             failures.push(error.to_string());
         }
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }

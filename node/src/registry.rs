@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::{ClusterMap, ReplicaId};
+use borough_proto::{ClusterMap, ReplicaId, format};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub struct Registry {
     held: Mutex<BTreeMap<u64, Held>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Held {
     /// Of the map that gave the replica to this node; 0 when that is not known. Of one that was removed, its place in the order
@@ -31,6 +31,9 @@ struct Held {
     epoch: u64,
     #[serde(default)]
     removed: bool,
+    /// Absent for format 1. Builds of that format refuse the unknown field instead of misreading the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    needs_version_with_data_format: Option<u32>,
 }
 
 /// What is known of a replica.
@@ -48,7 +51,7 @@ impl Registry {
     /// # Errors
     /// [`DataDirError`] when the file cannot be read or is damaged.
     pub fn open(dir: &DataDir) -> Result<Self, DataDirError> {
-        let held = match dir.read(FILE)? {
+        let held: BTreeMap<u64, Held> = match dir.read(FILE)? {
             None => BTreeMap::new(),
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| DataDirError {
                 path: dir.path().to_owned(),
@@ -58,14 +61,32 @@ impl Registry {
                 ),
             })?,
         };
+        let needed = held.values().filter_map(|held| held.needs_version_with_data_format).max();
+        if let Some(needed) = needed.filter(|&needed| needed > format::CURRENT) {
+            return Err(
+                dir.error(format!("it has data format {needed}, which needs a newer version of Borough"))
+            );
+        }
         Ok(Self { held: Mutex::new(held) })
+    }
+
+    /// Keeps versions that do not support `format` from opening the directory.
+    ///
+    /// # Errors
+    /// [`DataDirError`] when it cannot be written.
+    pub fn record_format(&self, dir: &DataDir, format: u32) -> Result<(), DataDirError> {
+        self.change(dir, |held| {
+            for held in held.values_mut().filter(|_| format > 1) {
+                held.needs_version_with_data_format = Some(format);
+            }
+        })
     }
 
     pub fn standing(&self, replica: ReplicaId) -> Standing {
         match self.held.lock().get(&replica.get()) {
             None => Standing::New,
             Some(Held { removed: true, .. }) => Standing::Removed,
-            Some(Held { epoch, removed: false }) => Standing::Held { epoch: *epoch },
+            Some(Held { epoch, removed: false, .. }) => Standing::Held { epoch: *epoch },
         }
     }
 
@@ -82,7 +103,7 @@ impl Registry {
     /// [`DataDirError`] when it cannot be written; nothing has changed then.
     pub fn opened(&self, dir: &DataDir, replica: ReplicaId, epoch: u64) -> Result<(), DataDirError> {
         self.change(dir, |held| {
-            held.entry(replica.get()).or_insert(Held { epoch, removed: false });
+            held.entry(replica.get()).or_insert(Held { epoch, ..Held::default() });
         })
     }
 
@@ -94,9 +115,9 @@ impl Registry {
         self.change(dir, |held| {
             let last = held.values().filter(|held| held.removed).map(|held| held.epoch).max();
             let place = last.map_or(0, |last| last.saturating_add(1));
-            let held = held.entry(replica.get()).or_insert(Held { epoch: 0, removed: false });
+            let held = held.entry(replica.get()).or_default();
             if !held.removed {
-                *held = Held { epoch: place, removed: true };
+                *held = Held { epoch: place, removed: true, ..*held };
             }
         })
     }

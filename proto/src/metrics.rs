@@ -93,6 +93,10 @@ pub const ALL: &[Metric] = table! {
     Node Counter "borough_cache_warmed_total" [] "Entries loaded because a leadership was transferred to this node";
     Node Counter "borough_moved_bytes_total" [way] "Bytes sent to new replicas";
     Node Gauge "borough_snapshot_rate_share" [] "Fraction of the configured transfer rate currently allowed";
+    Node Gauge "borough_transactions_prepared" [] "Transactions that hold locks in the shards led here";
+    Node Counter "borough_transactions_recovered_total" [outcome] "Prepares that were resolved without their coordinator";
+    Node Counter "borough_transaction_retries_total" [] "Extra rounds of writes that met a lock or a claim";
+    Node Counter "borough_lock_waits_total" [] "Writes and prepares that waited for a lock";
     Node Counter "borough_swept_documents_total" [] "Documents removed after they expired or their collection was deleted";
     Node Counter "borough_idempotency_evicted_total" [] "Idempotency records evicted before their 24 hours were up";
     Node Gauge "borough_clock_offset_seconds" [] "Wall clock minus the time used for expiry";

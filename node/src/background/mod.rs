@@ -1,10 +1,12 @@
 //! The node's background tasks, one file for each job.
 
 pub mod housekeeping;
+pub mod indexes;
 pub mod join;
 pub mod map_sync;
 pub mod peer_watch;
 pub mod raft_timers;
+pub mod recovery;
 pub mod report;
 
 use std::time::Duration;

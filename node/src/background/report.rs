@@ -12,8 +12,10 @@ use super::housekeeping::check_disk;
 use super::ticker;
 use crate::control::reports::take_report;
 use crate::node::Node;
+use crate::raft::Group;
 use crate::registry::Standing;
 use crate::shard::ShardMachine;
+use crate::state;
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 
@@ -135,7 +137,10 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             voters: view.voters.iter().map(|replica| replica.get()).collect(),
             learners: view.learners.iter().map(|replica| replica.get()).collect(),
             meta: group.group.shard().is_none(),
-            ..Default::default()
+            indexes: machine
+                .filter(|_| view.is_leader)
+                .map(|machine| index_progress(node, &group, machine))
+                .unwrap_or_default(),
         }
     });
     let map = node.map.get();
@@ -158,6 +163,15 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         leaving: node.leaving.load(Ordering::Relaxed),
         silences: node.observed.lock().told(),
     }
+}
+
+fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wire::IndexProgress> {
+    let (map, indexes, storage) = (node.map.get(), machine.indexes.load(), group.state.space());
+    let Some(shard) = group.group.shard().and_then(|shard| map.shard(shard)) else { return Vec::new() };
+    let is_ready = |id| map.index(id).is_some_and(|info| info.state() == wire::IndexState::Ready);
+    let open =
+        indexes.all().filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
+    open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect()
 }
 
 fn rates(

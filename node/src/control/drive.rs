@@ -16,6 +16,7 @@ use super::reconfigure::reconfigure;
 use crate::clock::now_ms;
 use crate::crash;
 use crate::node::Node;
+use crate::placement::builds;
 use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Step};
 
@@ -133,6 +134,15 @@ pub async fn run(node: Arc<Node>) {
         // Proposed together, the records of one round share a log flush.
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
         futures::future::join_all(steps).await;
+        end_index_builds(&node, &catalog, map).await;
+    }
+}
+
+async fn end_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &wire::ClusterMap) {
+    let ended = builds::ended(catalog, map, &node.observed.lock());
+    for end in ended {
+        tracing::info!(operation = end.operation, "index build ended");
+        record(node, Change::EndOperation(wire::EndOperation { stamp_ms: now_ms(), ..end })).await;
     }
 }
 

@@ -116,6 +116,7 @@ fn assemble(config: Config, channel: ChannelSettings, opened: Opened) -> Result<
         addresses,
         unreachable: Mutex::default(),
         advertised: OnceLock::new(),
+        forwarder: OnceLock::new(),
         map,
         groups,
         peers,

@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::RunError;
-use crate::background::{housekeeping, join, map_sync, peer_watch, raft_timers, report};
+use crate::background::{housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report};
 use crate::control::drive;
 use crate::node::Node;
 use crate::{health, readiness};
@@ -37,6 +37,8 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("election", raft_timers::heartbeat_and_elect(shared()).map(Ok).boxed()),
         ("freshness", raft_timers::refresh_freshness(shared()).map(Ok).boxed()),
         ("placement", drive::run(shared()).map(Ok).boxed()),
+        ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
+        ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

@@ -1,6 +1,7 @@
 //! The catalog and the decisions about where replicas and leaders belong. No network: `control` acts on them.
 
 pub mod balance;
+pub mod builds;
 pub mod catalog;
 pub mod catalog_machine;
 pub mod observe;

@@ -74,7 +74,7 @@ pub fn status(
     };
     let empty = wire::ClusterMap::default();
     let (moves_total, bytes_total) = plan::total(catalog.map.as_ref().unwrap_or(&empty), observed, operation);
-    OperationStatus {
+    let mut status = OperationStatus {
         id: operation.id.to_string(),
         kind: kind.to_owned(),
         state: state.to_owned(),
@@ -87,7 +87,11 @@ pub fn status(
         ended_ms: some(operation.ended_ms),
         waits: why_it_waits(catalog, operation, observed),
         moves: with_moves.then(|| moves.collect()),
+    };
+    if let (OperationKind::Index, Some(map)) = (operation.kind(), &catalog.map) {
+        super::builds::describe(map, operation, observed, &mut status);
     }
+    status
 }
 
 /// Why nothing of it moves, when nothing does.

@@ -28,5 +28,5 @@ pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, 
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};
 pub use reserve::has_reserve;
-pub use state_machine::{Machine, ReplicaState};
+pub use state_machine::{Generation, Machine, ReplicaState};
 pub use types::{Reply, proposal};

@@ -6,7 +6,6 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -26,19 +25,20 @@ use wire::{Fault, FaultCode};
 use crate::clock::now_ms;
 use crate::defect::{self, Defect};
 use crate::node::Node;
-use crate::raft::{ProposeError, ReadError, Reply, proposal};
+use crate::raft::ReadError;
 use crate::reorder;
 use crate::shard::{Clock, Shard, ShardReadError};
-use crate::state;
-use crate::store::StoreError;
+use crate::transactions::unreadable;
 
 mod relay;
 #[cfg(test)]
 mod tests;
 mod together;
+mod write;
 
 use relay::Relay;
 use together::{Left, Together};
+use write::{serve_steps, serve_write};
 
 /// Answers waiting to be packed, for one stream.
 const REPLIES_QUEUED_MAX: usize = 1024;
@@ -52,8 +52,6 @@ const REPLIES_PACKED_MAX: usize = 512;
 const REPLIES_PACKED_BYTES_MAX: usize = 1 << 20;
 /// How long a replica may wait to catch up with a session before the leader is asked instead.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
-/// Bytes of a command beyond its documents, for the bound on proposed bytes.
-const COMMAND_OVERHEAD_BYTES: u64 = 256;
 const FAULTS: &str = "borough_data_faults_total";
 
 /// Serves `borough.v1.Data`.
@@ -231,7 +229,9 @@ async fn carry<'a>(
     carried.comes().await;
     let permit = node.requests.try_acquire().ok();
     let call = request.call;
-    let reply = if permit.is_none() {
+    // Their coordinators have a place already. Nodes full of coordinators would otherwise refuse each other for ever.
+    let is_step = matches!(request.op, Some(Op::Steps(_)));
+    let reply = if permit.is_none() && !is_step {
         let busy = Fault::new(FaultCode::Busy, "too many requests in flight (limits.requests-max)");
         Served::fault(busy).into_reply(node, call)
     } else if let Some(target) = relay::Target::of(node, &request) {
@@ -309,9 +309,10 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
     let here = |id: &str| map.shard_of_id(id).is_some_and(|info| info.id == request.shard);
     let all_here = match &request.op {
         Some(Op::Read(read)) => read.keys.iter().all(|key| here(&key.id)),
-        Some(Op::Write(write)) => ops(write).all(|op| here(&op.id)),
+        Some(Op::Write(write)) => units(write).filter_map(|unit| unit.ops.first()).all(|op| here(&op.id)),
+        Some(Op::Steps(steps)) => steps.units.iter().flat_map(|unit| &unit.ops).all(|op| here(&op.id)),
         Some(Op::Scan(scan)) => scan.partition.as_deref().is_none_or(here),
-        Some(Op::IndexScan(_) | Op::Steps(_)) | None => true,
+        Some(Op::IndexScan(_)) | None => true,
     };
     if !all_here {
         return Err(refused(epoch, format!("an id in the request does not belong to shard {id}")));
@@ -319,12 +320,13 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
     Ok((shard, epoch))
 }
 
-fn ops(write: &wire::Write) -> impl Iterator<Item = &wire::Op> {
-    write.command.iter().flat_map(|command| &command.units).flat_map(|unit| &unit.ops)
+fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {
+    write.command.iter().flat_map(|command| &command.units)
 }
 
+/// The claims of a unique index are a collection under its id.
 fn knows(map: &ClusterMap, collection: u32) -> bool {
-    map.collection_by_id(CollectionId(collection)).is_some()
+    map.collection_by_id(CollectionId(collection)).is_some() || map.index(collection).is_some()
 }
 
 async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
@@ -352,17 +354,20 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
             }
         }
         Some(Op::Write(write)) => {
-            if ops(&write).all(|op| known(op.collection)) {
+            if units(&write).flat_map(|unit| &unit.ops).all(|op| known(op.collection)) {
                 let command = write.command.unwrap_or_default();
                 // Boxed, or each read would take the room of a write.
-                Box::pin(serve_write(node, &shard, command, deadline)).await
+                Box::pin(serve_write(node, &map, shard, command, deadline)).await
             } else {
                 Err(unknown_collection())
             }
         }
-        Some(Op::IndexScan(_) | Op::Steps(_)) | None => {
-            Err(Fault::new(FaultCode::Invalid, "the request has no operation"))
+        Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
+            Box::pin(serve_index_scan(&shard, scan, deadline)).await
         }
+        Some(Op::IndexScan(_)) => Err(unknown_collection()),
+        Some(Op::Steps(steps)) => Box::pin(serve_steps(node, shard, steps, deadline)).await,
+        None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
     };
     match result {
         Ok((answer, index)) => {
@@ -463,130 +468,13 @@ async fn serve_scan(shard: &Shard, scan: wire::Scan, deadline: Instant) -> Resul
     Ok((Answer::Scan(wire::ScanReply { items, more }), index))
 }
 
-/// Bytes of proposals not yet answered; given back when dropped (I8).
-struct Proposed<'a> {
-    node: &'a Node,
-    bytes: u64,
-}
-
-impl<'a> Proposed<'a> {
-    fn take(node: &'a Node, bytes: u64) -> Option<Self> {
-        let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let taken = Self { node, bytes };
-        // One large command still passes when it is alone.
-        let fits = before == 0 || before + bytes <= node.config.limits.proposed_bytes_max;
-        fits.then_some(taken)
-    }
-}
-
-impl Drop for Proposed<'_> {
-    fn drop(&mut self) {
-        self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
-    }
-}
-
-/// Apply cannot refuse, so a session that would be one too many is refused here (I8).
-fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
-    let Some(session) = &command.session else { return Ok(()) };
-    if shard.machine.header().sessions < state::SESSIONS_MAX {
-        return Ok(());
-    }
-    match state::has_session(&shard.group.state.space().space, session.id) {
-        Ok(true) => Ok(()),
-        Ok(false) => {
-            let mut fault = Fault::new(
-                FaultCode::Busy,
-                format!("the shard has reached its limit of {} sessions", state::SESSIONS_MAX),
-            );
-            fault.retry_after_ms = 1000;
-            Err(fault)
-        }
-        Err(error) => Err(unreadable(&error)),
-    }
-}
-
-/// Nor can it refuse an outcome that is too large to be kept.
-fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
-    match state::outcome_fits(&shard.group.state.space().space, command) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(Fault::new(
-            FaultCode::Invalid,
-            format!(
-                "the patched documents exceed {} bytes in total: patch fewer in one request",
-                state::OUTCOME_BYTES_MAX
-            ),
-        )),
-        Err(error) => Err(unreadable(&error)),
-    }
-}
-
-/// The engine cannot be read, and nothing was proposed.
-fn unreadable(error: &StoreError) -> Fault {
-    Fault::new(FaultCode::Internal, error.to_string()).with_outcome(wire::Outcome::NotApplied)
-}
-
-/// Converts absolute expiry times to TTLs, the only form that the log holds.
-///
-/// If an entry with a later stamp gets ahead in the log, the document expires that much later. The reply carries the
-/// actual time, so the sender can correct it.
-fn resolve_expiry(shard: &Shard, command: &mut wire::Command) {
-    for op in command.units.iter_mut().flat_map(|unit| &mut unit.ops) {
-        if let Some(expires_ms) = op.expires_ms.take() {
-            let applied_at = command.stamp_ms.max(shard.machine.header().time_ms);
-            op.ttl_ms = Some(expires_ms.saturating_sub(applied_at));
-        }
-    }
-}
-
-async fn serve_write(
-    node: &Arc<Node>,
+async fn serve_index_scan(
     shard: &Shard,
-    mut command: wire::Command,
+    scan: wire::IndexScan,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
-    // First: what holds a follower back is nothing to the leader.
-    if !shard.group.is_leader() {
-        return Err(Fault::not_leader(shard.group.leader_node()));
-    }
-    if node.disk_full.load(Ordering::Relaxed) {
-        let mut fault =
-            Fault::new(FaultCode::DiskFull, "the node's disk is full: it serves reads and refuses writes");
-        fault.retry_after_ms = 1000;
-        // Nobody else would take it before another one leads.
-        fault.leader_node = node.node_id().get();
-        return Err(fault);
-    }
-    admit_session(shard, &command)?;
-    admit_outcome(shard, &command)?;
-    let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
-    // The leader stamps (I5).
-    command.stamp_ms = now_ms();
-    command.sweep = None;
-    resolve_expiry(shard, &mut command);
-    let proposal = proposal(&command);
-    let bytes = proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES;
-    let _proposed = Proposed::take(node, bytes).ok_or_else(|| {
-        Fault::new(FaultCode::Busy, "too many bytes of writes in flight (limits.proposed-bytes-max)")
-    })?;
-    if Instant::now() >= deadline {
-        return Err(late().with_outcome(wire::Outcome::NotApplied));
-    }
-    match tokio::time::timeout_at(deadline, shard.group.propose(proposal)).await {
-        // I9: proposed and not answered in time is neither done nor failed.
-        Err(_) => Err(late()),
-        Ok(Ok((index, Reply::Shard(mut reply)))) => {
-            if several {
-                // Nobody shows them then, and together they may be more than the stream carries.
-                let ops = reply.units.iter_mut().flat_map(|unit| &mut unit.ops);
-                ops.for_each(|op| op.document.clear());
-            }
-            Ok((Answer::Write(reply), index))
-        }
-        Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
-            Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))
-        }
-        Ok(Err(ProposeError::NotLeader { leader })) => Err(Fault::not_leader(leader)),
-        Ok(Err(ProposeError::Unknown(detail))) => Err(Fault::new(FaultCode::OutcomeUnknown, detail)),
-    }
+    let clock = barrier(shard, scan.freshness, deadline).await?;
+    let scanning = shard.index_scan(&scan, read_time(shard), clock);
+    let (reply, index) = in_time(deadline, scanning).await?.map_err(read_failed)?;
+    Ok((Answer::IndexScan(reply), index))
 }

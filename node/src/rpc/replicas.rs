@@ -1,4 +1,5 @@
 //! `GET /debug/replicas`: where this node's replicas stand and, with `hash=true`, a hash of what they hold.
+//! `GET /debug/indexes`: whether the indexes of the shards that it leads match their documents.
 //!
 //! A hash reads all of a replica. So one request at a time makes hashes, others are told to come again; it is made on a
 //! thread of its own kind, in chunks, and given up when whoever asked has gone.
@@ -10,13 +11,14 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use borough_proto::replicas::{ContentHash, ReplicaList, ReplicaReport, Role};
+use borough_proto::replicas::{ContentHash, IndexCheck, ReplicaList, ReplicaReport, Role};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::node::Node;
 use crate::raft::{ContentHashError, Group};
+use crate::transactions::{Leader, verify};
 
 #[derive(Clone)]
 struct Replicas {
@@ -37,7 +39,10 @@ struct Wanted {
 /// The route and what it needs.
 pub fn routes(node: Arc<Node>) -> Router {
     let replicas = Replicas { node, hashing: Arc::new(Semaphore::new(1)) };
-    Router::new().route("/debug/replicas", get(list)).with_state(replicas)
+    Router::new()
+        .route("/debug/replicas", get(list))
+        .route("/debug/indexes", get(check_indexes))
+        .with_state(replicas)
 }
 
 async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) -> Response {
@@ -58,6 +63,18 @@ async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) ->
     };
     let reports = groups.iter().zip(contents).map(|(group, content)| report(group, content));
     Json(ReplicaList { node: replicas.node.node_id().get(), replicas: reports.collect() }).into_response()
+}
+
+async fn check_indexes(State(replicas): State<Replicas>) -> Response {
+    let Ok(_turn) = replicas.hashing.try_acquire() else { return come_again("another check is running") };
+    let mut shards = Vec::new();
+    for leader in Leader::all(&replicas.node, |_| true) {
+        match verify::check(&leader).await {
+            Ok(shard) => shards.push(shard),
+            Err(fault) => return come_again(&fault.detail),
+        }
+    }
+    Json(IndexCheck { shards }).into_response()
 }
 
 fn report(group: &Group, content: Option<ContentHash>) -> ReplicaReport {

@@ -34,10 +34,11 @@ pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
     }
 }
 
-/// Ids that were given out, from 1 on, and belong to no collection any more.
+/// Ids that were given out, from 1 on, and belong to no collection or index any more.
 fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
     let next = map.wire().next_collection;
     let mut there: Vec<u32> = map.wire().collections.iter().map(|info| info.id).collect();
+    there.extend(map.wire().indexes.iter().map(|index| index.id));
     there.sort_unstable();
     let (mut from, mut deleted) = (1, Vec::new());
     for id in there.into_iter().take_while(|&id| id < next).chain([next]) {
@@ -76,9 +77,12 @@ impl Shard {
             }
         };
         let command = wire::Command { stamp_ms: now, sweep: Some(sweep), ..Default::default() };
+        let before = self.machine.header().document_bytes;
         let proposed = tokio::time::timeout(PROPOSE_MAX, self.group.propose(proposal(&command))).await;
+        // Expired documents stay due while they are locked.
+        let stuck = self.machine.locks.in_use() && self.machine.header().document_bytes == before;
         // Otherwise it may not lead any more: the next leader sweeps.
-        matches!(proposed, Ok(Ok(_)))
+        matches!(proposed, Ok(Ok(_))) && !stuck
     }
 }
 

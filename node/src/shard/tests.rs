@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use borough_proto::{GroupId, NodeId};
+use borough_proto::{GroupId, NodeId, ReplicaId};
 
 use super::*;
 use crate::config::EngineKind;

@@ -7,8 +7,8 @@ use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 use prost::Message;
 
-use super::apply::{Apply, bytes_u64, status};
-use super::{View, damaged, keys};
+use super::apply::{Apply, bytes_u64};
+use super::{View, damaged, keys, status};
 use crate::store::StoreError;
 
 /// What is kept under an idempotency key.
@@ -67,7 +67,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             index,
             unit,
             fingerprint: idempotency.fingerprint,
-            reply: Some(reply.clone()),
+            reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
         };
         let key = keys::idempotency(&idempotency.key, idempotency.position);
         let age = keys::idempotency_age(stamp_ms, index, unit);

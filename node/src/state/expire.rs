@@ -183,13 +183,6 @@ fn has_silent_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool
     Ok(false)
 }
 
-/// Bytes of the id and the sort key that `key` names.
-fn key_bytes(key: &[u8]) -> Result<usize, StoreError> {
-    let (id, sort) =
-        keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"missing document id"))?;
-    Ok(id.len() + sort.map_or(0, str::len))
-}
-
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn sweep(&mut self, sweep: &wire::Sweep) -> Result<(), StoreError> {
         self.sweep_documents(sweep.expire_max)?;
@@ -206,11 +199,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for entry in self.overlay.first(range, most, |entry, _| Ok(entry))? {
             let (expires_ms, key) = keys::parse_expiry(&entry)
                 .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
-            let held = self.overlay.get(&key)?.as_ref().map(Record::decode).transpose()?;
+            if self.transactions.conflicts(&key, true) {
+                continue;
+            }
+            let held = self.stored(&key)?;
             // Writes keep the index exact; an entry that points elsewhere nevertheless must not take a live document along.
             if let Some(held) = held.filter(|held| held.expires_ms == Some(expires_ms)) {
-                let bytes = key_bytes(&key)? + held.body.len();
-                self.remove_document(key, bytes, held.expires_ms);
+                self.replace(key, Some(&held), None)?;
                 self.swept.documents += 1;
             } else {
                 self.overlay.remove(entry);
@@ -219,18 +214,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Documents of a deleted collection, some at a time.
+    /// Documents of a deleted collection, some at a time. Their index rows go when the indexes are dropped.
     fn sweep_collection(&mut self, collection: u32, most: u32) -> Result<(), StoreError> {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         // Only what their removal takes is kept of them: together they may be larger than memory.
         let outline = |key: Bytes, record: Bytes| {
             let held = Record::decode(&record)?;
-            let bytes = key_bytes(&key)? + held.body.len();
-            Ok((key, bytes, held.expires_ms))
+            Ok((key, held.body.len(), Record { body: Bytes::new(), ..held }))
         };
         let range = keys::prefixed(&keys::collection(collection));
-        for (key, bytes, expires_ms) in self.overlay.first(range, most, outline)? {
-            self.remove_document(key, bytes, expires_ms);
+        for (key, body_bytes, held) in self.overlay.first(range, most, outline)? {
+            self.remove(key, &held, body_bytes);
             self.swept.documents += 1;
         }
         Ok(())

@@ -7,6 +7,7 @@
 use std::ops::Bound;
 
 use borough_proto::key::hash_id;
+use borough_proto::wire;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::store::KeyRange;
@@ -18,10 +19,19 @@ pub(super) const IDEMPOTENCY_AGE: u8 = b'j';
 pub(super) const SESSION: u8 = b's';
 pub(super) const SESSION_PAGE: u8 = b'p';
 pub(super) const SESSION_REPLY: u8 = b'o';
+pub(super) const PREPARED: u8 = b't';
+pub(super) const DECISION: u8 = b'k';
+pub(super) const INDEX: u8 = b'n';
+pub(super) const ROW: u8 = b'v';
+pub(super) const VIOLATION: u8 = b'w';
+pub(super) const RELEASED: u8 = b'g';
+pub(super) const COUNT: u8 = b'z';
 pub(super) const HEADER: [u8; 1] = *b"m";
 
+/// Length of the prefix byte and the id of a collection or an index.
+pub(super) const SCOPE_BYTES: usize = 1 + 4;
 /// Prefix, collection, hash and length before the id of a document key.
-const BEFORE_ID: usize = 1 + 4 + 8 + 2;
+pub(super) const BEFORE_ID: usize = 1 + 4 + 8 + 2;
 
 /// Whether the record under `key` remembers a request that was answered.
 pub fn is_memory_of_requests(key: &[u8]) -> bool {
@@ -35,6 +45,45 @@ pub fn document_key(collection: u32, id: &str, sort: Option<&str>) -> Bytes {
     let mut key = partition(collection, id, sort.map_or(0, str::len));
     key.put_slice(sort.unwrap_or_default().as_bytes());
     key.freeze()
+}
+
+/// [`document_key`] of `key`.
+pub fn stored_key(key: &wire::DocumentKey) -> Bytes {
+    document_key(key.collection, &key.id, key.sort.as_deref())
+}
+
+/// The inverse of [`stored_key`].
+pub fn parse_key(key: &[u8]) -> Option<wire::DocumentKey> {
+    let (id, sort) = parse_document_key(key)?;
+    Some(wire::DocumentKey {
+        collection: parse_collection(key)?,
+        id: id.to_owned(),
+        sort: sort.map(str::to_owned),
+    })
+}
+
+/// The keys of all documents of a collection.
+pub fn collection_range(id: u32) -> KeyRange {
+    prefixed(&collection(id))
+}
+
+/// A key that belongs to the collection or index `id`.
+pub(super) fn scoped(prefix: u8, id: u32, rest: &[u8]) -> Bytes {
+    [&[prefix][..], &id.to_be_bytes(), rest].concat().into()
+}
+
+/// The `rest` of a [`scoped`] key.
+pub(super) fn unscoped(key: &[u8]) -> &[u8] {
+    key.get(SCOPE_BYTES..).unwrap_or_default()
+}
+
+/// Entry of the queue of claims whose values were released.
+pub(super) fn released(claim: &[u8]) -> Bytes {
+    [&[RELEASED][..], claim].concat().into()
+}
+
+pub(super) fn transaction(prefix: u8, txn: wire::Txn) -> Bytes {
+    pair(prefix, txn.expires_ms, txn.nonce)
 }
 
 /// The common start of all keys of `id`'s partition, with room for `more` bytes.

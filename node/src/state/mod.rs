@@ -14,14 +14,24 @@
 //! | `s` | session | last stamp, watermark, its pages |
 //! | `p` | session, page | outcomes of 64 sequences |
 //! | `o` | session, sequence | an outcome too large for its page |
+//! | `t` | transaction | a prepare: its locks and the records that it will write |
+//! | `k` | transaction | commit or abort record |
+//! | `n` | index | definition and backfill progress |
+//! | `v` | index, position | index row: where the document's key starts, and its deadline |
+//! | `w` | index, document key | why the document violates an index that is being built |
+//! | `g` | key of a claim | log index at which its value was released |
+//! | `z` | collection | document count |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
+mod add;
 mod apply;
 mod dedup;
 mod expire;
+pub mod index;
 mod keys;
 mod merge;
+mod operation;
 mod outcome;
 mod overlay;
 mod read;
@@ -29,6 +39,7 @@ mod record;
 mod sessions;
 #[cfg(test)]
 pub mod tests;
+pub mod txn;
 mod validate;
 
 use bytes::Bytes;
@@ -36,13 +47,13 @@ use prost::Message;
 
 use crate::store::{KeyRange, Scan, Space, StoreError};
 
-pub use apply::{Applied, Apply, begin, resume};
+pub use apply::{Applied, Apply, Memory, begin, resume};
 pub use expire::{SweepLimits, Swept, collections_held, sweep_due};
-pub use keys::{document_key, is_memory_of_requests};
+pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
+pub use operation::{refused_at, status};
 pub use outcome::{OUTCOME_BYTES_MAX, outcome_fits};
-pub use read::{Page, page, read, scan};
-pub use record::{Visibility, decode_document, visibility};
-pub use sessions::Sessions;
+pub use read::{Page, page, read, scan, scan_range};
+pub use record::{CLAIM, Visibility, decode_document, visibility};
 pub use validate::{OPS_MAX, UNITS_MAX, validate};
 
 /// How far a session's sequences may reach beyond its watermark. A sender that leaves an older one unanswered
@@ -77,7 +88,7 @@ pub struct Header {
     /// The shard's time: the largest stamp applied, milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub time_ms: u64,
-    /// Documents held, expired ones that no sweep has removed yet included.
+    /// Documents held, expired ones that no sweep has removed yet included. Claims are not counted.
     #[prost(uint64, tag = "2")]
     pub documents: u64,
     /// Bytes of their ids, sort keys and bodies.
@@ -90,6 +101,9 @@ pub struct Header {
     pub idempotency_bytes: u64,
     #[prost(uint64, tag = "6")]
     pub sessions: u64,
+    /// The shard has ever held an index or a transaction record. Without any, loading skips their scans.
+    #[prost(bool, tag = "7")]
+    pub has_tables: bool,
 }
 
 /// The header of the state in `view`; an empty view has the default one.
@@ -114,4 +128,14 @@ pub fn has_session<V: View + ?Sized>(view: &V, session: u64) -> Result<bool, Sto
 /// Bytes that this module did not write, or that were changed since (I10). The space is not known here: the caller adds it.
 fn damaged(what: &str, detail: &dyn std::fmt::Display) -> StoreError {
     StoreError::Damaged { space: "of the shard".to_owned(), detail: format!("{what}: {detail}") }
+}
+
+/// Decodes all records under a prefix.
+fn load_all<M: Message + Default, V: View + ?Sized>(
+    view: &V,
+    prefix: u8,
+    what: &str,
+) -> impl Iterator<Item = Result<M, StoreError>> {
+    view.scan(keys::prefixed(&[prefix]), false)
+        .map(move |entry| M::decode(entry?.1).map_err(|error| damaged(what, &error)))
 }

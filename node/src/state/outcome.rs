@@ -14,6 +14,8 @@ use crate::store::StoreError;
 pub const OUTCOME_BYTES_MAX: usize = limits::MESSAGE_BYTES_MAX - (4 << 20);
 /// What an operation's reply has beside its document, and that of its unit.
 const REPLY_BYTES: usize = 128;
+/// More than one field of an add can grow a document.
+const ADD_FIELD_BYTES: usize = 512;
 
 /// Whether the outcome of `command` has at most [`OUTCOME_BYTES_MAX`], unless documents grow before it is applied. Reads those that
 /// it patches, if there are enough of them to matter.
@@ -22,7 +24,7 @@ const REPLY_BYTES: usize = 128;
 /// [`StoreError`] of the engine.
 pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Result<bool, StoreError> {
     let ops = || command.units.iter().flat_map(|unit| &unit.ops);
-    let patches = ops().filter(|op| matches!(op.action, Some(Action::Merge(_)))).count();
+    let patches = ops().filter(|op| matches!(op.action, Some(Action::Merge(_) | Action::Add(_)))).count();
     let mut bytes = ops().count() * REPLY_BYTES;
     if bytes + patches * limits::DOCUMENT_BYTES_MAX <= OUTCOME_BYTES_MAX {
         return Ok(true);
@@ -60,20 +62,20 @@ fn merged_bytes<V: View + ?Sized>(
     op: &wire::Op,
 ) -> Result<usize, StoreError> {
     let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
-    match &op.action {
+    let growth = match &op.action {
         Some(Action::Put(put)) => {
             documents.insert(key, put.document.len());
-            Ok(0)
+            return Ok(0);
         }
-        Some(Action::Merge(merge)) => {
-            let held = match documents.get(&key) {
-                Some(&held) => held,
-                None => view.get(&key)?.map_or(0, |record| record.len()),
-            };
-            let merged = (held + merge.patch.len()).min(limits::DOCUMENT_BYTES_MAX);
-            documents.insert(key, merged);
-            Ok(merged)
-        }
-        Some(Action::Delete(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_)) | None => Ok(0),
-    }
+        Some(Action::Merge(merge)) => merge.patch.len(),
+        Some(Action::Add(add)) => add.fields.len() * ADD_FIELD_BYTES,
+        Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => return Ok(0),
+    };
+    let held = match documents.get(&key) {
+        Some(&held) => held,
+        None => view.get(&key)?.map_or(0, |record| record.len()),
+    };
+    let merged = (held + growth).min(limits::DOCUMENT_BYTES_MAX);
+    documents.insert(key, merged);
+    Ok(merged)
 }

@@ -14,7 +14,7 @@ type Change = Option<Option<Bytes>>;
 
 #[derive(Debug)]
 pub(super) struct Overlay<'v, V: View + ?Sized> {
-    view: &'v V,
+    pub view: &'v V,
     changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Earlier states of keys that the current unit changed, oldest first.
     journal: Vec<(Bytes, Change)>,

@@ -59,18 +59,11 @@ pub fn scan<V: View + ?Sized>(
 /// [`StoreError`] of the engine, or `Damaged` when a record cannot be read.
 pub fn page<V: View + ?Sized>(view: &V, scan: &wire::Scan, now_ms: u64) -> Result<Page, StoreError> {
     let mut page = Page::default();
-    let range = range(scan);
+    let range = scan_range(scan);
     if is_empty(&range) {
         return Ok(page);
     }
-    let limit =
-        if scan.limit == 0 { limits::PAGE_SIZE_DEFAULT } else { scan.limit.min(limits::PAGE_SIZE_MAX) };
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let bytes_max = if scan.limit_bytes == 0 {
-        limits::PAGE_BYTES_MAX
-    } else {
-        scan.limit_bytes.min(limits::PAGE_BYTES_MAX)
-    };
+    let (limit, bytes_max) = page_limits(scan.limit, scan.limit_bytes);
     let mut bytes = 0_u64;
     for entry in view.scan(range, scan.reverse) {
         let (key, record) = entry?;
@@ -79,7 +72,7 @@ pub fn page<V: View + ?Sized>(view: &V, scan: &wire::Scan, now_ms: u64) -> Resul
             page.newest_deadline = page.newest_deadline.max(held.expires_ms.unwrap_or(0));
             continue;
         }
-        if page.items.len() == limit || (!page.items.is_empty() && bytes > u64::from(bytes_max)) {
+        if page.items.len() == limit || (!page.items.is_empty() && bytes > bytes_max) {
             page.more = true;
             break;
         }
@@ -90,8 +83,15 @@ pub fn page<V: View + ?Sized>(view: &V, scan: &wire::Scan, now_ms: u64) -> Resul
     Ok(page)
 }
 
+/// The most items and bytes of a page.
+pub(super) fn page_limits(items: u32, bytes: u32) -> (usize, u64) {
+    let items = if items == 0 { limits::PAGE_SIZE_DEFAULT } else { items.min(limits::PAGE_SIZE_MAX) };
+    let bytes = if bytes == 0 { limits::PAGE_BYTES_MAX } else { bytes.min(limits::PAGE_BYTES_MAX) };
+    (usize::try_from(items).unwrap_or(usize::MAX), bytes.into())
+}
+
 /// The keys that `scan` asks for.
-fn range(scan: &wire::Scan) -> KeyRange {
+pub fn scan_range(scan: &wire::Scan) -> KeyRange {
     let (mut from, mut to) = match &scan.partition {
         None => keys::prefixed(&keys::collection(scan.collection)),
         Some(id) => {
@@ -139,7 +139,7 @@ fn excluded_by(bound: &Bound<Bytes>, key: &Bytes, begins: bool) -> bool {
 }
 
 /// Inverted ranges come from callers; engines need not accept them.
-fn is_empty((from, to): &KeyRange) -> bool {
+pub(super) fn is_empty((from, to): &KeyRange) -> bool {
     match (from, to) {
         (Bound::Included(from), Bound::Included(to)) => from > to,
         (Bound::Included(from) | Bound::Excluded(from), Bound::Included(to) | Bound::Excluded(to)) => {

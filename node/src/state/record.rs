@@ -11,6 +11,8 @@ use crate::store::StoreError;
 const FORMAT: u8 = 1;
 /// Set in the flags byte when a deadline follows the version; the other bits are DOCUMENT_* of the contract.
 const HAS_DEADLINE: u8 = 0x80;
+/// Set in the flags of a claim on a unique value.
+pub const CLAIM: u32 = 0x40;
 const BEFORE_DEADLINE: usize = 1 + 1 + 8;
 
 /// Whether a reader may see a document.
@@ -49,7 +51,7 @@ impl Record {
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(BEFORE_DEADLINE + 8 + self.body.len());
         bytes.put_u8(FORMAT);
-        // Bits above the contract's two mean nothing yet, and the top one is taken.
+        // The top bit is taken.
         let flags = u8::try_from(self.flags & 0x7f).unwrap_or_default();
         bytes.put_u8(if self.expires_ms.is_some() { flags | HAS_DEADLINE } else { flags });
         bytes.put_u64(self.version);

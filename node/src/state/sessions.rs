@@ -248,7 +248,11 @@ impl Loaded {
             let reply = std::mem::take(&mut outcome.reply);
             overlay.put(keys::session_reply(session.id, session.sequence), reply.into());
         }
-        self.page(overlay, session.id, page)?.add(outcome);
+        let apart = outcome.apart;
+        let replaced = self.page(overlay, session.id, page)?.add(outcome);
+        if !apart && replaced.is_some_and(|replaced| replaced.apart) {
+            overlay.remove(keys::session_reply(session.id, session.sequence));
+        }
         Ok(())
     }
 
@@ -276,7 +280,9 @@ impl Loaded {
 }
 
 impl LoadedPage {
-    fn add(&mut self, outcome: Outcome) {
+    /// Returns the outcome that it replaces: that of an attempt in which some units were blocked.
+    fn add(&mut self, outcome: Outcome) -> Option<Outcome> {
+        let mut replaced = None;
         let outcomes = &mut self.page.outcomes;
         if outcomes.last().is_none_or(|last| last.sequence < outcome.sequence) {
             // A message's bytes are those of its repeated fields, one behind the other.
@@ -285,10 +291,14 @@ impl LoadedPage {
             outcomes.extend(last.outcomes);
         } else {
             let place = outcomes.partition_point(|earlier| earlier.sequence < outcome.sequence);
-            outcomes.insert(place, outcome);
+            match outcomes.get_mut(place).filter(|earlier| earlier.sequence == outcome.sequence) {
+                Some(earlier) => replaced = Some(std::mem::replace(earlier, outcome)),
+                None => outcomes.insert(place, outcome),
+            }
             self.encoded = self.page.encode_to_vec();
         }
         self.changed = true;
+        replaced
     }
 }
 

@@ -20,6 +20,12 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     if command.sweep.is_some() {
         return Err("only the shard's leader can propose a sweep".to_owned());
     }
+    if command.index_task.is_some()
+        || !command.forget.is_empty()
+        || command.units.iter().any(|unit| unit.step.is_some())
+    {
+        return Err("only nodes can propose index tasks and transaction steps".to_owned());
+    }
     if command.units.is_empty() || command.units.len() > UNITS_MAX {
         return Err(format!("a command must have 1 to {UNITS_MAX} units, not {}", command.units.len()));
     }
@@ -97,7 +103,8 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         // Whether it can be applied depends on the document: that is an outcome, not a fault.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
         Some(Action::Delete(_) | Action::Check(_)) => Ok(()),
-        Some(Action::Add(_) | Action::Reindex(_)) | None => Err("missing or unsupported action".to_owned()),
+        Some(Action::Add(add)) => borough_proto::add::validate(add).map_err(|invalid| invalid.to_string()),
+        Some(Action::Reindex(_)) | None => Err("missing or unsupported action".to_owned()),
     }
 }
 

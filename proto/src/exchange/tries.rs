@@ -238,6 +238,16 @@ impl<'a> Tries<'a> {
             Retry::Never if code == FaultCode::DeadlineExceeded && !self.writes => {
                 self.leave(node, fault.detail)
             }
+            // The leader waits for locks in short spells, so that the outcome stays known.
+            Retry::Never
+                if code == FaultCode::Contended
+                    && self.writes
+                    && fault.retry_after_ms == 0
+                    && Instant::now() + PAUSES.max * 2 < self.deadline =>
+            {
+                self.last = fault.detail;
+                self.pause().await?;
+            }
             Retry::Never => return Err(self.refused(&fault)),
         }
         Ok(())
@@ -276,6 +286,9 @@ impl<'a> Tries<'a> {
                 let mut error = self.error(Why::DiskFull, &fault.detail);
                 error.retry_after = Some(RETRY_AFTER_DISK_FULL);
                 error
+            }
+            FaultCode::DeadlineExceeded if self.last.is_empty() => {
+                ForwardError { detail: fault.detail.clone(), ..self.expired() }
             }
             FaultCode::DeadlineExceeded => self.expired(),
             FaultCode::Invalid => self.error(Why::Invalid, &fault.detail),

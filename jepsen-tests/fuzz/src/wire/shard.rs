@@ -78,7 +78,10 @@ fn understood(reply: &wire::CommandReply) {
 }
 
 fn counted(held: &Pairs, header: &Header) {
-    let documents = held.iter().filter(|(key, _)| key.starts_with(DOCUMENT)).count();
+    let documents = held.iter().filter(|(key, _)| key.starts_with(DOCUMENT));
+    let documents = documents
+        .filter(|(key, record)| good(state::decode_document(key, record)).flags & state::CLAIM == 0)
+        .count();
     assert_eq!(header.documents, documents as u64, "the counters are exact");
 }
 

@@ -18,7 +18,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::Value as Json;
 
-use super::{Header, Sessions, View, load_header, resume};
+use super::{Header, Memory, View, load_header, resume};
 use crate::store::{Batch, KeyRange, Scan, StoreError};
 
 /// Ordered bytes in memory.
@@ -61,14 +61,14 @@ pub fn apply_group<V: View + ?Sized>(
     write: &dyn Fn(Batch),
     entries: &[(u64, wire::Command)],
 ) -> Vec<wire::CommandReply> {
-    apply_next(view, write, &mut Sessions::default(), entries)
+    apply_next(view, write, &mut Memory::default(), entries)
 }
 
 /// The same, with what the last batch on `view` left in memory.
 pub fn apply_next<V: View + ?Sized>(
     view: &V,
     write: &dyn Fn(Batch),
-    sessions: &mut Sessions,
+    sessions: &mut Memory,
     entries: &[(u64, wire::Command)],
 ) -> Vec<wire::CommandReply> {
     let mut apply = resume(view, load_header(view).unwrap(), std::mem::take(sessions));
@@ -81,7 +81,7 @@ pub fn apply_next<V: View + ?Sized>(
     for (key, record) in applied.touched {
         assert_eq!(view.get(&key).unwrap(), record);
     }
-    *sessions = applied.sessions;
+    *sessions = applied.memory;
     replies
 }
 
@@ -100,7 +100,7 @@ pub fn numbered(log: &[wire::Command]) -> Vec<(u64, wire::Command)> {
 pub struct Shard {
     pub view: MemoryView,
     pub index: u64,
-    sessions: Sessions,
+    sessions: Memory,
 }
 
 impl Shard {

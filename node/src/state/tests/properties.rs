@@ -11,7 +11,7 @@ fn apply_in_groups(
 ) -> Vec<wire::CommandReply> {
     let mut sizes = sizes.iter().copied().cycle();
     let (mut rest, mut replies) = (log, Vec::new());
-    let mut sessions = Sessions::default();
+    let mut sessions = Memory::default();
     while !rest.is_empty() {
         let (group, behind) = rest.split_at(sizes.next().unwrap_or(1).clamp(1, rest.len()));
         replies.extend(apply_next(view, &|batch| view.write(batch), &mut sessions, group));

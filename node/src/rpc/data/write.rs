@@ -1,0 +1,56 @@
+//! Checks writes and transaction steps, and hands them to the shard's leader.
+
+use std::sync::Arc;
+
+use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
+use borough_proto::{ClusterMap, format};
+use tokio::time::Instant;
+
+use crate::control::meta_leader;
+use crate::node::Node;
+use crate::shard::Shard;
+use crate::state;
+use crate::transactions::{self, Host, Leader, participant};
+
+pub(super) async fn serve_write(
+    node: &Arc<Node>,
+    map: &ClusterMap,
+    shard: Shard,
+    command: wire::Command,
+    deadline: Instant,
+) -> Result<(Answer, u64), Fault> {
+    state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
+    // First: what holds a follower back is nothing to the leader.
+    let leader = Leader::new(node, shard)?;
+    if format::must_rise(map, leader.id(), &command.units) {
+        Box::pin(raise_format(node, deadline)).await?;
+    }
+    let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
+    let (mut reply, index) = transactions::write(&leader, command, deadline).await?;
+    if several {
+        // Nobody shows them then, and together they may be more than the stream carries.
+        reply.units.iter_mut().flat_map(|unit| &mut unit.ops).for_each(|op| op.document.clear());
+    }
+    Ok((Answer::Write(reply), index))
+}
+
+pub(super) async fn serve_steps(
+    node: &Arc<Node>,
+    shard: Shard,
+    steps: wire::Steps,
+    deadline: Instant,
+) -> Result<(Answer, u64), Fault> {
+    let (reply, index) = participant::serve(&Leader::new(node, shard)?, steps, deadline).await?;
+    Ok((Answer::Write(reply), index))
+}
+
+async fn raise_format(node: &Arc<Node>, deadline: Instant) -> Result<(), Fault> {
+    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::CURRENT)) };
+    match meta_leader::propose(node, command, deadline).await {
+        Ok(reply) if reply.refused.is_empty() => Ok(()),
+        Ok(reply) => Err(Fault::new(FaultCode::OutdatedNode, reply.refused)),
+        Err(error) => {
+            Err(Fault::new(FaultCode::NotFresh, format!("failed to raise the data format: {error}")))
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Serves a shard's part of a query or a count.
+
+use std::sync::atomic::Ordering;
+
+use borough_proto::wire;
+
+use super::{Clock, Shard, ShardReadError};
+use crate::raft::ReadError;
+use crate::state::index::Cursor;
+use crate::state::txn::Table;
+use crate::{blocking, state};
+
+/// Rows that are read on the calling thread. Most shards have only a few for a query.
+const INLINE_ROWS: usize = 32;
+/// Rows that are read, with their documents or without, before apply gets a turn.
+const PAGE_CHUNK_ROWS: usize = 64;
+const COUNT_CHUNK_ROWS: usize = 1024;
+
+impl Shard {
+    /// Reads or counts rows after the caller's barrier; also returns the log index included.
+    ///
+    /// # Errors
+    /// [`ShardReadError`].
+    pub async fn index_scan(
+        &self,
+        scan: &wire::IndexScan,
+        now_ms: u64,
+        clock: Clock,
+    ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
+        if scan.index == 0 {
+            self.machine.counted.lock().insert(scan.collection);
+        }
+        let holders = |table: &Table| table.holders_in(state::collection_range(scan.collection));
+        let reply = self.read_committed(now_ms, clock, holders, || self.rows(scan, now_ms)).await?;
+        self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);
+        Ok((reply, self.group.state.settle().await))
+    }
+
+    async fn rows(
+        &self,
+        scan: &wire::IndexScan,
+        now_ms: u64,
+    ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
+        let mut cursor = Cursor::new(scan.clone(), now_ms);
+        if self.advance(&mut cursor, INLINE_ROWS)? {
+            return Ok((cursor.reply, cursor.newest_deadline));
+        }
+        let (shard, chunk) = (self.clone(), if scan.count { COUNT_CHUNK_ROWS } else { PAGE_CHUNK_ROWS });
+        let scanning = blocking::spawn(move || {
+            while !shard.advance(&mut cursor, chunk)? {}
+            Ok((cursor.reply, cursor.newest_deadline))
+        });
+        scanning.await.map_err(|error| ReadError::NotFresh(error.to_string()))?
+    }
+
+    fn advance(&self, cursor: &mut Cursor, rows: usize) -> Result<bool, ShardReadError> {
+        let _no_batches = self.machine.rows.read();
+        let indexes = self.machine.indexes.load();
+        if !cursor.is_served_by(&indexes) {
+            return Err(ReadError::NotFresh("this replica does not have the index".to_owned()).into());
+        }
+        Ok(cursor.advance(&self.group.state.space().space, &indexes, rows)?)
+    }
+}

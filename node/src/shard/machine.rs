@@ -1,0 +1,162 @@
+//! The machine that Raft applies a shard's entries to. It updates the engine, the cache, the locks and then the time (I7).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use borough_proto::{ReplicaId, wire};
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+
+use super::Clock;
+use super::locks::Locks;
+use crate::cache::Cache;
+use crate::defect::{self, Defect};
+use crate::raft::{Machine, Reply};
+use crate::state::index::Indexes;
+use crate::state::txn::Table;
+use crate::state::{self, Header, Memory};
+use crate::store::snapshot::VersionedSpace;
+use crate::store::{Batch, Space, StoreError};
+
+/// The state machine of one shard replica.
+pub struct ShardMachine {
+    replica: ReplicaId,
+    pub(super) cache: Arc<Cache>,
+    header: Mutex<Header>,
+    /// As the last batch has left it. Of the space that was loaded last.
+    memory: Mutex<Memory>,
+    pub indexes: ArcSwap<Indexes>,
+    /// Keeps batches out while index rows and their documents are read.
+    pub(super) rows: RwLock<()>,
+    /// Collections that were counted by reading them. The leader starts maintaining their counts.
+    pub counted: Mutex<BTreeSet<u32>>,
+    pub locks: Locks,
+    pub reads: AtomicU64,
+    pub writes: AtomicU64,
+}
+
+impl ShardMachine {
+    pub fn new(replica: ReplicaId, cache: Arc<Cache>) -> Arc<Self> {
+        Arc::new(Self {
+            replica,
+            cache,
+            header: Mutex::default(),
+            memory: Mutex::default(),
+            indexes: ArcSwap::default(),
+            rows: RwLock::default(),
+            counted: Mutex::default(),
+            locks: Locks::default(),
+            reads: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
+        })
+    }
+
+    /// Counters and time of the shard as applied here.
+    pub fn header(&self) -> Header {
+        *self.header.lock()
+    }
+
+    /// Runs `read` once the transactions that may have committed are resolved (I12). `read` also returns the newest
+    /// deadline among the documents that it left out as expired. `None` if the shard's time has yet to reach that.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub async fn read_committed<T, E>(
+        &self,
+        clock: Clock,
+        holders: impl FnOnce(&Table) -> Vec<(wire::Txn, bool)>,
+        read: impl Future<Output = Result<(T, u64), E>>,
+    ) -> Result<Option<T>, E> {
+        // In this order: a transaction that locks later sees as expired whatever had expired by `time_ms`.
+        let time_ms = self.header().time_ms;
+        let holders = self.locks.holders(holders);
+        self.locks.resolved(&holders, true).await;
+        let (result, newest_deadline) = read.await?;
+        if clock == Clock::Leader && newest_deadline > time_ms {
+            return Ok(None);
+        }
+        if newest_deadline > 0 && !defect::has(Defect::TrustClocks) {
+            self.locks.resolved(&holders, false).await;
+        }
+        Ok(Some(result))
+    }
+
+    /// Writes a batch that may change index rows, and publishes the definitions that go with it.
+    fn write_indexed(
+        &self,
+        space: &VersionedSpace,
+        batch: Batch,
+        indexes: &Arc<Indexes>,
+    ) -> Result<(), StoreError> {
+        let _no_readers = self.rows.write();
+        space.apply(batch)?;
+        if !Arc::ptr_eq(&self.indexes.load(), indexes) {
+            self.indexes.store(Arc::clone(indexes));
+        }
+        Ok(())
+    }
+}
+
+impl Machine for ShardMachine {
+    fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {
+        let header = state::load_header(space)?;
+        let (indexes, table) =
+            if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
+        *self.memory.lock() = Memory::default();
+        self.indexes.store(Arc::new(indexes));
+        self.locks.reset(table);
+        *self.header.lock() = header;
+        Ok(())
+    }
+
+    fn apply(
+        &self,
+        space: &VersionedSpace,
+        commands: &[(u64, Bytes)],
+        position: (Bytes, Bytes),
+    ) -> Result<Vec<Reply>, StoreError> {
+        let before = self.header();
+        // Whatever fails from here on, nothing of it is taken for what the space holds.
+        let memory = std::mem::take(&mut *self.memory.lock());
+        let mut apply = state::resume(space, before, memory);
+        let mut replies = Vec::with_capacity(commands.len());
+        for (index, bytes) in commands {
+            replies.push(match wire::Command::decode(bytes.clone()) {
+                Ok(command) => Reply::Shard(apply.apply(*index, &command)?),
+                // The same bytes on every replica: all of them skip it alike (I5).
+                Err(error) => {
+                    tracing::error!(replica = %self.replica, index, %error, "log entry is not a command");
+                    Reply::Undecodable
+                }
+            });
+        }
+        let mut applied = apply.finish();
+        let (key, value) = position;
+        applied.batch.changes.push((key, Some(value)));
+        match applied.memory.indexes().filter(|_| applied.header.has_tables) {
+            Some(indexes) => self.write_indexed(space, applied.batch, indexes)?,
+            None => space.apply(applied.batch)?,
+        }
+        *self.memory.lock() = applied.memory;
+        self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
+        for (key, record) in applied.touched {
+            if defect::has(Defect::StaleCache) {
+                continue;
+            }
+            self.cache.update(space.instance(), key, record);
+        }
+        self.locks.publish(&applied.events);
+        // Last: whoever has seen the shard's time finds what was written and locked until then.
+        *self.header.lock() = applied.header;
+        if applied.swept.documents > 0 {
+            metrics::counter!("borough_swept_documents_total").increment(applied.swept.documents);
+        }
+        if applied.swept.keys_evicted > 0 {
+            metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
+        }
+        Ok(replies)
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads and counts index rows in chunks. The caller keeps apply out during each chunk, so that rows match their documents.
+
+use std::ops::Bound;
+
+use borough_proto::wire;
+use bytes::Bytes;
+use prost::Message;
+
+use super::rows::RowRecord;
+use super::{Indexes, number};
+use crate::state::apply::bytes_u64;
+use crate::state::record::Record;
+use crate::state::{View, damaged, decode_document, keys, read};
+use crate::store::{KeyRange, StoreError};
+
+/// Entries after which a count answers with a partial result, so that no request runs for long.
+const COUNTED_MAX: usize = 50_000;
+/// With more expired documents than this waiting for the sweep, the stored count is not used.
+const UNSWEPT_MAX: usize = 10_000;
+
+/// An index scan in progress.
+#[derive(Debug)]
+pub struct Cursor {
+    scan: wire::IndexScan,
+    now_ms: u64,
+    /// What is left to read.
+    range: KeyRange,
+    entries: usize,
+    bytes: u64,
+    pub reply: wire::IndexScanReply,
+    /// Of the documents that were left out because they have expired; 0 if there is none.
+    pub newest_deadline: u64,
+}
+
+impl Cursor {
+    pub fn new(mut scan: wire::IndexScan, now_ms: u64) -> Self {
+        scan.count |= scan.index == 0;
+        scan.reverse &= !scan.count;
+        let key = |position: &[u8]| match scan.index {
+            0 => keys::scoped(keys::DOCUMENT, scan.collection, position),
+            index => keys::scoped(keys::ROW, index, position),
+        };
+        let end =
+            if scan.end.is_empty() { keys::after_prefix(&key(&[])) } else { Bound::Excluded(key(&scan.end)) };
+        let range = (Bound::Included(key(&scan.start)), end);
+        Self {
+            scan,
+            now_ms,
+            range,
+            entries: 0,
+            bytes: 0,
+            reply: wire::IndexScanReply::default(),
+            newest_deadline: 0,
+        }
+    }
+
+    /// Whether a replica with these indexes can answer.
+    pub fn is_served_by(&self, indexes: &Indexes) -> bool {
+        self.scan.index == 0 || indexes.is_built(self.scan.collection, self.scan.index)
+    }
+
+    /// Reads up to `budget` entries, and says whether the reply is complete.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    pub fn advance<V: View + ?Sized>(
+        &mut self,
+        view: &V,
+        indexes: &Indexes,
+        budget: usize,
+    ) -> Result<bool, StoreError> {
+        let counts_all = self.scan.index == 0 && self.entries == 0 && self.scan.start.is_empty();
+        let has_count = counts_all && indexes.is_built(self.scan.collection, self.scan.collection);
+        if read::is_empty(&self.range) || (has_count && self.use_stored_count(view)?) {
+            return Ok(true);
+        }
+        for (taken, entry) in view.scan(self.range.clone(), self.scan.reverse).enumerate() {
+            let (key, value) = entry?;
+            if taken == budget {
+                *(if self.scan.reverse { &mut self.range.1 } else { &mut self.range.0 }) =
+                    Bound::Included(key);
+                return Ok(false);
+            }
+            if !self.take(view, &key, value)? {
+                break;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds one entry to the reply, unless the reply is full.
+    fn take<V: View + ?Sized>(&mut self, view: &V, key: &Bytes, value: Bytes) -> Result<bool, StoreError> {
+        let position = || key.slice(keys::SCOPE_BYTES..);
+        self.entries += 1;
+        if self.scan.count && self.entries > COUNTED_MAX {
+            self.reply.resume = Some(position());
+            return Ok(false);
+        }
+        let row = match self.scan.index {
+            0 => RowRecord { document_at: 0, expires_ms: Record::decode(&value)?.expires_ms },
+            _ => RowRecord::decode(value).map_err(|error| damaged("index row", &error))?,
+        };
+        let (items_max, bytes_max) = read::page_limits(self.scan.limit, self.scan.limit_bytes);
+        if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= self.now_ms) {
+            self.newest_deadline = self.newest_deadline.max(deadline);
+        } else if self.scan.count {
+            self.reply.count += 1;
+        } else if self.reply.items.len() == items_max || self.bytes > bytes_max {
+            self.reply.more = true;
+        } else {
+            let rest = key.get(row.document_at as usize..).unwrap_or_default();
+            let stored = keys::scoped(keys::DOCUMENT, self.scan.collection, rest);
+            let record =
+                view.get(&stored)?.ok_or_else(|| damaged("index row", &"its document is missing"))?;
+            self.bytes += bytes_u64(record.len());
+            self.reply.items.push(wire::IndexItem {
+                position: position(),
+                document: Some(decode_document(&stored, &record)?),
+            });
+        }
+        Ok(!self.reply.more)
+    }
+
+    /// Answers with the collection's count less its expired documents, unless there are too many of those.
+    fn use_stored_count<V: View + ?Sized>(&mut self, view: &V) -> Result<bool, StoreError> {
+        let mut count = number(view.get(&keys::scoped(keys::COUNT, self.scan.collection, &[]))?)?;
+        for (seen, entry) in view.scan(keys::numbered_until(keys::EXPIRY, self.now_ms), false).enumerate() {
+            if seen == UNSWEPT_MAX {
+                return Ok(false);
+            }
+            if let Some((deadline, key)) = keys::parse_expiry(&entry?.0)
+                && keys::parse_collection(&key) == Some(self.scan.collection)
+            {
+                count = count.saturating_sub(1);
+                self.newest_deadline = deadline;
+            }
+        }
+        self.reply.count = count;
+        Ok(true)
+    }
+}

@@ -1,0 +1,161 @@
+//! Keeps index rows and counts equal to the documents, in the batch that changes them (I13).
+
+use std::sync::Arc;
+
+use borough_proto::index::path::find;
+use borough_proto::index::row::{BadValue, Row, Source, claim_key, partition_prefix, row};
+use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
+use bytes::Bytes;
+use prost::Message;
+
+use super::number;
+use crate::defect::{self, Defect};
+use crate::state::record::Record;
+use crate::state::{Apply, View, damaged, keys, status};
+use crate::store::StoreError;
+
+/// The value of a row.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct RowRecord {
+    /// Where the document's hash starts in the row's key.
+    #[prost(uint32, tag = "1")]
+    pub document_at: u32,
+    /// The document's deadline, so that counts need not read it.
+    #[prost(uint64, optional, tag = "2")]
+    pub expires_ms: Option<u64>,
+}
+
+/// A document's parsed storage key.
+pub(super) struct Subject<'a> {
+    key: &'a [u8],
+    pub collection: u32,
+    id: &'a str,
+    sort: Option<&'a str>,
+}
+
+impl<'a> Subject<'a> {
+    pub fn parse(key: &'a [u8]) -> Result<Self, StoreError> {
+        let parsed = keys::parse_collection(key).zip(keys::parse_document_key(key));
+        let (collection, (id, sort)) =
+            parsed.ok_or_else(|| damaged("document key", &"missing document id"))?;
+        Ok(Self { key, collection, id, sort })
+    }
+
+    pub fn row(&self, index: &IndexInfo, record: &Record) -> Result<Option<Row>, BadValue> {
+        row(index, Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body })
+    }
+
+    /// The key and value under which `row` is stored.
+    pub fn entry(&self, index: &IndexInfo, row: &Row, expires_ms: Option<u64>) -> (Bytes, Bytes) {
+        let partition = if index.partition_scope { partition_prefix(self.id) } else { Vec::new() };
+        let document = keys::unscoped(self.key);
+        let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, &row.values, document].concat();
+        let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
+        (key.into(), RowRecord { document_at, expires_ms }.encode_to_vec().into())
+    }
+
+    /// The change of the claim that `row` needs, if it needs one.
+    pub fn change(&self, index: &IndexInfo, row: &Row, kind: Kind) -> Option<wire::ValueChange> {
+        (index.unique && row.complete).then(|| wire::ValueChange {
+            claim: Some(claim_key(index, self.id, &row.values)),
+            owner: keys::parse_key(self.key),
+            kind: kind.into(),
+        })
+    }
+}
+
+fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
+    wire::OpReply { index: index.id, field, ..status(OpStatus::BadValue) }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Returns a refusal if a value that changes does not fit an index.
+    pub(in crate::state) fn update_indexes(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let (subject, indexes) = (Subject::parse(key)?, Arc::clone(&self.indexes));
+        let mut refusal = None;
+        for index in indexes.of(subject.collection) {
+            if !index.is_counter() {
+                let violation = self.update_row(&index.info, &subject, held, new);
+                refusal = refusal.or(violation);
+            } else if held.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
+                self.add_to_count(index.info.id, if new.is_some() { 1 } else { -1 })?;
+            }
+        }
+        Ok(refusal)
+    }
+
+    fn update_row(
+        &mut self,
+        index: &IndexInfo,
+        subject: &Subject<'_>,
+        held: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Option<wire::OpReply> {
+        // An expired document has released its values, although its row stays until it is swept.
+        let standing = held
+            .filter(|held| held.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
+        let before = held.and_then(|held| subject.row(index, held).ok().flatten());
+        let computed = new.map_or(Ok(None), |new| subject.row(index, new));
+        let after = computed.as_ref().ok().and_then(Option::as_ref);
+        let same = before.as_ref() == after;
+        if let Some(before) = before.filter(|_| !same) {
+            self.remove_row(index, subject, &before);
+        }
+        let new = new?;
+        if let Some(after) = after {
+            if !same || held.is_some_and(|held| held.expires_ms != new.expires_ms) {
+                let (key, value) = subject.entry(index, after, new.expires_ms);
+                self.overlay.put(key, value);
+            }
+            let kind = if same && standing.is_some() { Kind::Kept } else { Kind::Gained };
+            self.changes.extend(subject.change(index, after, kind));
+        }
+        // A document that is older than the index stays writable until it is repaired.
+        let untouched = |old: &Record| {
+            index.fields.iter().all(|field| find(&old.body, &field.path) == find(&new.body, &field.path))
+        };
+        computed.err().filter(|_| !standing.is_some_and(untouched)).map(|bad| bad_value(index, bad))
+    }
+
+    fn remove_row(&mut self, index: &IndexInfo, subject: &Subject<'_>, row: &Row) {
+        if !defect::has(Defect::RowLeftBehind) {
+            self.overlay.remove(subject.entry(index, row, None).0);
+        }
+        let change = subject.change(index, row, Kind::Released);
+        if let Some(claim) = change.as_ref().and_then(|change| change.claim.as_ref()) {
+            self.overlay.put(keys::released(&keys::stored_key(claim)), self.entry.encode_to_vec().into());
+        }
+        self.changes.extend(change);
+    }
+
+    pub(super) fn add_to_count(&mut self, counter: u32, documents: i64) -> Result<(), StoreError> {
+        let key = keys::scoped(keys::COUNT, counter, &[]);
+        let count = number(self.overlay.get(&key)?)?.saturating_add_signed(documents);
+        self.overlay.put(key, count.encode_to_vec().into());
+        Ok(())
+    }
+
+    /// Treats the document's current value as new, so that it is validated and claimed.
+    pub(in crate::state) fn reindex(
+        &mut self,
+        id: u32,
+        key: &[u8],
+        record: &Record,
+    ) -> Result<wire::OpReply, StoreError> {
+        let subject = Subject::parse(key)?;
+        if let Some(index) = self.indexes.get(subject.collection, id) {
+            match subject.row(&index.info, record) {
+                Ok(row) => {
+                    self.changes.extend(row.and_then(|row| subject.change(&index.info, &row, Kind::Gained)))
+                }
+                Err(bad) => return Ok(bad_value(&index.info, bad)),
+            }
+        }
+        Ok(status(OpStatus::Checked))
+    }
+}

@@ -1,0 +1,197 @@
+//! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
+
+use borough_proto::limits;
+use borough_proto::wire::{self, OpStatus, op::Action};
+use bytes::Bytes;
+
+use super::apply::{Apply, bytes_u64};
+use super::record::{CLAIM, Record};
+use super::{View, add, keys, merge};
+use crate::store::StoreError;
+
+/// The low bits of a version that number the operations of a command.
+pub(super) const POSITION_BITS: u32 = 16;
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Runs `ops` until one fails. The caller then rolls the unit back.
+    pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
+        let mut replies = Vec::with_capacity(ops.len());
+        for (op, position) in ops.iter().zip(self.position..) {
+            let reply = match version(self.entry, position) {
+                Some(version) => self.run_one(version, op)?,
+                None => status(OpStatus::Unspecified),
+            };
+            if !reply.succeeded() {
+                return Ok(refused_at(ops.len(), replies.len(), reply));
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    fn run_one(&mut self, version: u64, op: &wire::Op) -> Result<wire::OpReply, StoreError> {
+        let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
+            return Ok(status(OpStatus::Unspecified));
+        };
+        let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        let held = self.stored(&key)?;
+        let standing = held.as_ref().filter(|record| record.is_visible(self.header.time_ms));
+        let needs_document = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Delete(_));
+        if (standing.is_some() || !needs_document)
+            && let Some(refusal) =
+                op.precondition.as_ref().and_then(|precondition| refusal(precondition, standing))
+        {
+            return Ok(refusal);
+        }
+        let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
+        let patched = |standing: &Record, merged: merge::Merged| {
+            let expires_ms = deadline.or(standing.expires_ms);
+            (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
+        };
+        let result = match (action, standing) {
+            (Action::Put(put), _) if put.document.len() > limits::DOCUMENT_BYTES_MAX => {
+                Err(status(OpStatus::TooLarge))
+            }
+            (Action::Put(put), _) => Ok((
+                if standing.is_some() { OpStatus::Replaced } else { OpStatus::Created },
+                Some(Record { flags: put.flags, version, expires_ms: deadline, body: put.document.clone() }),
+            )),
+            (Action::Merge(merge), Some(standing)) => {
+                merge::document(&standing.body, &merge.patch, &op.id, op.sort.as_deref())
+                    .map(|merged| patched(standing, merged))
+                    .map_err(|refused| status(refused.into()))
+            }
+            (Action::Add(add), Some(standing)) => {
+                add::document(standing, add, op).map(|merged| patched(standing, merged))
+            }
+            (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
+            (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
+            (Action::Reindex(index), Some(standing)) => return self.reindex(*index, &key, standing),
+            (Action::Check(_) | Action::Reindex(_), _) => return Ok(success(OpStatus::Checked, standing)),
+        };
+        match result {
+            Ok((done, record)) => {
+                let violation = self.replace(key, held.as_ref(), record.as_ref())?;
+                Ok(violation.unwrap_or_else(|| success(done, record.as_ref())))
+            }
+            Err(refusal) => Ok(refusal),
+        }
+    }
+
+    /// The record under `key`, even if it has expired.
+    pub(super) fn stored(&self, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        self.overlay.get(key)?.as_ref().map(Record::decode).transpose()
+    }
+
+    /// Changes a document together with its index rows (I13). Returns a refusal if a new value does not fit an index;
+    /// the change is made regardless.
+    pub(super) fn replace(
+        &mut self,
+        key: Bytes,
+        held: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let violation = if self.indexes.is_empty() { None } else { self.update_indexes(&key, held, new)? };
+        match (held, new) {
+            (_, Some(new)) => self.write(key, held, new),
+            (Some(held), None) => self.remove(key, held, held.body.len()),
+            (None, None) => {}
+        }
+        Ok(violation)
+    }
+
+    fn write(&mut self, key: Bytes, held: Option<&Record>, record: &Record) {
+        let expired_at = held.and_then(|held| held.expires_ms);
+        if expired_at != record.expires_ms {
+            if let Some(expires_ms) = expired_at {
+                self.overlay.remove(keys::expiry(expires_ms, &key));
+            }
+            if let Some(expires_ms) = record.expires_ms {
+                self.overlay.put(keys::expiry(expires_ms, &key), Bytes::new());
+            }
+        }
+        if let Some(held) = held {
+            self.uncount(&key, held, held.body.len());
+        }
+        self.header.documents += u64::from(record.flags & CLAIM == 0);
+        self.header.document_bytes += document_bytes(&key, record.body.len());
+        self.overlay.put(key, record.encode());
+    }
+
+    /// Removes a document but not its index rows. `held` need not have its body.
+    pub(super) fn remove(&mut self, key: Bytes, held: &Record, body_bytes: usize) {
+        if let Some(expires_ms) = held.expires_ms {
+            self.overlay.remove(keys::expiry(expires_ms, &key));
+        }
+        self.uncount(&key, held, body_bytes);
+        self.overlay.remove(key);
+    }
+
+    /// Saturating: a header that was damaged on disk must not panic (I10).
+    fn uncount(&mut self, key: &[u8], held: &Record, body_bytes: usize) {
+        self.header.documents = self.header.documents.saturating_sub(u64::from(held.flags & CLAIM == 0));
+        self.header.document_bytes =
+            self.header.document_bytes.saturating_sub(document_bytes(key, body_bytes));
+    }
+}
+
+/// No node proposes other keys (see `validate`), but the log is bytes too (I10).
+pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
+    u16::try_from(id.len()).is_ok() && sort != Some("")
+}
+
+/// Bytes of a document's id, sort key and body.
+fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
+    bytes_u64(key.len().saturating_sub(keys::BEFORE_ID) + body_bytes)
+}
+
+/// Unique for ever: an index is applied once, a position in it is one operation. `None` past the last position.
+fn version(index: u64, position: usize) -> Option<u64> {
+    let position = u64::try_from(position).ok().filter(|position| position >> POSITION_BITS == 0)?;
+    Some((index << POSITION_BITS) | position)
+}
+
+/// Why the precondition does not hold for what stands; `None` when it holds.
+fn refusal(precondition: &wire::Precondition, standing: Option<&Record>) -> Option<wire::OpReply> {
+    let version = standing.map(|record| record.version);
+    let among = |versions: &[u64]| version.is_some_and(|version| versions.contains(&version));
+    let failed = if precondition.if_absent && standing.is_some() {
+        OpStatus::Exists
+    } else if (precondition.if_present && standing.is_none())
+        || (!precondition.if_match.is_empty() && !among(&precondition.if_match))
+        || among(&precondition.if_none_match)
+    {
+        OpStatus::PreconditionFailed
+    } else {
+        return None;
+    };
+    let mut reply = status(failed);
+    reply.version = version.unwrap_or_default();
+    Some(reply)
+}
+
+/// The reply to an operation that leaves `record`.
+fn success(done: OpStatus, record: Option<&Record>) -> wire::OpReply {
+    let mut reply = status(done);
+    if let Some(record) = record {
+        (reply.version, reply.expires_ms) = (record.version, record.expires_ms);
+        if done == OpStatus::Merged {
+            (reply.document, reply.flags) = (record.body.clone(), record.flags);
+        }
+    }
+    reply
+}
+
+/// A reply that says nothing but its status.
+pub fn status(status: OpStatus) -> wire::OpReply {
+    wire::OpReply { status: status.into(), ..Default::default() }
+}
+
+/// The replies to `count` operations of which the one at `position` was refused.
+pub fn refused_at(count: usize, position: usize, refusal: wire::OpReply) -> Vec<wire::OpReply> {
+    let mut replies = vec![status(OpStatus::Aborted); count];
+    if let Some(reply) = replies.get_mut(position) {
+        *reply = refusal;
+    }
+    replies
+}

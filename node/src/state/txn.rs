@@ -1,0 +1,125 @@
+//! What the steps of two-phase commit do to a shard (I12).
+//!
+//! Participants **prepare**: they evaluate their operations, store the results aside and lock the documents. The
+//! coordinator's shard then **commits** its own operations and a commit record in one entry. Participants **resolve**
+//! by applying or discarding what they stored. One that is left waiting **inquires**, which aborts an undecided
+//! transaction. Commit and inquiry are entries of one log, so the first of them decides.
+
+mod claims;
+mod commit;
+mod prepare;
+mod table;
+
+use std::collections::BTreeMap;
+
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, OpStatus, op::Action};
+use bytes::Bytes;
+
+pub use claims::covers;
+pub use commit::{find_refusal, rehearse};
+pub use table::{Decision, Event, Prepared, Table};
+
+use super::{Apply, OPS_MAX, View, keys, status};
+use crate::defect::{self, Defect};
+use crate::store::StoreError;
+
+/// Storage keys of documents, each with whether it is written. Locks on the others are shared.
+pub type LockSet = BTreeMap<Bytes, bool>;
+
+/// The documents and claims that a unit uses.
+pub fn locks_of(unit: &wire::Unit) -> LockSet {
+    let mut locks = LockSet::new();
+    for op in &unit.ops {
+        let writes = !matches!(op.action, Some(Action::Check(_) | Action::Reindex(_)));
+        *locks.entry(keys::document_key(op.collection, &op.id, op.sort.as_deref())).or_default() |= writes;
+    }
+    let claims = unit.step.iter().flat_map(|step| &step.claims).filter_map(|claim| claim.key.as_ref());
+    locks.extend(claims.map(|key| (keys::stored_key(key), true)));
+    locks
+}
+
+/// The number of operations that the caller sent, in all shards.
+pub(super) fn operation_count(unit: &wire::Unit) -> usize {
+    match unit.step.as_ref().and_then(|step| step.kind.as_ref()) {
+        Some(Kind::Commit(wire::Commit { replies, .. }) | Kind::Reject(wire::Reject { replies })) => {
+            replies.len()
+        }
+        Some(Kind::Rehearse(rehearse)) => (rehearse.operations as usize).min(OPS_MAX),
+        _ => unit.ops.len(),
+    }
+}
+
+/// The reply to a unit that changed nothing and has no outcome yet.
+pub fn blocked(unit: &wire::Unit) -> wire::UnitReply {
+    wire::UnitReply {
+        ops: vec![status(OpStatus::Blocked); operation_count(unit).max(1)],
+        ..Default::default()
+    }
+}
+
+/// A reply that says only how the transaction stands.
+pub fn in_state(state: State) -> wire::UnitReply {
+    let step = wire::StepReply { state: state.into(), ..Default::default() };
+    wire::UnitReply { step: Some(Box::new(step)), ..Default::default() }
+}
+
+/// The inverse of [`in_state`].
+pub fn state_of(reply: &wire::UnitReply) -> State {
+    reply.step.as_ref().map_or(State::Pending, |step| step.state())
+}
+
+/// A unit without operations.
+pub fn step_unit(txn: wire::Txn, kind: Kind) -> wire::Unit {
+    let step = wire::Step { txn: Some(txn), claims: Vec::new(), kind: Some(kind) };
+    wire::Unit { step: Some(Box::new(step)), ..Default::default() }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn step(
+        &mut self,
+        unit: &wire::Unit,
+        step: &wire::Step,
+    ) -> Result<wire::UnitReply, StoreError> {
+        let txn = step.txn.unwrap_or_default();
+        match &step.kind {
+            Some(Kind::Prepare(coordinator)) => self.prepare(txn, *coordinator, unit, &step.claims),
+            Some(Kind::Commit(commit)) => self.commit(txn, commit, unit, &step.claims),
+            Some(Kind::Resolve(resolve)) => self.resolve(txn, *resolve),
+            Some(Kind::Inquire(participant)) => Ok(in_state(self.inquire(txn, participant))),
+            Some(Kind::Reject(reject)) => {
+                Ok(wire::UnitReply { ops: reject.replies.clone(), ..Default::default() })
+            }
+            Some(Kind::Rehearse(rehearse)) => self.confirm_refusal(rehearse, unit),
+            // Holds the place of a unit that this entry does not attempt.
+            None => Ok(blocked(unit)),
+        }
+    }
+
+    /// Whether the unit has to wait for a transaction or for an earlier unit of its command.
+    pub(super) fn is_locked(&self, unit: &wire::Unit) -> Result<bool, StoreError> {
+        if self.transactions.lock_count() == 0 && self.deferred.is_empty() {
+            return Ok(false);
+        }
+        for (key, writes) in locks_of(unit) {
+            if self.deferred.contains(&key) || self.transactions.conflicts(&key, writes) {
+                return Ok(true);
+            }
+            // A transaction that saw the document may still commit, so nobody may see it expire yet.
+            if self.transactions.conflicts(&key, true)
+                && !defect::has(Defect::TrustClocks)
+                && self.stored(&key)?.is_some_and(|record| !record.is_visible(self.header.time_ms))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn publish(&mut self, event: Event) {
+        self.header.has_tables = true;
+        self.transactions.update(&event);
+        self.events.push(event);
+    }
+}

@@ -1,0 +1,51 @@
+//! Claims on unique values. A document gains a value only in a transaction that also writes its claim (I13).
+
+use borough_proto::index::row::claim_owner;
+use borough_proto::wire::{self, ValueChange, value_change::Kind};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::state::operation::{POSITION_BITS, is_well_formed};
+use crate::state::record::{CLAIM, Record};
+use crate::state::{Apply, View, keys};
+use crate::store::StoreError;
+
+/// Whether the claims that were taken for the `expected` changes are right for the `actual` ones.
+pub fn covers(expected: &[ValueChange], actual: &[ValueChange]) -> bool {
+    let releases = |change: &ValueChange| change.kind() == Kind::Released;
+    let is_in = |list: &[ValueChange], one: &ValueChange| {
+        list.iter().any(|other| {
+            (&one.claim, &one.owner, releases(one)) == (&other.claim, &other.owner, releases(other))
+        })
+    };
+    actual.iter().all(|change| change.kind() != Kind::Gained || is_in(expected, change))
+        && expected.iter().all(|change| is_in(actual, change))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Writes the claims and returns those that belong to other documents.
+    pub(super) fn claim(&mut self, claims: &[wire::Claim]) -> Result<Vec<wire::Claim>, StoreError> {
+        let mut conflicts = Vec::new();
+        for claim in claims {
+            let key = claim.key.as_ref().filter(|key| is_well_formed(&key.id, key.sort.as_deref()));
+            let (Some(key), Some(owner)) = (key, &claim.owner) else { continue };
+            let (key, body) = (keys::stored_key(key), Bytes::from(owner.encode_to_vec()));
+            match self.stored(&key)? {
+                Some(held) if held.body != body && held.version != claim.replaces => {
+                    conflicts.push(wire::Claim {
+                        key: claim.key.clone(),
+                        owner: claim_owner(&held.body),
+                        replaces: held.version,
+                    })
+                }
+                // Also for the same owner: the new version stops takeovers and cleanups that saw the value released.
+                held => {
+                    let record =
+                        Record { flags: CLAIM, version: self.entry << POSITION_BITS, expires_ms: None, body };
+                    self.replace(key, held.as_ref(), Some(&record))?;
+                }
+            }
+        }
+        Ok(conflicts)
+    }
+}

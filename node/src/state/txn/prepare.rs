@@ -1,0 +1,111 @@
+//! A participant's steps: prepare and resolve. Documents and the cache hold only what is committed (I7).
+
+use std::sync::Arc;
+
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, Txn};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{Event, Prepared, blocked, in_state, locks_of};
+use crate::defect::{self, Defect};
+use crate::state::record::Record;
+use crate::state::{Apply, View, damaged, keys};
+use crate::store::StoreError;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PrepareRecord {
+    #[prost(message, required, tag = "1")]
+    txn: Txn,
+    #[prost(uint32, tag = "2")]
+    coordinator: u32,
+    #[prost(uint64, tag = "3")]
+    entry: u64,
+    #[prost(message, repeated, tag = "4")]
+    intents: Vec<Intent>,
+}
+
+/// A locked document.
+#[derive(Clone, PartialEq, Message)]
+struct Intent {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    writes: bool,
+    /// Its record after the commit; unset when it is deleted or only checked.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    record: Option<Bytes>,
+}
+
+impl PrepareRecord {
+    pub(super) fn outline(self) -> Arc<Prepared> {
+        let locks = self.intents.into_iter().map(|intent| (intent.key.into(), intent.writes)).collect();
+        Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks })
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn prepare(
+        &mut self,
+        txn: Txn,
+        coordinator: u32,
+        unit: &wire::Unit,
+        claims: &[wire::Claim],
+    ) -> Result<wire::UnitReply, StoreError> {
+        if defect::has(Defect::CopyReplaces) {
+            self.resolve(txn, wire::Resolve::default())?;
+        }
+        // A duplicate leaves the first prepare alone: the commit record may name it.
+        if self.transactions.prepared.contains_key(&txn) || self.is_locked(unit)? {
+            return Ok(blocked(unit));
+        }
+        let before = self.begin_unit();
+        let ops = self.run(&unit.ops)?;
+        let mut step = wire::StepReply {
+            changes: std::mem::take(&mut self.changes),
+            conflicts: self.claim(claims)?,
+            ..Default::default()
+        };
+        let intent = |(key, writes): (Bytes, bool)| {
+            let record = if writes { self.overlay.get(&key)? } else { None };
+            Ok(Intent { key: key.into(), writes, record })
+        };
+        let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
+        let intents =
+            succeeded.then(|| locks_of(unit).into_iter().map(intent).collect::<Result<_, StoreError>>());
+        self.end_unit(before, false);
+        if let Some(intents) = intents {
+            let record = PrepareRecord { txn, coordinator, entry: self.entry, intents: intents? };
+            self.overlay.put(keys::transaction(keys::PREPARED, txn), record.encode_to_vec().into());
+            self.publish(Event::Prepared(record.outline()));
+            step.set_state(State::Prepared);
+        }
+        Ok(wire::UnitReply { ops, step: Some(Box::new(step)), ..Default::default() })
+    }
+
+    /// Answers `Pending` if the prepare was resolved before.
+    pub(super) fn resolve(
+        &mut self,
+        txn: Txn,
+        resolve: wire::Resolve,
+    ) -> Result<wire::UnitReply, StoreError> {
+        let any = (resolve.entry == 0 && !resolve.commit) || defect::has(Defect::FinishAnyVersion);
+        let prepared =
+            self.transactions.prepared.get(&txn).filter(|prepared| any || prepared.entry == resolve.entry);
+        let Some(prepared) = prepared.cloned() else { return Ok(in_state(State::Pending)) };
+        let key = keys::transaction(keys::PREPARED, txn);
+        if resolve.commit {
+            let bytes = self.overlay.get(&key)?.ok_or_else(|| damaged("prepare record", &"not found"))?;
+            let record = PrepareRecord::decode(bytes).map_err(|error| damaged("prepare record", &error))?;
+            for intent in record.intents.into_iter().filter(|intent| intent.writes) {
+                let (held, new) =
+                    (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
+                // Only an index that is newer than the prepare can object, and its backfill will report that.
+                self.replace(intent.key.into(), held.as_ref(), new.as_ref())?;
+            }
+        }
+        self.overlay.remove(key);
+        self.publish(Event::Resolved(prepared));
+        Ok(in_state(if resolve.commit { State::Committed } else { State::Aborted }))
+    }
+}

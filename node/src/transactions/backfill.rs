@@ -1,0 +1,128 @@
+//! A leader's part in building and dropping indexes.
+
+use std::sync::Arc;
+
+use borough_proto::format;
+use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
+use bytes::Bytes;
+
+use super::participant::contended;
+use super::{Host, background_deadline, propose_task, scan, write};
+use crate::crash;
+use crate::defect::{self, Defect};
+use crate::state;
+use crate::state::index::{Index, next_backfill, violations};
+
+/// Documents in one step. Writes to the shard wait while it is applied.
+const STEP_DOCUMENTS: usize = if cfg!(test) { 2 } else { 250 };
+
+/// Makes the shard's definitions match the map.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
+    let (map, indexes) = (host.map(), host.machine().indexes.load_full());
+    // A read never raises the format, so older clusters count by reading.
+    if map.wire().format < format::CURRENT {
+        return Ok(());
+    }
+    let counters: Vec<_> =
+        std::mem::take(&mut *host.machine().counted.lock()).into_iter().map(Index::counter).collect();
+    let missing = map
+        .wire()
+        .indexes
+        .iter()
+        .chain(&counters)
+        .filter(|info| indexes.get(info.collection, info.id).is_none());
+    let deleted = indexes.all().filter(|index| !index.dropped && map.is_deleted(index.info.id));
+    let tasks: Vec<_> =
+        missing.cloned().map(Task::Define).chain(deleted.map(|index| Task::Drop(index.info.id))).collect();
+    for task in tasks {
+        propose_task(host, task).await?;
+    }
+    Ok(())
+}
+
+/// Takes one step in building or dropping an index. Returns whether there was one to take.
+///
+/// # Errors
+/// When a shard does not answer.
+pub async fn step(host: &impl Host, index: &Arc<Index>) -> Result<bool, Fault> {
+    if index.dropped {
+        return propose_task(host, Task::Drop(index.info.id)).await.map(|_| true);
+    }
+    if index.built || is_paused(host, index) || has_older_prepares(host, index) {
+        return Ok(false);
+    }
+    let scanned = Arc::clone(index);
+    let (mut step, documents) =
+        scan(host, move |storage| next_backfill(&storage.space, &scanned, STEP_DOCUMENTS)).await?;
+    if index.info.unique {
+        step.duplicates = reindex(host, index, documents, OpStatus::Taken).await?;
+    }
+    propose_task(host, Task::Backfill(step)).await?;
+    crash::reached("backfill-step");
+    Ok(true)
+}
+
+fn is_paused(host: &impl Host, index: &Index) -> bool {
+    host.map().index(index.info.id).is_some_and(|info| info.state() == IndexState::Paused)
+}
+
+/// A transaction that was prepared before the index existed may still write a value that is invalid or unclaimed.
+fn has_older_prepares(host: &impl Host, index: &Index) -> bool {
+    !defect::has(Defect::BuildSkipsReserved)
+        && host.machine().locks.table().prepared.values().any(|prepared| prepared.entry < index.defined_at)
+}
+
+/// Checks some violations after the key `after` again. Returns where to continue, and whether any was repaired.
+///
+/// # Errors
+/// When a shard does not answer.
+pub async fn recheck(host: &impl Host, index: &Index, after: Bytes) -> Result<(Bytes, bool), Fault> {
+    let id = index.info.id;
+    if index.violations == 0 || is_paused(host, index) {
+        return Ok((after, false));
+    }
+    let listed = scan(host, move |storage| violations(&storage.space, id, &after, STEP_DOCUMENTS)).await?;
+    let documents: Vec<_> = listed.into_iter().map(|(key, _)| key).collect();
+    let next = documents.get(STEP_DOCUMENTS - 1).cloned().unwrap_or_default();
+    let documents = reindex(host, index, documents, OpStatus::Checked).await?;
+    let repaired = !documents.is_empty();
+    if repaired {
+        propose_task(host, Task::Repaired(wire::Repaired { index: id, documents })).await?;
+    }
+    Ok((next, repaired))
+}
+
+/// Validates and claims the documents' current values. Returns the documents whose result is `wanted`.
+async fn reindex(
+    host: &impl Host,
+    index: &Index,
+    documents: Vec<Bytes>,
+    wanted: OpStatus,
+) -> Result<Vec<Bytes>, Fault> {
+    if documents.is_empty() {
+        return Ok(documents);
+    }
+    let unit = |key: &Bytes| {
+        let wire::DocumentKey { collection, id, sort } = state::parse_key(key).unwrap_or_default();
+        let op = wire::Op {
+            collection,
+            id,
+            sort,
+            action: Some(Action::Reindex(index.info.id)),
+            ..Default::default()
+        };
+        wire::Unit { ops: vec![op], ..Default::default() }
+    };
+    let command = wire::Command { units: documents.iter().map(unit).collect(), ..Default::default() };
+    let (reply, _) = write(host, command, background_deadline()).await?;
+    if reply.units.iter().any(wire::UnitReply::is_blocked) {
+        return Err(contended());
+    }
+    let results = documents.into_iter().zip(reply.units);
+    Ok(results
+        .filter_map(|(key, reply)| reply.ops.iter().all(|op| op.status() == wanted).then_some(key))
+        .collect())
+}

@@ -1,0 +1,305 @@
+//! Runs a caller's command to its end: waits for locks, prepares other shards, commits and resolves.
+//!
+//! The units of a command are separate transactions that travel together, in rounds. A round with several participants
+//! first prepares them in parallel, without waiting for locks. Otherwise, and after a conflict, it goes through the
+//! shards in order and waits in each one's queue. The order prevents deadlock, and the queues prevent starvation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use borough_proto::ShardId;
+use borough_proto::exchange::backoff::Backoff;
+use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::participant::{acquire, contended, merge_locks};
+use super::plan::{Attempt, Transaction};
+use super::recovery::{Resolution, resolve};
+use super::{Entry, Host, claims, unreadable};
+use crate::crash;
+use crate::shard::locks::{Purpose, Ticket};
+use crate::state::Header;
+use crate::state::txn::{self, locks_of};
+
+/// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
+const COMMIT_WITHIN_MS: u64 = 120_000;
+/// Waiting ends this long before the deadline, so that the caller still hears that nothing was applied.
+const REPLY_MARGIN: Duration = Duration::from_millis(50);
+/// Rounds without progress that follow at once. Learning a value and taking over its claim take that many.
+const PROMPT_ROUNDS: u32 = 3;
+const PAUSES: Backoff = Backoff { first: Duration::from_millis(1), max: Duration::from_millis(50) };
+
+/// Applies the command's units, each atomically.
+///
+/// # Errors
+/// A fault whose outcome says whether anything may have been applied.
+pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Instant) -> Result<Entry, Fault> {
+    let mut earlier = Entry::default();
+    if is_plain(host, &command) {
+        earlier = host.propose(&mut command, deadline).await?;
+        if !earlier.0.units.iter().any(wire::UnitReply::is_blocked) {
+            return Ok(earlier);
+        }
+    }
+    Box::pin(Coordinator::new(host, command, earlier, deadline).run()).await
+}
+
+/// Whether one log entry will probably do. Apply has the last word.
+fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
+    let (locks, indexes) = (&host.machine().locks, host.machine().indexes.load());
+    command.units.iter().all(|unit| {
+        (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
+            && (indexes.is_empty()
+                || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.unique)))
+            && (!locks.in_use() || locks.is_free(&locks_of(unit)))
+    })
+}
+
+struct Coordinator<'h, H> {
+    host: &'h H,
+    session: Option<wire::Session>,
+    transactions: Vec<Transaction>,
+    deadline: Instant,
+    wait_until: Instant,
+    /// Take locks shard by shard.
+    in_order: bool,
+    /// The log index of the last entry here.
+    index: u64,
+    /// The session has moved past this command.
+    stale: bool,
+}
+
+/// Tells participants that inquire to keep waiting, until it is dropped.
+struct Running<H: Host>(H, Vec<Txn>);
+
+impl<H: Host> Drop for Running<H> {
+    fn drop(&mut self) {
+        let mut running = self.0.machine().locks.running.lock();
+        for txn in &self.1 {
+            running.remove(txn);
+        }
+    }
+}
+
+impl<'h, H: Host> Coordinator<'h, H> {
+    fn new(host: &'h H, command: wire::Command, (earlier, index): Entry, deadline: Instant) -> Self {
+        let (map, mut earlier) = (host.map(), earlier.units.into_iter());
+        let transaction = |unit| {
+            Transaction::new(&map, host.id(), unit, earlier.next().filter(|reply| !reply.is_blocked()))
+        };
+        let transactions = command.units.into_iter().map(transaction).collect();
+        let wait_until = deadline - REPLY_MARGIN.min(deadline.saturating_duration_since(Instant::now()) / 4);
+        Self {
+            host,
+            session: command.session,
+            transactions,
+            deadline,
+            wait_until,
+            in_order: false,
+            index,
+            stale: false,
+        }
+    }
+
+    fn done(&self) -> usize {
+        self.transactions.iter().filter(|transaction| transaction.outcome.is_some()).count()
+    }
+
+    fn attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.transactions.iter().filter_map(|transaction| transaction.attempt.as_ref())
+    }
+
+    async fn run(mut self) -> Result<Entry, Fault> {
+        let mut idle_rounds = 0_u32;
+        loop {
+            let before = self.done();
+            match self.round().await {
+                Ok(()) if self.stale || self.done() == self.transactions.len() => break,
+                Ok(()) => {}
+                Err(fault) if self.done() == 0 => return Err(fault),
+                Err(fault)
+                    if matches!(fault.code(), FaultCode::Contended | FaultCode::DeadlineExceeded)
+                        && fault.outcome() == Outcome::NotApplied => {}
+                // Some units are applied. The session tells a retry which ones.
+                Err(fault) => return Err(fault.with_outcome(Outcome::Unknown)),
+            }
+            metrics::counter!("borough_transaction_retries_total").increment(1);
+            idle_rounds = if self.done() > before { 0 } else { idle_rounds + 1 };
+            if let Some(pauses) = idle_rounds.checked_sub(PROMPT_ROUNDS) {
+                tokio::time::sleep_until(self.wait_until.min(Instant::now() + PAUSES.pause(pauses))).await;
+            }
+            if Instant::now() >= self.wait_until {
+                break;
+            }
+        }
+        if self.done() == 0 && !self.stale {
+            return Err(contended());
+        }
+        let units =
+            self.transactions.into_iter().map(|one| one.outcome.unwrap_or_else(|| txn::blocked(&one.unit)));
+        Ok((wire::CommandReply { units: units.collect(), stale_duplicate: self.stale }, self.index))
+    }
+
+    async fn round(&mut self) -> Result<(), Fault> {
+        self.plan()?;
+        let distributed = self.attempts().filter(|attempt| !attempt.prepares.is_empty());
+        let running = Running(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
+        self.host.machine().locks.running.lock().extend(&running.1);
+        let result = self.prepare_and_commit().await;
+        // When the commit is in doubt, the participants inquire and the log decides.
+        if !result.as_ref().is_err_and(|fault| fault.outcome() != Outcome::NotApplied) {
+            self.resolve(running);
+        }
+        result?;
+        let blocked = self.attempts().any(|attempt| attempt.blocked);
+        self.in_order |= blocked;
+        self.settle_conflicts().await
+    }
+
+    /// Plans an attempt for each open unit that does not depend on an earlier one.
+    fn plan(&mut self) -> Result<(), Fault> {
+        let (map, storage, machine) = (self.host.map(), self.host.storage(), self.host.machine());
+        let header = Header { time_ms: self.host.now_ms(), ..machine.header() };
+        // The documents and claims of earlier units.
+        let mut used = BTreeMap::new();
+        for transaction in &mut self.transactions {
+            transaction.attempt = None;
+            if transaction.outcome.is_some() {
+                continue;
+            }
+            let mut keys = locks_of(&transaction.unit);
+            if !keys.keys().any(|key| used.contains_key(key)) {
+                let own = transaction.share(self.host.id());
+                let rehearsed = txn::rehearse(&storage.space, header, machine.indexes.load_full(), &own);
+                let txn = Txn {
+                    nonce: rand::random(),
+                    expires_ms: header.time_ms.saturating_add(COMMIT_WITHIN_MS),
+                };
+                let attempt =
+                    transaction.plan(&map, txn, own, rehearsed.map_err(|error| unreadable(&error))?);
+                keys.extend(merge_locks(attempt.prepares.values().chain([&attempt.home])));
+                transaction.attempt = (!keys.keys().any(|key| used.contains_key(key))).then_some(attempt);
+            }
+            used.extend(keys);
+        }
+        Ok(())
+    }
+
+    async fn prepare_and_commit(&mut self) -> Result<(), Fault> {
+        let prepares = self.attempts().flat_map(|attempt| attempt.prepares.values());
+        let claims = prepares.filter_map(|unit| unit.step.as_ref()).any(|step| !step.claims.is_empty());
+        let _ticket = self.lock().await.map_err(|fault| fault.with_outcome(Outcome::NotApplied))?;
+        let distributed = self.attempts().any(|attempt| !attempt.participants.is_empty());
+        if distributed {
+            crash::reached("prepared");
+        }
+        if distributed && claims {
+            crash::reached("claimed");
+        }
+        let proposals: Vec<_> = self.transactions.iter_mut().map(Transaction::proposal).collect();
+        if proposals.iter().all(Option::is_none) {
+            return Ok(());
+        }
+        let skipped = || wire::Unit { step: Some(Box::default()), ..Default::default() };
+        let mut command = wire::Command {
+            session: self.session,
+            units: proposals.into_iter().map(|unit| unit.unwrap_or_else(skipped)).collect(),
+            forget: std::mem::take(&mut *self.host.machine().locks.finished.lock()),
+            ..Default::default()
+        };
+        let (reply, index) = self.host.propose(&mut command, self.deadline).await?;
+        (self.index, self.stale) = (index, reply.stale_duplicate);
+        self.transactions
+            .iter_mut()
+            .zip(reply.units)
+            .for_each(|(transaction, reply)| transaction.applied(reply));
+        if distributed && self.attempts().any(|attempt| attempt.committed) {
+            crash::reached("committed");
+        }
+        Ok(())
+    }
+
+    /// Prepares the participants, and returns the turn for the documents here.
+    async fn lock(&mut self) -> Result<Ticket<'h>, Fault> {
+        let home = self.host.id();
+        let shards: BTreeSet<ShardId> =
+            self.attempts().flat_map(|attempt| attempt.prepares.keys()).copied().collect();
+        let shards = Vec::from_iter(shards);
+        let in_order = self.in_order || shards.len() == 1;
+        let (before, after) =
+            shards.split_at(if in_order { shards.partition_point(|&shard| shard < home) } else { 0 });
+        for shard in before.chunks(1) {
+            self.prepare(shard, true).await?;
+        }
+        let own = merge_locks(self.attempts().map(|attempt| &attempt.home));
+        let ticket = acquire(self.host, Purpose::Apply, own, self.wait_until).await?;
+        for shards in after.chunks(if in_order { 1 } else { usize::MAX }) {
+            self.prepare(shards, in_order).await?;
+        }
+        Ok(ticket)
+    }
+
+    /// Sends the prepares for `shards` in parallel.
+    async fn prepare(&mut self, shards: &[ShardId], wait: bool) -> Result<(), Fault> {
+        let mut calls = Vec::with_capacity(shards.len());
+        for &shard in shards {
+            let attempts =
+                self.transactions.iter_mut().filter_map(|transaction| transaction.attempt.as_mut());
+            let units = attempts.filter_map(|attempt| {
+                let unit = attempt.prepares.remove(&shard)?;
+                attempt.participants.insert(shard, 0);
+                Some(unit)
+            });
+            calls.push(self.host.send(shard, wire::Steps { units: units.collect(), wait }, self.wait_until));
+        }
+        for (&shard, result) in shards.iter().zip(join_all(calls).await) {
+            let (reply, entry) = result?;
+            let was_sent = |one: &&mut Transaction| {
+                one.attempt.as_ref().is_some_and(|attempt| attempt.participants.contains_key(&shard))
+            };
+            for (transaction, reply) in self.transactions.iter_mut().filter(was_sent).zip(reply.units) {
+                transaction.prepared(shard, entry, reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the participants the outcomes. The caller does not wait for that; readers of the documents do.
+    fn resolve(&self, running: Running<H>) {
+        let resolutions = self.attempts().flat_map(|attempt| {
+            let resolution =
+                |(&shard, &entry)| Resolution { txn: attempt.txn, shard, entry, commit: attempt.committed };
+            attempt.participants.iter().map(resolution)
+        });
+        let resolutions: Vec<_> = resolutions.collect();
+        if !resolutions.is_empty() {
+            self.host.spawn(async move {
+                resolve(&running.0, &resolutions).await;
+                drop(running);
+            });
+        }
+    }
+
+    /// Finds out whether the owners of conflicting claims still have their values. No locks are kept meanwhile.
+    async fn settle_conflicts(&mut self) -> Result<(), Fault> {
+        let (mut numbers, mut conflicts) = (Vec::new(), Vec::new());
+        for (number, transaction) in self.transactions.iter_mut().enumerate() {
+            conflicts.extend(transaction.end_attempt());
+            numbers.resize(conflicts.len(), number);
+        }
+        let held = claims::are_held(self.host, &conflicts, self.wait_until).await?;
+        for ((number, claim), held) in numbers.into_iter().zip(conflicts).zip(held) {
+            match self.transactions.get_mut(number) {
+                // Many documents may share a value, and each would otherwise take rounds of its own.
+                Some(one) if held && one.is_backfill() => {
+                    self.transactions.iter_mut().for_each(|one| one.refuse_value(&claim))
+                }
+                Some(one) if held => one.refuse_value(&claim),
+                Some(one) => one.take_over(claim),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+}

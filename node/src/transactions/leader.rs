@@ -1,0 +1,256 @@
+//! A shard that this node leads: admits and proposes entries, and reaches other shards the way a router does.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use borough_proto::exchange::pool::PoolSettings;
+use borough_proto::exchange::{ForwardError, ForwardSettings, Forwarder, Why};
+use borough_proto::wire::{self, Fault, FaultCode, Outcome, step::Kind};
+use borough_proto::{ClusterMap, ShardId};
+use tokio::time::Instant;
+
+use super::{Entry, Host, participant, shard_of, unreadable};
+use crate::clock::now_ms;
+use crate::node::Node;
+use crate::raft::{Generation, ProposeError, Reply, proposal};
+use crate::shard::{Shard, ShardMachine};
+use crate::state;
+
+/// Bytes of a command beyond its documents, for the bound on proposed bytes.
+const COMMAND_OVERHEAD_BYTES: u64 = 256;
+
+/// A replica that led its shard when this was made.
+#[derive(Clone)]
+pub struct Leader {
+    node: Arc<Node>,
+    pub shard: Shard,
+}
+
+impl Leader {
+    /// # Errors
+    /// `NotLeader`.
+    pub fn new(node: &Arc<Node>, shard: Shard) -> Result<Self, Fault> {
+        if !shard.group.is_leader() {
+            return Err(Fault::not_leader(shard.group.leader_node()));
+        }
+        Ok(Self { node: Arc::clone(node), shard })
+    }
+
+    /// The shards that the node leads and that `wanted` selects, in order.
+    pub fn all(node: &Arc<Node>, wanted: impl Fn(&ShardMachine) -> bool) -> Vec<Self> {
+        let shards = node.shards.load();
+        let led = shards.values().filter(|shard| wanted(&shard.machine) && shard.group.is_leader());
+        let mut leaders: Vec<_> =
+            led.map(|shard| Self { node: Arc::clone(node), shard: shard.clone() }).collect();
+        leaders.sort_by_key(Self::id);
+        leaders
+    }
+
+    fn forwarder(&self) -> &Forwarder {
+        let node = &self.node;
+        node.forwarder.get_or_init(|| {
+            let own = node.advertised.get().map(|own| own.addr.clone());
+            let pool = PoolSettings { channel: node.peers.settings, ..PoolSettings::default() };
+            let settings = ForwardSettings { pool, ..ForwardSettings::default() };
+            Forwarder::start(
+                node.peer_addresses().into_iter().chain(own).collect(),
+                settings,
+                &node.tasks,
+                &node.stop,
+            )
+        })
+    }
+
+    /// What the caller hears when another shard fails. Nothing is applied before the commit.
+    fn remote_fault(&self, error: ForwardError) -> Fault {
+        let code = match error.why {
+            Why::Contended => FaultCode::Contended,
+            Why::Overloaded => FaultCode::Busy,
+            Why::DiskFull => FaultCode::DiskFull,
+            Why::Invalid => FaultCode::Invalid,
+            Why::UnknownCollection => FaultCode::UnknownCollection,
+            Why::Internal | Why::OutdatedNode => FaultCode::Internal,
+            Why::Unavailable | Why::DeadlineExceeded | Why::Forgotten => FaultCode::DeadlineExceeded,
+        };
+        let fault = Fault::new(code, format!("shard {}: {}", error.shard.get(), error.detail));
+        Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied)
+    }
+
+    fn admit(&self, command: &wire::Command) -> Result<(), Fault> {
+        if self.node.disk_full.load(Ordering::Relaxed) {
+            let fault = Fault::new(
+                FaultCode::DiskFull,
+                "the node's disk is full: it serves reads and refuses writes",
+            );
+            // Nobody else would take it before another one leads.
+            return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
+        }
+        admit_session(&self.shard, command)?;
+        admit_outcome(&self.shard, command)
+    }
+}
+
+/// Entries that release locks are never refused, because reads wait for them.
+fn releases_locks(command: &wire::Command) -> bool {
+    let kind = command.units.first().and_then(|unit| unit.step.as_ref()?.kind.as_ref());
+    matches!(kind, Some(Kind::Resolve(_) | Kind::Inquire(_)))
+}
+
+impl Host for Leader {
+    fn id(&self) -> ShardId {
+        self.shard.group.group.shard().unwrap_or(ShardId(0))
+    }
+
+    fn map(&self) -> Arc<ClusterMap> {
+        self.node.map.get()
+    }
+
+    fn machine(&self) -> &ShardMachine {
+        &self.shard.machine
+    }
+
+    fn storage(&self) -> Arc<Generation> {
+        self.shard.group.state.space()
+    }
+
+    fn now_ms(&self) -> u64 {
+        now_ms().max(self.shard.machine.header().time_ms)
+    }
+
+    async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
+        let urgent = releases_locks(command);
+        if !urgent {
+            self.admit(command)?;
+        }
+        // The leader stamps (I5).
+        command.stamp_ms = now_ms();
+        resolve_expiry(&self.shard, command);
+        let proposal = proposal(&*command);
+        let proposed = Proposed::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);
+        if proposed.is_none() && !urgent {
+            return Err(Fault::new(
+                FaultCode::Busy,
+                "too many bytes of writes in flight (limits.proposed-bytes-max)",
+            ));
+        }
+        let late = || Fault::new(FaultCode::DeadlineExceeded, "the deadline passed");
+        if Instant::now() >= deadline {
+            return Err(late().with_outcome(Outcome::NotApplied));
+        }
+        match tokio::time::timeout_at(deadline, self.shard.group.propose(proposal)).await {
+            // I9: proposed and not answered in time is neither done nor failed.
+            Err(_) => Err(late()),
+            Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
+            Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
+                Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))
+            }
+            Ok(Err(ProposeError::NotLeader { leader })) => Err(Fault::not_leader(leader)),
+            Ok(Err(ProposeError::Unknown(detail))) => Err(Fault::new(FaultCode::OutcomeUnknown, detail)),
+        }
+    }
+
+    async fn send(&self, shard: ShardId, steps: wire::Steps, deadline: Instant) -> Result<Entry, Fault> {
+        if let Some(shard) = self.node.shard(shard).filter(|shard| shard.group.is_leader()) {
+            let local = Self { node: Arc::clone(&self.node), shard };
+            match participant::serve(&local, steps.clone(), deadline).await {
+                Err(fault) if matches!(fault.code(), FaultCode::NotLeader | FaultCode::OutcomeUnknown) => {}
+                result => return result,
+            }
+        }
+        let answer = self.forwarder().steps(shard, steps, deadline).await;
+        answer.map(|answer| (answer.body, answer.index)).map_err(|error| self.remote_fault(error))
+    }
+
+    async fn read(&self, key: wire::DocumentKey, deadline: Instant) -> Result<Option<wire::Document>, Fault> {
+        let shard = shard_of(&self.map(), &key.id);
+        let answer = self
+            .forwarder()
+            .read(shard, wire::Read { keys: vec![key], ..Default::default() }, deadline)
+            .await;
+        Ok(answer.map_err(|error| self.remote_fault(error))?.body.items.pop().and_then(|item| item.document))
+    }
+
+    async fn write_to(
+        &self,
+        shard: ShardId,
+        units: Vec<wire::Unit>,
+        deadline: Instant,
+    ) -> Result<wire::CommandReply, Fault> {
+        let answer = self.forwarder().write(shard, units, deadline).await;
+        answer.map(|answer| answer.body).map_err(|error| self.remote_fault(error))
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.node.tasks.spawn(self.node.stop.clone().run_until_cancelled_owned(work));
+    }
+}
+
+/// Bytes of proposals not yet answered; given back when dropped (I8).
+struct Proposed<'a> {
+    node: &'a Node,
+    bytes: u64,
+}
+
+impl<'a> Proposed<'a> {
+    fn take(node: &'a Node, bytes: u64) -> Option<Self> {
+        let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let taken = Self { node, bytes };
+        // One large command still passes when it is alone.
+        let fits = before == 0 || before + bytes <= node.config.limits.proposed_bytes_max;
+        fits.then_some(taken)
+    }
+}
+
+impl Drop for Proposed<'_> {
+    fn drop(&mut self) {
+        self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
+}
+
+/// Apply cannot refuse, so a session that would be one too many is refused here (I8).
+fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
+    let Some(session) = &command.session else { return Ok(()) };
+    if shard.machine.header().sessions < state::SESSIONS_MAX {
+        return Ok(());
+    }
+    match state::has_session(&shard.group.state.space().space, session.id) {
+        Ok(true) => Ok(()),
+        Ok(false) => {
+            let mut fault = Fault::new(
+                FaultCode::Busy,
+                format!("the shard has reached its limit of {} sessions", state::SESSIONS_MAX),
+            );
+            fault.retry_after_ms = 1000;
+            Err(fault)
+        }
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+/// Nor can it refuse an outcome that is too large to be kept.
+fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
+    match state::outcome_fits(&shard.group.state.space().space, command) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Fault::new(
+            FaultCode::Invalid,
+            format!(
+                "the patched documents exceed {} bytes in total: patch fewer in one request",
+                state::OUTCOME_BYTES_MAX
+            ),
+        )),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+/// Converts absolute expiry times to TTLs, the only form that the log holds.
+///
+/// If an entry with a later stamp gets ahead in the log, the document expires that much later. The reply carries the
+/// actual time, so the sender can correct it.
+fn resolve_expiry(shard: &Shard, command: &mut wire::Command) {
+    for op in command.units.iter_mut().flat_map(|unit| &mut unit.ops) {
+        if let Some(expires_ms) = op.expires_ms.take() {
+            let applied_at = command.stamp_ms.max(shard.machine.header().time_ms);
+            op.ttl_ms = Some(expires_ms.saturating_sub(applied_at));
+        }
+    }
+}

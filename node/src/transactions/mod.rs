@@ -1,0 +1,115 @@
+//! The leader's side of writes: two-phase commit across shards, unique values and index builds.
+//!
+//! `state::txn` defines what each log entry does. This module decides which entries to propose, and reaches the rest
+//! of the cluster only through [`Host`].
+
+pub mod backfill;
+pub mod claims;
+mod coordinator;
+mod leader;
+pub mod participant;
+mod plan;
+pub mod recovery;
+#[cfg(test)]
+mod tests;
+pub mod verify;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::wire::{self, Fault, FaultCode};
+use borough_proto::{ClusterMap, ShardId};
+use tokio::time::Instant;
+
+pub use coordinator::write;
+pub use leader::Leader;
+
+use crate::raft::Generation;
+use crate::shard::ShardMachine;
+use crate::store::StoreError;
+
+/// The deadline of work that no caller waits for.
+const BACKGROUND_MAX: Duration = Duration::from_secs(10);
+
+/// The reply of a log entry, and its index.
+pub type Entry = (wire::CommandReply, u64);
+
+/// The leader of one shard.
+pub trait Host: Clone + Send + Sync + 'static {
+    fn id(&self) -> ShardId;
+
+    fn map(&self) -> Arc<ClusterMap>;
+
+    fn machine(&self) -> &ShardMachine;
+
+    /// What is applied here.
+    fn storage(&self) -> Arc<Generation>;
+
+    /// The time at which an entry would be applied now.
+    fn now_ms(&self) -> u64;
+
+    /// Stamps the command, appends it to this shard's log and waits until it is applied.
+    fn propose(
+        &self,
+        command: &mut wire::Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Entry, Fault>> + Send;
+
+    /// Sends steps to the leader of another shard. They may take effect even after an error.
+    fn send(
+        &self,
+        shard: ShardId,
+        steps: wire::Steps,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Entry, Fault>> + Send;
+
+    /// Reads a document of any shard linearizably.
+    fn read(
+        &self,
+        key: wire::DocumentKey,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Option<wire::Document>, Fault>> + Send;
+
+    /// Applies plain writes to any shard.
+    fn write_to(
+        &self,
+        shard: ShardId,
+        units: Vec<wire::Unit>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<wire::CommandReply, Fault>> + Send;
+
+    /// Runs work that no caller waits for.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static);
+}
+
+fn shard_of(map: &ClusterMap, id: &str) -> ShardId {
+    ShardId(map.shard_of_id(id).map_or(0, |info| info.id))
+}
+
+fn background_deadline() -> Instant {
+    Instant::now() + BACKGROUND_MAX
+}
+
+/// The engine cannot be read, and nothing was proposed.
+pub fn unreadable(error: &StoreError) -> Fault {
+    Fault::new(FaultCode::Internal, error.to_string()).with_outcome(wire::Outcome::NotApplied)
+}
+
+/// Reads more of the shard than a thread that serves requests should.
+async fn scan<T: Send + 'static>(
+    host: &impl Host,
+    read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Fault> {
+    let storage = host.storage();
+    let result = crate::blocking::spawn(move || read(&storage)).await;
+    result
+        .map_err(|error| Fault::new(FaultCode::ShuttingDown, error.to_string()))?
+        .map_err(|error| unreadable(&error))
+}
+
+/// Proposes an index task, and returns its log index.
+async fn propose_task(host: &impl Host, task: wire::index_task::Task) -> Result<u64, Fault> {
+    let index_task = Some(Box::new(wire::IndexTask { task: Some(task) }));
+    let mut command = wire::Command { index_task, ..Default::default() };
+    Ok(host.propose(&mut command, background_deadline()).await?.1)
+}

@@ -1,0 +1,107 @@
+//! Serves the steps that other shards' leaders send: prepares, resolves and inquiries.
+
+use std::time::Duration;
+
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
+use tokio::time::Instant;
+
+use super::{Entry, Host};
+use crate::shard::locks::{Purpose, QUEUE_MAX, Ticket};
+use crate::state::txn::{self, LockSet, in_state, locks_of};
+
+/// The longest wait for locks. It ends before the sender suspects this node, so the outcome stays known.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Locked documents above which a shard refuses prepares (I8).
+const LOCKS_MAX: usize = 16_384;
+
+pub(super) fn contended() -> Fault {
+    Fault::new(FaultCode::Contended, "a document is locked by another transaction")
+}
+
+pub(super) fn merge_locks<'u>(units: impl IntoIterator<Item = &'u wire::Unit>) -> LockSet {
+    let mut merged = LockSet::new();
+    for (key, writes) in units.into_iter().flat_map(locks_of) {
+        *merged.entry(key).or_default() |= writes;
+    }
+    merged
+}
+
+/// Waits in this shard's queue.
+pub(super) async fn acquire(
+    host: &impl Host,
+    purpose: Purpose,
+    locks: LockSet,
+    deadline: Instant,
+) -> Result<Ticket<'_>, Fault> {
+    let mut ticket = host.machine().locks.request(purpose, locks).ok_or_else(|| Fault {
+        retry_after_ms: 1000,
+        ..Fault::new(FaultCode::Contended, format!("{QUEUE_MAX} requests are waiting for the same document"))
+    })?;
+    if !ticket.is_granted() {
+        metrics::counter!("borough_lock_waits_total").increment(1);
+        let until = deadline.min(Instant::now() + WAIT_MAX);
+        tokio::time::timeout_at(until, ticket.granted()).await.map_err(|_| contended())?;
+    }
+    Ok(ticket)
+}
+
+/// Proposes the steps that cannot be answered from memory.
+///
+/// # Errors
+/// Why they were not applied in time.
+pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> Result<Entry, Fault> {
+    let mut replies =
+        steps.units.iter().map(|unit| answer_from_memory(host, unit)).collect::<Result<Vec<_>, _>>()?;
+    let mut tickets = Vec::new();
+    if steps.wait {
+        let open = steps.units.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
+        let locks = merge_locks(open.map(|(unit, _)| unit));
+        tickets.push(acquire(host, Purpose::Prepare, locks, deadline).await?);
+    } else {
+        for (unit, reply) in steps.units.iter().zip(&mut replies) {
+            match host.machine().locks.request(Purpose::Prepare, locks_of(unit)).filter(Ticket::is_granted) {
+                Some(ticket) => tickets.push(ticket),
+                None => *reply = Some(txn::blocked(unit)),
+            }
+        }
+    }
+    let units = steps
+        .units
+        .into_iter()
+        .zip(&replies)
+        .filter_map(|(unit, reply)| reply.is_none().then_some(unit))
+        .collect();
+    let mut command = wire::Command { units, ..Default::default() };
+    let (applied, index) = if command.units.is_empty() {
+        Entry::default()
+    } else {
+        host.propose(&mut command, deadline).await?
+    };
+    drop(tickets);
+    let mut applied = applied.units.into_iter();
+    let mut units: Vec<_> =
+        replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
+    // Transactions do not return patched documents.
+    units.iter_mut().flat_map(|unit| &mut unit.ops).for_each(|op| op.document.clear());
+    Ok((wire::CommandReply { units, stale_duplicate: false }, index))
+}
+
+fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire::UnitReply>, Fault> {
+    let locks = &host.machine().locks;
+    let table = locks.table();
+    match unit.step.as_ref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
+        Some((_, Kind::Prepare(_))) if table.lock_count() >= LOCKS_MAX => Err(Fault::new(
+            FaultCode::Busy,
+            format!("the shard has reached its limit of {LOCKS_MAX} locked documents"),
+        )),
+        // A duplicate would wait for its own locks.
+        Some((txn, Kind::Prepare(_))) => Ok(table.prepared.contains_key(&txn).then(|| txn::blocked(unit))),
+        Some((txn, Kind::Inquire(asking))) => Ok(match table.decisions.get(&txn) {
+            Some(decision) => Some(in_state(decision.outcome_for(asking))),
+            None => locks.running.lock().contains(&txn).then(|| in_state(State::Pending)),
+        }),
+        Some((_, Kind::Resolve(_))) => Ok(None),
+        _ => Err(Fault::new(FaultCode::Invalid, "expected a prepare, a resolve or an inquiry")),
+    }
+}

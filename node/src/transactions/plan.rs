@@ -1,0 +1,306 @@
+//! What a coordinator knows about one transaction, and the entries that follow from it. No I/O.
+//!
+//! An attempt prepares each shard once. When it finds that it lacks a claim, or that a claim must be taken over, it is
+//! aborted, and the next attempt uses what it has learned.
+
+use std::collections::BTreeMap;
+
+use borough_proto::index::row::{Source, claim_of};
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::value_change::Kind as Change;
+use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange, op::Action, step::Kind};
+use borough_proto::{ClusterMap, ShardId};
+
+use super::shard_of;
+use crate::defect::{self, Defect};
+use crate::state::txn::{self, covers, find_refusal, state_of};
+use crate::state::{refused_at, status};
+
+/// One unit of a caller's command.
+pub(super) struct Transaction {
+    pub unit: wire::Unit,
+    home: ShardId,
+    parts: BTreeMap<ShardId, Part>,
+    /// Claims that may be taken over at the version that was seen. With an owner: only if this transaction makes it
+    /// release the value.
+    takeovers: Vec<Claim>,
+    /// The outcome to record, once it is known to be a refusal.
+    refusal: Option<Vec<wire::OpReply>>,
+    pub attempt: Option<Attempt>,
+    pub outcome: Option<wire::UnitReply>,
+}
+
+/// The operations in one shard.
+#[derive(Default)]
+struct Part {
+    positions: Vec<u32>,
+    /// What they do to unique values, as last predicted or reported.
+    changes: Vec<ValueChange>,
+}
+
+#[derive(Default)]
+pub(super) struct Attempt {
+    pub txn: Txn,
+    /// The entry for the coordinator's shard. Prepares fill in its commit.
+    pub home: wire::Unit,
+    /// Those that were not sent yet.
+    pub prepares: BTreeMap<ShardId, wire::Unit>,
+    /// Shards that may hold locks, with the log index of the prepare, or 0 while that is unknown.
+    pub participants: BTreeMap<ShardId, u64>,
+    /// Claims that belong to other documents.
+    pub conflicts: Vec<Claim>,
+    /// It cannot commit.
+    failed: bool,
+    /// It met a lock.
+    pub blocked: bool,
+    pub committed: bool,
+}
+
+impl Attempt {
+    fn commit_mut(&mut self) -> Option<&mut wire::Commit> {
+        match self.home.step.as_mut()?.kind.as_mut()? {
+            Kind::Commit(commit) => Some(commit),
+            _ => None,
+        }
+    }
+}
+
+fn key_of(op: &wire::Op) -> DocumentKey {
+    DocumentKey { collection: op.collection, id: op.id.clone(), sort: op.sort.clone() }
+}
+
+/// The unique values of a put. Those of a patch in another shard are known only after a first attempt.
+fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
+    let Some(Action::Put(put)) = &op.action else { return Vec::new() };
+    let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
+    let claims = map
+        .indexes_of(op.collection)
+        .filter(|index| index.unique)
+        .filter_map(|index| claim_of(index, document));
+    claims
+        .map(|claim| ValueChange { claim: Some(claim), owner: Some(key_of(op)), kind: Change::Gained.into() })
+        .collect()
+}
+
+impl Transaction {
+    pub fn new(map: &ClusterMap, home: ShardId, unit: wire::Unit, outcome: Option<wire::UnitReply>) -> Self {
+        let mut parts = BTreeMap::<ShardId, Part>::new();
+        for (position, op) in (0..).zip(&unit.ops) {
+            let shard = if position == 0 { home } else { shard_of(map, &op.id) };
+            let part = parts.entry(shard).or_default();
+            part.positions.push(position);
+            if shard != home {
+                part.changes.extend(predict(map, op));
+            }
+        }
+        Self { unit, home, parts, takeovers: Vec::new(), refusal: None, attempt: None, outcome }
+    }
+
+    fn positions(&self, shard: ShardId) -> &[u32] {
+        self.parts.get(&shard).map_or(&[], |part| &part.positions)
+    }
+
+    /// The operations in `shard` as a plain unit.
+    pub fn share(&self, shard: ShardId) -> wire::Unit {
+        let ops = self
+            .positions(shard)
+            .iter()
+            .filter_map(|&position| self.unit.ops.get(position as usize))
+            .cloned()
+            .collect();
+        wire::Unit {
+            ops,
+            idempotency: self.unit.idempotency.clone().filter(|_| shard == self.home),
+            step: None,
+        }
+    }
+
+    fn changes(&self, kind: Change) -> impl Iterator<Item = &ValueChange> {
+        self.parts.values().flat_map(|part| &part.changes).filter(move |change| change.kind() == kind)
+    }
+
+    /// Whether this transaction makes the owner of `claim` release its value.
+    fn releases(&self, claim: &Claim) -> bool {
+        self.changes(Change::Released).any(|change| change.claim == claim.key && change.owner == claim.owner)
+    }
+
+    /// The changes in `shard` on which this attempt's claims rely.
+    fn expected(&self, shard: ShardId) -> Vec<ValueChange> {
+        let relied_on = |change: &&ValueChange| match change.kind() {
+            Change::Gained => true,
+            Change::Kept => false,
+            Change::Released => {
+                self.takeovers.iter().any(|claim| claim.key == change.claim && claim.owner == change.owner)
+            }
+        };
+        self.parts.get(&shard).into_iter().flat_map(|part| &part.changes).filter(relied_on).cloned().collect()
+    }
+
+    /// Plans an attempt. `rehearsed` is the result of rehearsing `own`, the coordinator's share.
+    pub fn plan(
+        &mut self,
+        map: &ClusterMap,
+        txn: Txn,
+        own: wire::Unit,
+        rehearsed: Option<Vec<ValueChange>>,
+    ) -> Attempt {
+        let step = |kind, claims| Some(Box::new(wire::Step { txn: Some(txn), claims, kind: Some(kind) }));
+        let mut attempt = Attempt { txn, home: own, ..Attempt::default() };
+        let succeeds = rehearsed.is_some();
+        self.parts.entry(self.home).or_default().changes = rehearsed.unwrap_or_default();
+        let mut claims = if succeeds { self.claims(map) } else { BTreeMap::new() };
+        if self.refusal.is_some() || (self.parts.len() == 1 && claims.is_empty()) {
+            return attempt;
+        }
+        let count = self.unit.ops.len();
+        if !succeeds {
+            let operations = u32::try_from(count).unwrap_or(u32::MAX);
+            let rehearse = wire::Rehearse { operations, positions: self.positions(self.home).to_vec() };
+            attempt.home.step = step(Kind::Rehearse(rehearse), Vec::new());
+            return attempt;
+        }
+        for &shard in self.parts.keys() {
+            claims.entry(shard).or_default();
+        }
+        let replies = vec![status(OpStatus::Unspecified); count];
+        let commit = wire::Commit { participants: Vec::new(), replies, expected: self.expected(self.home) };
+        attempt.home.step = step(Kind::Commit(commit), claims.remove(&self.home).unwrap_or_default());
+        for (shard, claims) in claims {
+            attempt.prepares.insert(
+                shard,
+                wire::Unit { step: step(Kind::Prepare(self.home.get()), claims), ..self.share(shard) },
+            );
+        }
+        attempt
+    }
+
+    /// The claims to take, by shard. Refuses the transaction if two of its documents gain the same value.
+    fn claims(&mut self, map: &ClusterMap) -> BTreeMap<ShardId, Vec<Claim>> {
+        let takeovers = std::mem::take(&mut self.takeovers).into_iter();
+        self.takeovers = takeovers.filter(|claim| claim.owner.is_none() || self.releases(claim)).collect();
+        let mut claims = BTreeMap::<ShardId, Vec<Claim>>::new();
+        let mut duplicate = None;
+        for change in self.changes(Change::Gained) {
+            let Some(key) = &change.claim else { continue };
+            let claims = claims.entry(shard_of(map, &key.id)).or_default();
+            if claims.iter().any(|other| other.key == change.claim && other.owner != change.owner) {
+                duplicate = Some(Claim { key: change.claim.clone(), ..Claim::default() });
+            }
+            let replaces = self
+                .takeovers
+                .iter()
+                .rfind(|claim| claim.key == change.claim)
+                .map_or(0, |claim| claim.replaces);
+            claims.push(Claim { key: change.claim.clone(), owner: change.owner.clone(), replaces });
+        }
+        if let Some(duplicate) = duplicate {
+            self.refuse_value(&duplicate);
+        }
+        claims
+    }
+
+    /// Takes a participant's reply to its prepare.
+    pub fn prepared(&mut self, shard: ShardId, entry: u64, reply: wire::UnitReply) {
+        let (expected, positions) = (self.expected(shard), self.positions(shard).to_vec());
+        let Some(attempt) = &mut self.attempt else { return };
+        let Some(step) = reply.step else {
+            // It stays a participant: the lock that it met may be that of a duplicate of this prepare.
+            (attempt.failed, attempt.blocked) = (true, true);
+            return;
+        };
+        attempt.failed |= step.state() != State::Prepared || !covers(&expected, &step.changes);
+        match step.state() {
+            State::Prepared => attempt.participants.insert(shard, entry),
+            _ => attempt.participants.remove(&shard),
+        };
+        // Of several refusals, that of the earliest operation counts.
+        let refusals = [self.refusal.take(), find_refusal(self.unit.ops.len(), &positions, &reply.ops)];
+        self.refusal = refusals
+            .into_iter()
+            .flatten()
+            .min_by_key(|ops| ops.iter().position(|op| op.status() != OpStatus::Aborted));
+        if let Some(commit) = attempt.commit_mut() {
+            commit.participants.push(wire::Participant { shard: shard.get(), entry });
+            for (position, op) in positions.into_iter().zip(reply.ops) {
+                if let Some(place) = commit.replies.get_mut(position as usize) {
+                    *place = op;
+                }
+            }
+        }
+        self.learn(shard, *step);
+    }
+
+    fn learn(&mut self, shard: ShardId, step: wire::StepReply) {
+        if let Some(part) = self.parts.get_mut(&shard) {
+            part.changes = step.changes;
+        }
+        if let Some(attempt) = &mut self.attempt {
+            attempt.conflicts.extend(step.conflicts);
+        }
+    }
+
+    /// The unit to propose in the coordinator's shard after all prepares, if any.
+    pub fn proposal(&mut self) -> Option<wire::Unit> {
+        let attempt = self.attempt.as_mut()?;
+        let Some(replies) = self.refusal.clone() else {
+            return (!attempt.failed).then(|| std::mem::take(&mut attempt.home));
+        };
+        if defect::has(Defect::RefuseUnrecorded) {
+            self.outcome = Some(wire::UnitReply { ops: replies, ..Default::default() });
+            return None;
+        }
+        // Through the log: an earlier attempt of the same call may have succeeded and so caused the refusal.
+        let reject = txn::step_unit(attempt.txn, Kind::Reject(wire::Reject { replies }));
+        Some(wire::Unit { idempotency: self.unit.idempotency.clone(), ..reject })
+    }
+
+    /// Takes the reply from the coordinator's shard.
+    pub fn applied(&mut self, mut reply: wire::UnitReply) {
+        if let Some(attempt) = &mut self.attempt {
+            // A replayed success was committed with prepares of its own.
+            let repeats =
+                defect::has(Defect::CommitOnRepeat) && reply.ops.iter().all(wire::OpReply::succeeded);
+            attempt.committed = state_of(&reply) == State::Committed || repeats;
+        }
+        let step = reply.step.take();
+        if !reply.is_blocked() {
+            self.outcome.get_or_insert(reply);
+        } else if let Some(step) = step {
+            self.learn(self.home, *step);
+        }
+    }
+
+    /// Ends the attempt, and returns the conflicting claims whose owners have to be read.
+    pub fn end_attempt(&mut self) -> Vec<Claim> {
+        // A blocked shard has not said whether it releases a value.
+        let attempt = self.attempt.take().filter(|attempt| !attempt.blocked && self.outcome.is_none());
+        let conflicts = attempt.into_iter().flat_map(|attempt| attempt.conflicts);
+        let (released, others): (Vec<_>, _) = conflicts.partition(|claim| self.releases(claim));
+        self.takeovers.extend(released);
+        others
+    }
+
+    /// The claim's owner no longer has the value.
+    pub fn take_over(&mut self, claim: Claim) {
+        self.takeovers.push(Claim { owner: None, ..claim });
+    }
+
+    /// The claim's owner has the value: refuses the transaction if it gives that value to another document.
+    pub fn refuse_value(&mut self, claim: &Claim) {
+        let wanted = |change: &&ValueChange| change.claim == claim.key && change.owner != claim.owner;
+        let owners: Vec<_> =
+            self.changes(Change::Gained).filter(wanted).filter_map(|change| change.owner.as_ref()).collect();
+        let position = owners
+            .iter()
+            .filter_map(|&owner| self.unit.ops.iter().rposition(|op| key_of(op) == *owner))
+            .max();
+        if let (Some(position), Some(key)) = (position, &claim.key) {
+            let taken = wire::OpReply { index: key.collection, ..status(OpStatus::Taken) };
+            self.refusal.get_or_insert(refused_at(self.unit.ops.len(), position, taken));
+        }
+    }
+
+    pub fn is_backfill(&self) -> bool {
+        self.unit.ops.iter().all(|op| matches!(op.action, Some(Action::Reindex(_))))
+    }
+}

@@ -1,0 +1,127 @@
+//! Ends transactions: delivers outcomes, and recovers those whose coordinator is gone. No timeout decides an outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use borough_proto::ShardId;
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, Fault, Txn, step::Kind};
+use futures::future::join_all;
+
+use super::{Host, background_deadline};
+use crate::crash;
+use crate::defect::{self, Defect};
+use crate::state::UNITS_MAX;
+use crate::state::txn::{Prepared, in_state, state_of, step_unit};
+
+/// The outcome of one prepare.
+pub(super) struct Resolution {
+    pub txn: Txn,
+    pub shard: ShardId,
+    pub entry: u64,
+    pub commit: bool,
+}
+
+/// Delivers outcomes, and marks the commit records that are no longer needed. Returns the participants' replies.
+pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec<wire::UnitReply> {
+    let mut by_shard = BTreeMap::<ShardId, Vec<wire::Unit>>::new();
+    for &Resolution { txn, shard, entry, commit } in resolutions {
+        by_shard
+            .entry(shard)
+            .or_default()
+            .push(step_unit(txn, Kind::Resolve(wire::Resolve { commit, entry })));
+    }
+    let mut finished: BTreeSet<Txn> =
+        resolutions.iter().filter(|one| one.commit).map(|one| one.txn).collect();
+    if defect::has(Defect::ForgetDecisionEarly) {
+        host.machine().locks.finished.lock().extend(&finished);
+    }
+    let calls = by_shard.into_iter().map(|(shard, units)| async move {
+        let result = host.send(shard, wire::Steps { units, wait: false }, background_deadline()).await;
+        crash::reached("one-resolved");
+        (shard, result)
+    });
+    let mut replies = Vec::new();
+    for (shard, result) in join_all(calls).await {
+        match result {
+            Ok((reply, _)) => replies.extend(reply.units),
+            Err(_) => {
+                for undelivered in resolutions.iter().filter(|one| one.shard == shard) {
+                    finished.remove(&undelivered.txn);
+                }
+            }
+        }
+    }
+    host.machine().locks.finished.lock().extend(finished);
+    replies
+}
+
+/// As a participant: asks the `coordinator` shard about `orphans`, and resolves those that have an outcome.
+///
+/// # Errors
+/// When either shard does not answer.
+pub async fn inquire(host: &impl Host, coordinator: ShardId, orphans: &[Arc<Prepared>]) -> Result<(), Fault> {
+    let inquiry = |orphan: &Arc<Prepared>| {
+        step_unit(
+            orphan.txn,
+            Kind::Inquire(wire::Participant { shard: host.id().get(), entry: orphan.entry }),
+        )
+    };
+    let steps = wire::Steps { units: orphans.iter().take(UNITS_MAX).map(inquiry).collect(), wait: false };
+    let answers = if defect::has(Defect::CommitByGuess) {
+        vec![in_state(State::Aborted); orphans.len()]
+    } else {
+        host.send(coordinator, steps, background_deadline()).await?.0.units
+    };
+    let mut command = wire::Command::default();
+    for (orphan, state) in orphans.iter().zip(answers.iter().map(state_of)) {
+        if matches!(state, State::Committed | State::Aborted) {
+            let resolve = wire::Resolve { commit: state == State::Committed, entry: orphan.entry };
+            command.units.push(step_unit(orphan.txn, Kind::Resolve(resolve)));
+        }
+    }
+    if !command.units.is_empty() {
+        report(host.id(), &host.propose(&mut command, background_deadline()).await?.0.units);
+    }
+    Ok(())
+}
+
+/// As the coordinator's shard: delivers the commits that nobody is delivering, and drops records that have served.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub async fn close_records(host: &impl Host) -> Result<(), Fault> {
+    let (locks, now_ms) = (&host.machine().locks, host.now_ms());
+    let mut forget = BTreeSet::from_iter(std::mem::take(&mut *locks.finished.lock()));
+    let mut resolutions = Vec::new();
+    for (&txn, decision) in &locks.table().decisions {
+        if decision.participants.is_empty() && txn.expires_ms < now_ms {
+            forget.insert(txn);
+        } else if !locks.running.lock().contains(&txn) && !forget.contains(&txn) {
+            let resolution = |to: &wire::Participant| Resolution {
+                txn,
+                shard: ShardId(to.shard),
+                entry: to.entry,
+                commit: true,
+            };
+            resolutions.extend(decision.participants.iter().map(resolution));
+        }
+    }
+    if !forget.is_empty() {
+        let mut command = wire::Command { forget: Vec::from_iter(forget), ..Default::default() };
+        host.propose(&mut command, background_deadline()).await?;
+    }
+    report(host.id(), &resolve(host, &resolutions).await);
+    Ok(())
+}
+
+fn report(shard: ShardId, replies: &[wire::UnitReply]) {
+    for (state, outcome) in [(State::Committed, "committed"), (State::Aborted, "aborted")] {
+        let count = replies.iter().filter(|reply| state_of(reply) == state).count();
+        if count > 0 {
+            metrics::counter!("borough_transactions_recovered_total", "outcome" => outcome)
+                .increment(count as u64);
+            tracing::info!(%shard, outcome, count, "recovered transactions");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! `borough cluster check --indexes` for one shard: rows, counts and claims against the documents, while writes go on.
+
+use borough_proto::CollectionId;
+use borough_proto::replicas::ShardIndexCheck;
+use borough_proto::wire::{self, Claim, Fault};
+use futures::future::try_join_all;
+
+use super::claims::{self, READS_MAX, holder_version};
+use super::{Host, Leader, background_deadline, scan};
+use crate::state::index::audit::Audit;
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Reads the whole shard as of one moment.
+///
+/// # Errors
+/// When a shard does not answer, or writes outrun the scan.
+pub async fn check(leader: &Leader) -> Result<ShardIndexCheck, Fault> {
+    let indexes = leader.machine().indexes.load_full();
+    let mut more = !indexes.is_empty();
+    let (mut audit, (mut records, _)) = (Audit::new(indexes), leader.shard.group.state.begin_scan());
+    let mut unclaimed = 0;
+    while more {
+        (audit, records, more) = scan(leader, move |_| {
+            let chunk = records.next_chunk(CHUNK_BYTES)?.unwrap_or_default();
+            chunk.iter().try_for_each(|entry| audit.add(entry))?;
+            if let Some((last, _)) = chunk.last() {
+                records.acknowledge(last.clone());
+            }
+            Ok((audit, records, !chunk.is_empty()))
+        })
+        .await?;
+        for needed in std::mem::take(&mut audit.claims).chunks(READS_MAX) {
+            let checks: Vec<_> = needed.iter().map(|needed| lacks_claim(leader, needed)).collect();
+            unclaimed += try_join_all(checks).await?.into_iter().filter(|&lacks| lacks).count();
+        }
+    }
+    let map = leader.map();
+    let describe = |(index, what): (wire::IndexInfo, String)| {
+        let collection =
+            map.collection_by_id(CollectionId(index.collection)).filter(|_| !map.is_deleted(index.id))?;
+        let name = if index.name.is_empty() { String::new() } else { format!(", index {}", index.name) };
+        Some(format!("{}{name}: {what}", collection.name))
+    };
+    let mut problems: Vec<_> = audit.differences().into_iter().filter_map(describe).collect();
+    problems.extend((unclaimed > 0).then(|| format!("unique values without a claim: {unclaimed}")));
+    Ok(ShardIndexCheck { shard: leader.id().get(), documents: audit.documents, rows: audit.rows, problems })
+}
+
+/// Whether the document has the value both before and after its claim is seen to be missing.
+async fn lacks_claim(leader: &Leader, needed: &wire::ValueChange) -> Result<bool, Fault> {
+    let is_claimed = || async {
+        let claim = claims::read(leader, needed.claim.clone().unwrap_or_default()).await?;
+        Ok::<_, Fault>(claim.is_some_and(|claim| claim.owner == needed.owner))
+    };
+    if is_claimed().await? {
+        return Ok(false);
+    }
+    let claim = Claim { key: needed.claim.clone(), owner: needed.owner.clone(), replaces: 0 };
+    let version = holder_version(leader, &claim, background_deadline()).await?;
+    Ok(version.is_some()
+        && !is_claimed().await?
+        && version == holder_version(leader, &claim, background_deadline()).await?)
+}
