@@ -1,8 +1,8 @@
 //! Compiles the `.proto` files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["index", "command", "data", "cluster", "raft"].map(|name| format!("proto/borough/v1/{name}.proto"));
+    let files = ["index", "command", "data", "cluster", "raft", "security"]
+        .map(|name| format!("proto/borough/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     // Maps are ordered, because the catalog is replicated as bytes (I5). `Bytes` shares a document's bytes

@@ -128,6 +128,9 @@ struct ClusterArgs {
     /// `sled` or `fjall`.
     #[arg(long, global = true, default_value = "sled")]
     engine: String,
+    /// Use TLS on every connection, and a token. For `idle`, `cost`, `steady` and `join`.
+    #[arg(long, global = true)]
+    secure: bool,
     /// Delay between startup and the first measurement, in seconds.
     #[arg(long, global = true, default_value_t = 10.0)]
     settle: f64,
@@ -158,6 +161,7 @@ fn run(cli: &Cli) -> Result<()> {
             nodes: args.nodes,
             shards: args.shards,
             engine: Some(args.engine.clone()),
+            secure: args.secure,
             node_args: args.node_arg.clone(),
             ..local_cluster::Options::new(binary(args)?, dir.path())
         };
@@ -245,7 +249,13 @@ fn binary(args: &ClusterArgs) -> Result<PathBuf> {
 }
 
 fn on(cluster: &LocalCluster, options: &Options) -> Result<Load> {
-    let service = Service::borough(&[cluster.router_url()], "users").map_err(|fault| anyhow!(fault))?;
+    let mut service = Service::borough(&[cluster.router_url()], "users").map_err(|fault| anyhow!(fault))?;
+    if let Some(secure) = &cluster.router.secure {
+        service = service
+            .with_tls(|| borough_client::tls_config(Some(&secure.ca())))
+            .map_err(|error| anyhow!(error))?;
+        service = service.with_token(secure.token.reveal()).map_err(|fault| anyhow!(fault))?;
+    }
     Load::new(service, options.clone())
 }
 

@@ -17,6 +17,8 @@ use crate::request::encode;
 use crate::transport::check_collection;
 use crate::transport::rest::Outgoing;
 
+mod tokens;
+
 /// Administration; made by [`Client::admin`](crate::Client::admin). It needs a router, also for clients
 /// whose data goes directly to nodes.
 #[derive(Debug, Clone)]

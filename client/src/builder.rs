@@ -8,6 +8,9 @@ use std::time::Duration;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::valid_bearer_token;
 use borough_proto::limits;
+use borough_proto::secret::Secret;
+#[cfg(feature = "direct")]
+use borough_proto::tls::{ClusterTlsConfig, Mode};
 use http::header::HeaderValue;
 
 use crate::client::{Client, Inner};
@@ -40,6 +43,9 @@ pub enum BuildError {
     /// The HTTP client could not be set up, for example because the CA file is unusable.
     #[error("cannot set up the HTTP client")]
     Http { source: crate::error::Cause },
+    /// The files given to `node_tls` are unusable.
+    #[error("cannot set up TLS for nodes")]
+    NodeTls { source: crate::error::Cause },
 }
 
 /// Builds a [`Client`]; made by [`Client::builder`].
@@ -51,20 +57,12 @@ pub struct ClientBuilder {
     nodes: Option<Vec<String>>,
     #[cfg(feature = "direct")]
     channel: ChannelSettings,
+    #[cfg(feature = "direct")]
+    node_tls: ClusterTlsConfig,
     deadline: Duration,
     keys: Option<bool>,
     token: Option<Secret>,
     ca_file: Option<PathBuf>,
-}
-
-/// Text that no output shows.
-#[derive(Clone)]
-struct Secret(String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
 }
 
 impl Default for ClientBuilder {
@@ -75,6 +73,8 @@ impl Default for ClientBuilder {
             nodes: None,
             #[cfg(feature = "direct")]
             channel: ChannelSettings::default(),
+            #[cfg(feature = "direct")]
+            node_tls: ClusterTlsConfig::default(),
             deadline: DEADLINE_DEFAULT,
             keys: None,
             token: None,
@@ -99,8 +99,8 @@ impl ClientBuilder {
 
     /// Sends data calls straight to the shard leaders, which are discovered through these nodes.
     ///
-    /// Nodes do not authenticate callers on their gRPC port. Callers that must not have access to all data
-    /// should use a router.
+    /// Tokens do not apply: a direct client has access to all data. Nodes that require TLS need
+    /// [`node_tls`](Self::node_tls).
     #[cfg(feature = "direct")]
     pub fn direct<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = A>) -> Self {
         self.nodes.get_or_insert_default().extend(nodes.into_iter().map(Into::into));
@@ -111,6 +111,20 @@ impl ClientBuilder {
     #[cfg(feature = "direct")]
     pub fn node_channel(mut self, channel: ChannelSettings) -> Self {
         self.channel = channel;
+        self
+    }
+
+    /// Connects to nodes with mutual TLS, using PEM files from `borough cert client`. The files are read again
+    /// every ten seconds.
+    #[cfg(feature = "direct")]
+    pub fn node_tls(
+        mut self,
+        ca: impl Into<PathBuf>,
+        cert: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        self.node_tls =
+            ClusterTlsConfig { mode: Mode::Require, ca: ca.into(), cert: cert.into(), key: key.into() };
         self
     }
 
@@ -137,7 +151,7 @@ impl ClientBuilder {
     /// write-only token, a patch is applied but returns no document, so it fails with
     /// [`Error::Decode`](crate::Error::Decode) and the outcome "applied".
     pub fn bearer_token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(Secret(token.into()));
+        self.token = Some(Secret::from(token.into()));
         self
     }
 
@@ -160,7 +174,11 @@ impl ClientBuilder {
         let deadline = self.deadline;
         #[cfg(feature = "direct")]
         if let Some(nodes) = self.nodes {
-            let data = Transport::Direct(crate::transport::direct::Direct::new(nodes, self.channel)?);
+            let data = Transport::Direct(crate::transport::direct::Direct::new(
+                nodes,
+                self.channel,
+                &self.node_tls,
+            )?);
             let keys = self.keys.unwrap_or(false);
             return Ok(Client::new(Arc::new(Inner { data, admin: rest, deadline, keys })));
         }
@@ -182,7 +200,8 @@ impl ClientBuilder {
         let authorization = self
             .token
             .as_ref()
-            .map(|Secret(token)| {
+            .map(Secret::reveal)
+            .map(|token| {
                 let header =
                     valid_bearer_token(token).then(|| HeaderValue::try_from(format!("Bearer {token}")));
                 let mut header = header.and_then(Result::ok).ok_or(BuildError::BadToken)?;

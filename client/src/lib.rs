@@ -34,8 +34,8 @@
 //! - **Checked responses.** Another server's 404 is [`Error::NotBorough`], never a missing document.
 //! - **Sessions** that read their own writes from any replica, and reads with bounded staleness.
 //! - **Bearer tokens** ([`ClientBuilder::bearer_token`]) and **TLS** ([`ClientBuilder::ca_file`]).
-//! - **Direct mode** (feature `direct`): the same API, sent straight to the shard leaders. Nodes do not
-//!   authenticate callers, so use it only on the cluster's private network.
+//! - **Direct mode** (feature `direct`): the same API, sent straight to the shard leaders. It has access
+//!   to all data, and authenticates with a client certificate instead of a token.
 
 mod admin;
 mod batch;
@@ -60,6 +60,7 @@ pub use batch::{BatchGet, BatchWrite, ItemKey};
 pub use borough_proto::error::{Outcome, Problem, ProblemType};
 pub use borough_proto::http_api;
 pub use borough_proto::problem::ProblemKind;
+pub use borough_proto::secret::Secret;
 pub use borough_proto::session::BadToken;
 pub use builder::{BuildError, ClientBuilder};
 pub use client::{Client, Session};

@@ -7,14 +7,17 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 mod bench;
 mod data;
 mod generate;
+mod security;
 mod service;
 mod transfer;
 
 pub use bench::BenchArgs;
+pub use borough_proto::secret::Secret;
 pub use data::{
     CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, WriteArgs,
 };
 pub use generate::{GenerateCommand, Service};
+pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
 
@@ -73,28 +76,6 @@ pub struct Target {
     pub ca: Option<OsString>,
 }
 
-/// Text that no output shows.
-#[derive(Clone)]
-pub struct Secret(String);
-
-impl Secret {
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl From<String> for Secret {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a local development cluster
@@ -106,6 +87,18 @@ pub enum Command {
     /// Create, inspect and rebalance the cluster
     #[command(subcommand, after_help = "Example:\n  borough cluster status --watch")]
     Cluster(ClusterCommand),
+    /// Create and inspect TLS certificates
+    ///
+    /// Create a CA, then certificates for nodes, routers and operators. Point cluster-tls.ca, cluster-tls.cert and
+    /// cluster-tls.key of each node and router at them, and keep ca.key off those machines.
+    #[command(subcommand, after_help = "Example:\n  borough cert ca")]
+    Cert(CertCommand),
+    /// Create, list and revoke tokens
+    #[command(subcommand, after_help = "Example:\n  borough token create ops --right read,write,admin")]
+    Token(TokenCommand),
+    /// Require tokens, or check yours
+    #[command(subcommand, after_help = "Example:\n  borough auth status")]
+    Auth(AuthCommand),
     /// Create, inspect and delete collections
     #[command(subcommand, after_help = "Example:\n  borough collection create posts --sort-key")]
     Collection(CollectionCommand),
@@ -140,7 +133,17 @@ pub enum ClusterCommand {
     /// Fails if the node already belongs to a cluster. Scripts that may run again should pass --if-absent, which
     /// leaves an existing cluster unchanged and fails only if it differs from the settings you give. With
     /// --if-absent, a cluster is created only after all of the node's --join peers confirm that they have none.
+    ///
+    /// If the node requires TLS, the cluster is guarded and requires tokens. Its first admin token is taken from
+    /// BOROUGH_TOKEN, or else generated and printed once.
     Init(InitArgs),
+    /// Require TLS and tokens in an existing cluster, permanently
+    ///
+    /// First create certificates with `borough cert`. Restart nodes and routers one at a time with
+    /// cluster-tls.mode=prefer, then again with require. Set tls.cert or tls.behind-proxy on every router, and give
+    /// your applications tokens. Then run this command with an admin token from `borough token create`.
+    #[command(after_help = "Example:\n  borough cluster secure")]
+    Secure(Target),
     /// Show nodes, shards and operations
     Status(StatusArgs),
     /// Verify that the replicas of each shard hold the same data
@@ -237,6 +240,11 @@ pub struct InitArgs {
     /// Succeed if a cluster with these settings already exists
     #[arg(long)]
     pub if_absent: bool,
+    #[command(flatten)]
+    pub certs: CertDir,
+    /// Do not warn if other machines can reach the node without TLS
+    #[arg(long)]
+    pub insecure: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,11 +1,16 @@
 //! `borough cluster init`.
 
 use std::error::Error as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_proto::wire;
+use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::http_api::{TokenRequest, valid_bearer_token};
+use borough_proto::secret::Secret;
+use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::wire::cluster_client::ClusterClient;
+use borough_proto::{token, wire};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -17,44 +22,89 @@ const SHARDS: u32 = 32;
 const REPLICAS: u32 = 3;
 /// How long `init` waits for the node.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Its digest is all that protects a token, so it must not be guessable.
+const TOKEN_BYTES_MIN: usize = 16;
 
 /// Creates the cluster and prints its id.
 ///
 /// # Errors
 /// When the node cannot be reached, or belongs to a cluster already, unless that is what was asked for.
 pub async fn init(args: InitArgs) -> Result<()> {
-    print(&format!("{}\n", create(&args).await?))
+    let given =
+        std::env::var("BOROUGH_TOKEN").ok().filter(|token| !token.is_empty() && args.certs.path().is_some());
+    ensure!(
+        given.as_ref().is_none_or(|token| token.len() >= TOKEN_BYTES_MIN && valid_bearer_token(token)),
+        "BOROUGH_TOKEN becomes the admin token, so it needs at least {TOKEN_BYTES_MIN} letters, digits and -._~+/; unset it to generate one"
+    );
+    let secret = given.clone().map_or_else(token::generate, Secret::from);
+    let reply = create(&args, &secret).await?;
+    print(&format!("{}\n", reply.cluster_id))?;
+    if reply.requires_tls && given.is_none() {
+        print(&format!("admin token: {}\n", secret.reveal()))?;
+        say("Store the token now: it is not shown again. Commands read it from BOROUGH_TOKEN.");
+    }
+    if reply.exposed && !args.insecure {
+        say(&format!(
+            "warning: node {} can be reached from other machines without TLS: whoever reaches it may read and change everything. See borough cert --help",
+            args.node
+        ));
+    }
+    Ok(())
 }
 
-/// The id of the cluster, made if there is none.
-async fn create(args: &InitArgs) -> Result<String> {
-    let url = if args.node.contains("://") { args.node.clone() } else { format!("http://{}", args.node) };
+/// A channel to the node at `addr`, with the admin certificate in `cert_dir` if there is one.
+pub fn channel(addr: &str, cert_dir: Option<&Path>) -> Result<Channel> {
+    let mut settings = ChannelSettings {
+        connect_timeout: INIT_TIMEOUT,
+        keepalive_timeout: INIT_TIMEOUT,
+        ..Default::default()
+    };
+    if let Some(dir) = cert_dir {
+        ClusterTls::enable(&mut settings, &ClusterTlsConfig::in_dir(dir, Role::Admin), Role::Admin)
+            .context("--cert-dir")?;
+    }
+    let addr = addr.split_once("://").map_or(addr, |(_, rest)| rest).trim_end_matches('/');
+    Ok(settings.lazy(&if addr.contains(':') { addr.to_owned() } else { format!("{addr}:80") })?)
+}
+
+/// The innermost cause of a failed call.
+pub fn cause(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// The record of a guarded cluster's first token.
+pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
+    Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret)?)
+}
+
+/// Creates the cluster. For one that exists, the reply has only its id.
+async fn create(args: &InitArgs, secret: &Secret) -> Result<wire::InitReply> {
     let request = wire::InitRequest {
         shards: args.shards.unwrap_or(SHARDS),
         replicas: args.replicas.unwrap_or(REPLICAS),
         // Run again after a node has lost its disk, this is not to make a second cluster beside the first.
         sure: args.if_absent,
+        admin_token: Some(admin_token(secret)?),
         ..Default::default()
     };
     let call = async {
-        let mut node =
-            ClusterClient::connect(url).await.with_context(|| format!("cannot connect to {}", args.node))?;
+        let mut node = cluster_client(channel(&args.node, args.certs.path())?);
         match node.init(request).await {
-            Ok(reply) => Ok(reply.into_inner().cluster_id),
+            Ok(reply) => Ok(reply.into_inner()),
             Err(status) if args.if_absent && status.code() == Code::AlreadyExists => {
                 let map = map(&mut node)
                     .await
                     .with_context(|| format!("cannot get the cluster map from {}", args.node))?;
                 check_agreement(args, &map)?;
                 say(&format!("cluster {} already exists; nothing was changed", map.cluster_id));
-                Ok(map.cluster_id)
+                Ok(wire::InitReply { cluster_id: map.cluster_id, ..Default::default() })
+            }
+            Err(status) if status.source().is_some() && status.code() == Code::Unavailable => {
+                bail!("cannot connect to {}: {}", args.node, cause(&status))
             }
             Err(status) if status.source().is_some() || status.code() == Code::Unimplemented => {
-                bail!(
-                    "no response from a node at {} (is this its gRPC port?): {}",
-                    args.node,
-                    status.message()
-                )
+                bail!("no response from a node at {} (is this its gRPC port?): {}", args.node, cause(&status))
             }
             Err(status) => bail!("cannot initialise the cluster on {}: {}", args.node, status.message()),
         }
@@ -138,7 +188,7 @@ mod tests {
             let command = ["borough", "cluster", "init", "--node", &self.addr];
             let cli = Cli::try_parse_from(command.iter().chain(options)).unwrap();
             let Command::Cluster(ClusterCommand::Init(args)) = cli.command else { panic!("{cli:?}") };
-            create(&args).await
+            Ok(create(&args, &token::generate()).await?.cluster_id)
         }
 
         async fn stop(self) {

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cli::DevArgs;
 use crate::exit::{Failure, print, say};
-use crate::local_cluster::{LocalCluster, Options, READY_POLL, Server};
+use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server};
 use crate::shutdown;
 
 mod describe;
@@ -53,6 +53,7 @@ async fn run_in(args: &DevArgs, dir: &Path) -> Result<()> {
         shards: args.shards,
         engine: args.engine.clone(),
         router_port: args.port,
+        secure: args.secure,
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
     let mut cluster = LocalCluster::prepare(options)?;
@@ -86,7 +87,10 @@ async fn serve(
     restart: bool,
 ) -> Result<()> {
     wait_ready(cluster, description).await?;
-    print(&ready_message(cluster.router.port.number()))?;
+    print(&match &cluster.router.secure {
+        Some(secure) => secure_ready_message(cluster, secure),
+        None => ready_message(cluster.router.port.number()),
+    })?;
     say(&format!("borough dev: web console at {}/console", cluster.router_url()));
     let mut supervisors = BTreeMap::new();
     loop {
@@ -139,6 +143,21 @@ fn ready_message(port: u16) -> String {
     )
 }
 
+/// The token stays in its file, because this output often ends up in logs.
+fn secure_ready_message(cluster: &LocalCluster, secure: &Secure) -> String {
+    let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+    let url = cluster.router_url();
+    let lines = [
+        format!("ready: {url}"),
+        format!("export BOROUGH_ROUTER={url}"),
+        format!("export BOROUGH_CA={}", quote(&secure.ca())),
+        format!("export BOROUGH_CERT_DIR={}", quote(&secure.cert_dir)),
+        format!("export BOROUGH_TOKEN=$(cat {})", quote(&cluster.data_dir().join(Secure::TOKEN_FILE))),
+        format!("curl --cacert \"$BOROUGH_CA\" -H \"Authorization: Bearer $BOROUGH_TOKEN\" {url}/v1/users\n"),
+    ];
+    lines.join("\n  ")
+}
+
 fn claim(dir: &Path) -> Result<File> {
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     lock(dir)
@@ -185,7 +204,7 @@ fn clear(dir: &Path) -> Result<()> {
                 bail!("{} is in use by process {pid}; stop it first", path.display());
             }
             std::fs::remove_dir_all(&path)
-        } else if matches!(name, "layout.json" | "dev.json" | "router.log")
+        } else if matches!(name, "layout.json" | "dev.json" | "router.log" | Secure::TOKEN_FILE)
             || name.strip_suffix(".log").is_some_and(number)
         {
             std::fs::remove_file(&path)

@@ -24,6 +24,9 @@ pub enum Failure {
     Usage(String),
     #[error("{0}")]
     Config(#[from] ConfigError),
+    /// Unusable certificates or keys, or settings that a guarded cluster does not allow.
+    #[error("borough: {0}")]
+    Security(String),
     #[error("borough: {0}")]
     DataDir(String),
     #[error("borough: {}", explain(.0))]
@@ -34,7 +37,7 @@ impl Failure {
     pub fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => USAGE,
-            Self::Config(_) => CONFIG,
+            Self::Config(_) | Self::Security(_) => CONFIG,
             Self::DataDir(_) => DATA_DIR,
             Self::Failed(_) => FAILED,
         }

@@ -12,7 +12,11 @@ pub fn explain(error: &anyhow::Error) -> String {
     if let Some(problem) = cause.problem()
         && problem.problem_type() == Some(ProblemType::Unauthorized)
     {
-        return text.replacen(&problem.detail, "set BOROUGH_TOKEN or --token to a valid token", 1);
+        let advice = "set BOROUGH_TOKEN or --token to a valid token";
+        if problem.detail.starts_with("the token") {
+            return format!("{text}\nhint: {advice}");
+        }
+        return text.replacen(&problem.detail, advice, 1);
     }
     match hint(cause, &text) {
         Some(hint) => format!("{text}\nhint: {hint}"),

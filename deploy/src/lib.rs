@@ -10,6 +10,7 @@ use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 
 mod bench;
+mod cert;
 mod check;
 pub mod cli;
 mod cluster;
@@ -28,6 +29,7 @@ mod operations;
 mod pid1;
 mod plain_http;
 pub mod process;
+mod reload;
 mod scheduling;
 mod service;
 pub mod settings;
@@ -38,6 +40,7 @@ mod terminal;
 #[cfg(test)]
 mod testing;
 mod text;
+mod tokens;
 
 use cli::{Cli, ClusterCommand, Command};
 use exit::Failure;
@@ -72,6 +75,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
     let runtime = runtime.map_err(|error| anyhow::Error::new(error).context("cannot start the runtime"))?;
     let done = runtime.block_on(async {
         let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };
+        let _reloads = is_service.then(reload::on_hangup).transpose()?;
         work.await
     });
     // Services have ended in order by now; a thread that still reads stdin would be waited for in vain.
@@ -108,15 +112,19 @@ fn plan(command: Command) -> Result<Plan, Failure> {
             Ok(Plan { threads, batch, processors, work: service::node(config).boxed_local() })
         }
         Command::Router(args) => {
-            let config = service::router_config(&args)?;
+            let (config, source) = reload::router_settings(args)?;
             let (threads, batch) = (config.threads, config.batch_scheduling);
             let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
-            Ok(Plan { threads, batch, processors, work: service::router(config).boxed_local() })
+            Ok(Plan { threads, batch, processors, work: service::router(config, source).boxed_local() })
         }
         Command::Bench(args) => {
             Ok(Plan { threads: args.threads, ..Plan::new(bench::run(args).boxed_local()) })
         }
         Command::Dev(args) => Ok(Plan::new(dev::run(args).boxed_local())),
+        Command::Cert(command) => failing(cert::run(command)),
+        Command::Token(command) => failing(tokens::token(command)),
+        Command::Auth(command) => failing(tokens::auth(command)),
+        Command::Cluster(ClusterCommand::Secure(target)) => failing(tokens::secure(target)),
         Command::Cluster(ClusterCommand::Init(args)) => failing(cluster::init(args)),
         Command::Cluster(ClusterCommand::Status(args)) => failing(status::run(args)),
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use borough_client::Client;
+use borough_client::{Client, Error};
 use borough_proto::http_api::ClusterStatus;
 use tokio::time::Instant;
 
 mod layout;
 mod port;
+mod secure;
 mod server;
 mod share;
 mod startup;
@@ -22,6 +23,7 @@ mod startup;
 use layout::Layout;
 pub use layout::{Identity, Runtime, node_dir, read_identity, read_runtime, replace_json, was_removed};
 pub use port::Port;
+pub use secure::Secure;
 pub use server::{Role, Server};
 pub use startup::start_servers;
 
@@ -63,6 +65,8 @@ pub struct Options {
     pub router_port: u16,
     /// Extra arguments for every node, such as `--set raft.heartbeat=100ms`.
     pub node_args: Vec<String>,
+    /// Whether a new cluster uses TLS and requires tokens.
+    pub secure: bool,
 }
 
 impl Options {
@@ -77,6 +81,7 @@ impl Options {
             engine: None,
             router_port: 0,
             node_args: Vec::new(),
+            secure: false,
         }
     }
 
@@ -132,11 +137,16 @@ impl LocalCluster {
         if std::env::var_os("BOROUGH_DRAIN_DELAY").is_none() {
             router.args = vec!["--set".to_owned(), "drain-delay=0s".to_owned()];
         }
-        let mut client =
-            Client::builder().router(format!("http://{}", router.addr)).deadline(REQUEST_TIMEOUT);
+        let exists =
+            layout.members().any(|(number, _)| read_identity(&node_dir(&options.data_dir, number)).is_some());
+        router.secure = Secure::prepare(&options.data_dir, options.secure, exists)?;
+        let mut client = Client::builder().router(router.url()).deadline(REQUEST_TIMEOUT);
         // The router inherits our environment, which may make it require a token.
         if let Some(token) = std::env::var("BOROUGH_TOKEN").ok().filter(|token| !token.is_empty()) {
             client = client.bearer_token(token);
+        }
+        if let Some(secure) = &router.secure {
+            client = client.ca_file(secure.ca()).bearer_token(secure.token.reveal());
         }
         let client = client.build()?;
         let mut cluster = Self { nodes: BTreeMap::new(), router, moved_ports, options, layout, client };
@@ -155,6 +165,7 @@ impl LocalCluster {
             node.admin_port = Some(reserve(&mut ports.admin, &mut self.moved_ports)?);
             node.args.extend(self.layout.engine.iter().map(|engine| format!("--engine={engine}")));
             node.args.extend_from_slice(&self.options.node_args);
+            node.secure.clone_from(&self.router.secure);
             self.nodes.insert(number, node);
         }
         let addrs: Vec<String> = self.nodes.values().map(|node| node.addr.clone()).collect();
@@ -175,9 +186,9 @@ impl LocalCluster {
         self.nodes.values_mut().chain([&mut self.router])
     }
 
-    /// `http://127.0.0.1:PORT`.
+    /// `http://127.0.0.1:PORT`, or `https://` in a secure cluster.
     pub fn router_url(&self) -> String {
-        format!("http://{}", self.router.addr)
+        self.router.url()
     }
 
     pub fn data_dir(&self) -> &Path {
@@ -245,11 +256,19 @@ impl LocalCluster {
         self.take_removed();
         self.servers().try_for_each(Server::check_startup)?;
         let url = format!("{}/readyz", self.router_url());
-        if let Err(error) = Http::new().get(&url, REQUEST_TIMEOUT).await {
+        if self.router.secure.is_none()
+            && let Err(error) = Http::new().get(&url, REQUEST_TIMEOUT).await
+        {
             return Ok(Some(format!("the router is not ready: {error:#}")));
         }
         Ok(match self.status().await {
             Ok(status) => unready(&status, self.nodes.len()),
+            // The user has required or revoked tokens since the last start. The router is serving.
+            Err(error)
+                if matches!(error.downcast_ref(), Some(Error::Unauthorized(_) | Error::Forbidden(_))) =>
+            {
+                None
+            }
             Err(error) => Some(format!("{error:#}")),
         })
     }

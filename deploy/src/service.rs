@@ -37,6 +37,7 @@ pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
     let node = Box::pin(borough_node::run(config, shutdown.clone()));
     systemd::notifying(node, ready, &shutdown).await.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
+        RunError::Security(reason) => Failure::Security(reason),
         RunError::Config(_) | RunError::Listen { .. } | RunError::Failed(_) => Failure::Failed(error.into()),
     })
 }
@@ -47,6 +48,11 @@ pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
 /// Bad configuration, all faults at once.
 pub fn router_config(args: &RouterArgs) -> Result<borough_router::Config, Failure> {
     follow(args.common.die_with_parent)?;
+    load_router(args)
+}
+
+/// [`router_config`] without side effects, for reloads.
+pub fn load_router(args: &RouterArgs) -> Result<borough_router::Config, Failure> {
     let others = vec![settings::defaults::<borough_node::Config>()];
     load(args.common.config.clone(), args.flags(), others)
 }
@@ -55,17 +61,24 @@ pub fn router_config(args: &RouterArgs) -> Result<borough_router::Config, Failur
 ///
 /// # Errors
 /// Whatever ended the router.
-pub async fn router(config: borough_router::Config) -> Result<(), Failure> {
+pub async fn router(
+    config: borough_router::Config,
+    source: Option<borough_router::SettingsSource>,
+) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     let running = OnceCell::<borough_router::Handle>::new();
     let ready = async || running.get().context("starting")?.ready().map_err(anyhow::Error::msg);
+    let scheme = if config.tls.is_on() { "https" } else { "http" };
     let announce = |addr, handle| {
         running.get_or_init(|| handle);
         // Whoever started a router with nobody at its stdout does not want to know.
-        let _unread = print(&format!("listening: http://{addr}\n"));
+        let _unread = print(&format!("listening: {scheme}://{addr}\n"));
     };
-    let router = Box::pin(borough_router::run_with_handle(config, shutdown.clone(), announce));
-    systemd::notifying(router, ready, &shutdown).await.map_err(|error| Failure::Failed(error.into()))
+    let router = Box::pin(borough_router::run_with_handle(config, source, shutdown.clone(), announce));
+    systemd::notifying(router, ready, &shutdown).await.map_err(|error| match error {
+        borough_router::RunError::Security(reason) => Failure::Security(reason),
+        error => Failure::Failed(error.into()),
+    })
 }
 
 fn follow(parent: Option<u32>) -> Result<(), Failure> {

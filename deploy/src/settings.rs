@@ -28,8 +28,15 @@ pub use environment::unread_variables;
 const ENV_PREFIX: &str = "BOROUGH_";
 
 /// Variables with the prefix that are no settings of a service but options of the command line.
-const ENV_RESERVED: &[&str] =
-    &["BOROUGH_ROUTER", "BOROUGH_TOKEN", "BOROUGH_CA", "BOROUGH_CONFIG", "BOROUGH_LOG", "BOROUGH_LOG_FORMAT"];
+const ENV_RESERVED: &[&str] = &[
+    "BOROUGH_ROUTER",
+    "BOROUGH_TOKEN",
+    "BOROUGH_CA",
+    "BOROUGH_CERT_DIR",
+    "BOROUGH_CONFIG",
+    "BOROUGH_LOG",
+    "BOROUGH_LOG_FORMAT",
+];
 
 /// A service's configuration type.
 pub trait Settings: Serialize + DeserializeOwned + Default + garde::Validate<Context = ()> {
@@ -238,7 +245,15 @@ fn read_file(path: &Path, defaults: &Dict, leaves: &mut Vec<Leaf>, faults: &mut 
     };
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
-        Err(error) => return refuse(format!("invalid TOML: {}", error.to_string().trim_end())),
+        Err(error) => {
+            // The parser's own message quotes the line, which may hold a secret.
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            return refuse(format!(
+                "invalid TOML at line {}: {}",
+                before.split('\n').count(),
+                error.message()
+            ));
+        }
     };
     match Value::serialize(table).ok().and_then(Value::into_dict) {
         Some(dict) => flatten("", dict, defaults, &origin, leaves),
@@ -295,7 +310,7 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
         match Value::Dict(Tag::Default, tree).deserialize::<T>() {
             Ok(_) => return Ok(reading.clone()),
             Err(error) => {
-                fault.get_or_insert_with(|| describe(&error.kind));
+                fault.get_or_insert_with(|| describe(&leaf.key, &error.kind));
             }
         }
     }
@@ -311,9 +326,13 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
     addrs.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("{text:?} resolves to no address"))
 }
 
-fn describe(kind: &Kind) -> String {
+fn describe(key: &str, kind: &Kind) -> String {
     match kind {
         Kind::UnknownField(_, known) => format!("unknown setting; expected one of: {}", known.join(", ")),
+        // The value may be a token.
+        Kind::InvalidType(_, expected) if key.starts_with("auth") => {
+            format!("invalid type, expected {expected}")
+        }
         kind => kind.to_string(),
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
+use borough_proto::tls::{self, ClusterTlsConfig};
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +62,9 @@ pub struct Config {
     /// Bound of the engine's own page cache, over all shards, in bytes.
     #[garde(range(min = 8 << 20))]
     pub engine_cache_bytes: u64,
+    /// Mutual TLS between nodes, routers and direct clients.
+    #[garde(skip)]
+    pub cluster_tls: ClusterTlsConfig,
     #[garde(dive)]
     pub log: LogConfig,
     #[garde(dive)]
@@ -177,6 +181,7 @@ impl Default for Config {
             cpu_affinity: String::new(),
             cache_bytes: 256 << 20,
             engine_cache_bytes: 256 << 20,
+            cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),
             placement: PlacementConfig::default(),
@@ -240,7 +245,16 @@ impl Config {
         self.join.iter().filter(|&seed| seed != own).cloned().collect()
     }
 
-    /// How connections to other nodes are made.
+    pub fn requires_tls(&self) -> bool {
+        self.cluster_tls.effective_mode() == tls::Mode::Require
+    }
+
+    /// Whether other machines can reach the gRPC port without TLS.
+    pub fn is_exposed(&self) -> bool {
+        tls::is_reachable(self.listen) && !self.requires_tls()
+    }
+
+    /// How connections to other nodes are made, before TLS is added. A running node uses `peers.settings`.
     pub fn channel(&self) -> ChannelSettings {
         let local_address = outbound_address(&self.outbound_address).unwrap_or_default();
         ChannelSettings { local_address, ..ChannelSettings::default() }
@@ -248,7 +262,7 @@ impl Config {
 
     /// Faults that concern more than one field; the fields' own come from [`Validate`].
     pub fn cross_field_faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut faults = self.cluster_tls.faults();
         let is_address = |text: &str| {
             text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
         };

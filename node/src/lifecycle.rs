@@ -19,6 +19,7 @@ use crate::reorder;
 
 mod open;
 mod preflight;
+mod security;
 mod server;
 mod shutdown;
 mod supervise;
@@ -41,6 +42,9 @@ pub enum RunError {
     Listen { addr: String, source: std::io::Error },
     #[error("configuration: {0}")]
     Config(String),
+    /// Unusable or insufficient TLS settings. Exit code 78.
+    #[error("{0}")]
+    Security(String),
     #[error("join: {0}")]
     Refused(String),
     #[error("{0}")]

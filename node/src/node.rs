@@ -30,6 +30,8 @@ use crate::shard::{Shard, ShardMachine};
 /// Shared by everything that runs in the node.
 pub struct Node {
     pub config: Config,
+    /// `None` while TLS is off.
+    pub tls: Option<Arc<borough_proto::tls::Credentials>>,
     pub dir: DataDir,
     /// Replicas that the directory has held.
     pub registry: Registry,

@@ -72,6 +72,13 @@ impl ClusterMap {
         &self.wire
     }
 
+    /// Tokens, and what the cluster requires of callers.
+    pub fn security(&self) -> &wire::Security {
+        static OPEN: wire::Security =
+            wire::Security { tokens_required: false, guarded: false, tokens: Vec::new() };
+        self.wire.security.as_ref().unwrap_or(&OPEN)
+    }
+
     /// Shards in range order.
     pub fn shards(&self) -> &[wire::ShardInfo] {
         &self.wire.shards
@@ -184,6 +191,7 @@ impl ClusterMap {
             nodes,
             shards,
             collections,
+            security: (self.wire.security != old.wire.security).then(|| self.security().clone()),
             removed_nodes,
             removed_collections,
             meta: self.wire.meta.clone(),
@@ -212,6 +220,7 @@ impl ClusterMap {
         }
         let mut wire = self.wire.clone();
         wire.epoch = update.epoch;
+        wire.security = update.security.or(wire.security);
         wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));
         replace(&mut wire.nodes, update.nodes, |node| node.id);
         replace(&mut wire.shards, update.shards, |shard| u64::from(shard.id));

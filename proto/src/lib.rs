@@ -25,8 +25,15 @@ pub mod metrics;
 pub mod openapi;
 pub mod place;
 pub mod problem;
+#[cfg(feature = "exchange")]
+pub mod reload;
 pub mod replicas;
+pub mod secret;
 pub mod session;
+#[cfg(feature = "exchange")]
+pub mod tls;
+#[cfg(feature = "exchange")]
+pub mod token;
 
 /// The generated protobuf messages and gRPC services of `proto/borough/v1`.
 pub mod wire {

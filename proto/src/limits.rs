@@ -28,6 +28,10 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 pub const IDEMPOTENCY_NOTE_BYTES_MAX: usize = 64;
 /// Longest bearer token, in bytes.
 pub const BEARER_TOKEN_BYTES_MAX: usize = 4096;
+/// Tokens in the catalog, and in one router's settings.
+pub const TOKENS_MAX: usize = 1000;
+/// Collections that one catalog token may name. Tokens travel with the cluster map.
+pub const TOKEN_COLLECTIONS_MAX: usize = 64;
 /// Longest collection name, in bytes: `[a-z][a-z0-9_-]*`.
 pub const COLLECTION_NAME_BYTES_MAX: usize = 64;
 /// Most collections of a cluster.

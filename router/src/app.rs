@@ -18,9 +18,11 @@ use tracing::error;
 
 use crate::api::call::{Call, REQUEST_ID, check_sort, panicked};
 use crate::api::{
-    admin, batch_get, batch_write, document, indexes, list, operations, preconditions, query, transact, write,
+    admin, batch_get, batch_write, document, indexes, list, operations, preconditions, query, tokens,
+    transact, write,
 };
-use crate::auth::{self, Auth, Caller, Denied, Right};
+use crate::audit;
+use crate::auth::Caller;
 use crate::capacity::Capacity;
 use crate::catalog::Catalog;
 use crate::cluster_calls::ClusterCalls;
@@ -34,6 +36,7 @@ use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 use crate::metrics::{Metrics, Route};
 use crate::rate::ClientLimit;
+use crate::security::Security;
 
 /// An answer of this size is with the system at once, however slowly it is read.
 const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
@@ -46,7 +49,7 @@ pub struct App {
     pub cluster: ClusterCalls,
     pub catalog: Catalog,
     pub metrics: Metrics,
-    pub auth: Auth,
+    pub security: Security,
     pub limit: ArcSwapOption<ClientLimit>,
     pub bodies: Room,
     pub answers: Arc<Room>,
@@ -56,10 +59,9 @@ pub struct App {
 }
 
 impl App {
-    pub fn new(config: Config, forwarder: Arc<Forwarder>) -> Self {
-        let cluster = ClusterCalls::new(Arc::clone(&forwarder), config.nodes.clone(), config.channel());
+    pub fn new(config: Config, forwarder: Arc<Forwarder>, security: Security) -> Self {
+        let cluster = ClusterCalls::new(Arc::clone(&forwarder), config.nodes.clone(), security.channel);
         let limit = ArcSwapOption::from_pointee(ClientLimit::new(&config.rate_limit));
-        let auth = Auth::new(&config.auth);
         let bodies = Room::new(config.limits.body_bytes_max, 0);
         let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
         Self {
@@ -69,7 +71,7 @@ impl App {
             cluster,
             catalog: Catalog::default(),
             metrics: Metrics::default(),
-            auth,
+            security,
             limit,
             bodies,
             answers,
@@ -93,7 +95,7 @@ impl App {
         let mut route = Route::Other;
         let work = self.answer(&head, &mut body, arrived, overflow, &mut route, &mut extra);
         let answer = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
-            error!(method = %head.method, path = head.uri.path(), "panic while handling a request");
+            error!(method = %head.method, ?route, "panic while handling a request");
             Err(panicked())
         });
         let mut response = answer.unwrap_or_else(Refusal::into_response);
@@ -159,7 +161,8 @@ impl App {
             let detail = self.capacity.exceeded();
             return Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1)));
         }
-        let caller = self.admit(head, target.as_ref().ok()).map_err(|denied| self.deny(denied))?;
+        let principal = self.authorize(head, target.as_ref().ok()).await?;
+        let caller = Caller(principal.as_deref());
         let target = target?;
         if let Some(limit) = &*self.limit.load() {
             let peer = head.extensions.get::<Peer>().map(|peer| peer.0);
@@ -170,32 +173,16 @@ impl App {
             return Err(refusal.retry_after(Duration::from_secs(1)));
         }
         let call = Call::new(self, head, arrived, caller)?;
-        let mut response = dispatch(&call, target, body)
-            .await
-            .map_err(|refusal| explain_weak_tag(&head.headers, refusal))?;
+        let change = audit::Change::begin(head, caller);
+        let result = dispatch(&call, target, body).await;
+        if let Some(change) = change {
+            change.end(&result);
+        }
+        let mut response = result.map_err(|refusal| explain_weak_tag(&head.headers, refusal))?;
         if matches!(head.method, Method::GET | Method::HEAD) {
             preconditions::check_read(&head.headers, &mut response)?;
         }
         Ok(response)
-    }
-
-    /// Who calls, if they may. Which resources there are is nobody else's business, so that comes after.
-    fn admit(&self, head: &Parts, target: Option<&Target<'_>>) -> Result<Caller<'_>, Denied> {
-        let caller = self.auth.identify(&head.headers)?;
-        let needed = match target {
-            Some(target) => auth::needed(target, &head.method),
-            None => head.uri.path().starts_with("/admin/").then_some(Right::Admin),
-        };
-        if let Some(right) = needed {
-            caller.may(right, target.and_then(auth::collection_of))?;
-        }
-        Ok(caller)
-    }
-
-    /// Counts and tells a refusal. The token is not in it, nor in any log.
-    pub fn deny(&self, denied: Denied) -> Refusal {
-        self.metrics.denied(denied.reason);
-        denied.into()
     }
 
     pub fn ready(&self) -> Result<Response, Refusal> {
@@ -323,6 +310,13 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             preconditions::check_post(&call.head.headers)?;
             Box::pin(operations::rebalance(call)).await
         }
+        Target::Tokens => Box::pin(tokens::all(call, body)).await,
+        Target::Token { name } => Box::pin(tokens::revoke(call, &name)).await,
+        Target::Whoami => get_only(call.head).and_then(|()| tokens::whoami(call)),
+        Target::RequireTokens { guard } => {
+            post_only(method)?;
+            Box::pin(tokens::require(call, guard)).await
+        }
         Target::Operations => {
             get_only(call.head)?;
             Box::pin(operations::show(call, None)).await
@@ -404,6 +398,10 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         | Target::Indexes { .. }
         | Target::Index { .. }
         | Target::Rebalances
+        | Target::Tokens
+        | Target::Token { .. }
+        | Target::Whoami
+        | Target::RequireTokens { .. }
         | Target::Operations
         | Target::Operation { .. }
         | Target::OperationControl { .. }

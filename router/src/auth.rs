@@ -1,216 +1,116 @@
-//! Who may do what: bearer tokens (RFC 6750), their rights, and the collections they are confined to.
+//! Identifies callers by bearer token (RFC 6750): from the router's settings, from the catalog, or a JWT.
 //!
-//! Off unless the configuration names a token. Only digests are kept, so neither the configuration nor this process's
-//! memory gives a token away, and a look-up compares digests: how long it takes tells nothing about the tokens.
-//! What is decided here is decided from the request's head, before its body is read and before it is counted against a limit.
-//! Only the collections of a transaction are known once its body is read. It has been counted by then, whatever comes of it: or
-//! whoever may write anything at all could have bodies read without a limit.
+//! Only digests are kept and compared, so neither memory nor timing gives a token away. What the request's head decides
+//! is decided before its body is read and before it counts against a rate limit.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::sync::Arc;
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::valid_bearer_token;
-use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, Method};
-use sha2::{Digest as _, Sha256};
+use arc_swap::ArcSwap;
+use borough_proto::ClusterMap;
+use borough_proto::http_api::{Grant, valid_bearer_token};
+use borough_proto::token::{self, Digest};
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
 
-use crate::config::{AuthConfig, TokenConfig};
-use crate::http::path::Target;
-use crate::http::refusal::Refusal;
+use crate::config::AuthConfig;
 
-/// SHA-256 of a token.
-type Digest = [u8; 32];
+mod caller;
+mod denied;
+mod jwt;
+mod key_source;
+mod keys;
+pub mod rules;
 
-/// One of the things a token may be good for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Right {
-    Read,
-    Write,
-    Admin,
-}
+pub use caller::{Caller, Ids, Principal, Right, Source};
+pub use denied::{Denied, Reason};
+pub use key_source::Location;
 
-impl Right {
-    pub const ALL: &[Self] = &[Self::Read, Self::Write, Self::Admin];
+type Tokens = HashMap<Digest, Arc<Principal>>;
 
-    /// As the configuration and challenges name it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Admin => "admin",
-        }
-    }
-
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|right| right.name() == text)
-    }
-}
-
-/// What is known of a token besides its digest.
-#[derive(Debug)]
-pub struct Token {
-    /// Position in the configuration.
-    number: usize,
-    name: String,
-    rights: Vec<Right>,
-    /// `None`: all.
-    collections: Option<HashSet<String>>,
-}
-
-/// Who sent a request.
-#[derive(Debug, Clone, Copy)]
-pub enum Caller<'a> {
-    /// Auth is off: anyone may do anything.
-    Anyone,
-    Known(&'a Token),
-}
-
-/// Why a request was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
-    /// No bearer token.
-    Missing,
-    /// What was sent cannot be a token, or is two.
-    Malformed,
-    /// Nobody's token.
-    Unknown,
-    /// The token lacks the right.
-    Right,
-    /// The token is confined to other collections.
-    Collection,
-}
-
-impl Reason {
-    pub const ALL: &[Self] = &[Self::Missing, Self::Malformed, Self::Unknown, Self::Right, Self::Collection];
-
-    /// As metrics name it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Missing => "missing",
-            Self::Malformed => "malformed",
-            Self::Unknown => "unknown",
-            Self::Right => "right",
-            Self::Collection => "collection",
-        }
-    }
-}
-
-/// A refusal, before it is told.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Denied {
-    pub reason: Reason,
-    detail: String,
-    /// The right that was needed, if the caller is known.
-    needed: Option<Right>,
-}
-
-impl From<Denied> for Refusal {
-    /// 401 or 403 with the challenge of RFC 6750 §3.
-    fn from(denied: Denied) -> Self {
-        let challenge = match (denied.reason, denied.needed) {
-            (Reason::Missing, _) => r#"Bearer realm="borough""#,
-            (Reason::Malformed | Reason::Unknown, _) | (Reason::Right | Reason::Collection, None) => {
-                r#"Bearer realm="borough", error="invalid_token""#
-            }
-            (_, Some(Right::Read)) => r#"Bearer realm="borough", error="insufficient_scope", scope="read""#,
-            (_, Some(Right::Write)) => r#"Bearer realm="borough", error="insufficient_scope", scope="write""#,
-            (_, Some(Right::Admin)) => r#"Bearer realm="borough", error="insufficient_scope", scope="admin""#,
-        };
-        let kind = match denied.reason {
-            Reason::Missing | Reason::Malformed | Reason::Unknown => ProblemType::Unauthorized,
-            Reason::Right | Reason::Collection => ProblemType::Forbidden,
-        };
-        let refusal = Self::new(kind, denied.detail);
-        refusal.header(WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
-    }
-}
-
-/// The tokens that are good.
+/// One version of the `[auth]` settings. A reload replaces it, and with it all cached results.
 pub struct Auth {
-    /// `None`: auth is off.
-    tokens: Option<HashMap<Digest, Token>>,
+    pub config: AuthConfig,
+    pub issuers: jwt::Issuers,
+    file: Tokens,
+    /// The catalog's tokens, and the epoch of the map that they are from.
+    catalog: ArcSwap<(u64, Tokens)>,
+    /// Its grants are added to every other principal's.
+    anonymous: Arc<Principal>,
 }
 
 impl Auth {
-    /// Auth is on as soon as the configuration names a token, also one that cannot be used: then nobody has it.
-    pub fn new(config: &AuthConfig) -> Self {
-        if config.tokens.is_empty() {
-            return Self { tokens: None };
-        }
-        let known = config.tokens.iter().enumerate();
-        Self { tokens: Some(known.filter_map(|(number, token)| Token::new(number, token)).collect()) }
+    /// # Errors
+    /// When an issuer's key file is unusable.
+    pub fn new(config: &AuthConfig, previous: Option<&Self>) -> Result<Self, String> {
+        let read =
+            |names: &Vec<String>| Grant::new(vec![Right::Read.name().to_owned()], Some(names.clone()), None);
+        let public: Vec<_> = config.anonymous.iter().map(|rule| read(&rule.collections)).collect();
+        let file = config.tokens.iter().filter_map(|token| {
+            let principal = Principal::new(&token.name, Source::File, vec![token.grant()], &public, None);
+            Some((digest_of_hex(&token.sha256)?, Arc::new(principal)))
+        });
+        Ok(Self {
+            config: config.clone(),
+            issuers: jwt::Issuers::new(&config.jwt, previous.map(|previous| &previous.issuers))?,
+            file: file.collect(),
+            catalog: ArcSwap::default(),
+            anonymous: Arc::new(Principal::new("anonymous", Source::Anonymous, public, &[], None)),
+        })
     }
 
-    pub fn is_on(&self) -> bool {
-        self.tokens.is_some()
+    /// Whether the decision about this request may depend on the catalog.
+    pub fn needs_catalog(&self, headers: &HeaderMap) -> bool {
+        !self.config.is_on()
+            || bearer(headers).is_ok_and(|token| !self.file.contains_key(&token::digest(token)))
     }
 
-    /// Who sent a request with these headers.
+    /// Who sent a request with these headers. An invalid token is never treated as no token.
     ///
     /// # Errors
-    /// 401.
-    pub fn identify(&self, headers: &HeaderMap) -> Result<Caller<'_>, Denied> {
-        let Some(tokens) = &self.tokens else { return Ok(Caller::Anyone) };
-        let denied = |reason, detail: &str| Denied { reason, detail: detail.to_owned(), needed: None };
-        let token = bearer(headers).map_err(|reason| match reason {
-            Reason::Missing => denied(reason, "a token is required: send Authorization: Bearer TOKEN"),
-            _ => denied(reason, "the Authorization header must contain exactly one bearer token (RFC 6750)"),
-        })?;
-        let digest: Digest = Sha256::digest(token).into();
-        match tokens.get(&digest) {
-            Some(token) => Ok(Caller::Known(token)),
-            None => Err(denied(Reason::Unknown, "unknown token")),
-        }
-    }
-}
-
-impl Token {
-    fn new(number: usize, config: &TokenConfig) -> Option<(Digest, Self)> {
-        let digest = digest_of_hex(&config.sha256)?;
-        let token = Self {
-            number,
-            name: config.name.clone(),
-            rights: config.rights.iter().filter_map(|right| Right::parse(right)).collect(),
-            collections: config.collections.as_ref().map(|names| names.iter().cloned().collect()),
-        };
-        Some((digest, token))
-    }
-}
-
-impl Caller<'_> {
-    /// Which token it is, by its position in the configuration; `None` when auth is off.
-    pub fn token(self) -> Option<usize> {
-        match self {
-            Self::Anyone => None,
-            Self::Known(token) => Some(token.number),
-        }
-    }
-
-    pub fn has(self, right: Right) -> bool {
-        match self {
-            Self::Anyone => true,
-            Self::Known(token) => token.rights.contains(&right),
-        }
-    }
-
-    /// Whether it may use `right`, on `collection` if the call is about one.
-    ///
-    /// # Errors
-    /// 403. A collection that does not exist is refused like one that does.
-    pub fn may(self, right: Right, collection: Option<&str>) -> Result<(), Denied> {
-        let Self::Known(token) = self else { return Ok(()) };
-        let denied = |reason, detail| Err(Denied { reason, detail, needed: Some(right) });
-        if !self.has(right) {
-            let detail = format!("token {:?} lacks the right {:?}", token.name, right.name());
-            return denied(Reason::Right, detail);
-        }
-        match (&token.collections, collection) {
-            (Some(allowed), Some(name)) if !allowed.contains(name) => {
-                let detail = format!("token {:?} has no access to collection {name:?}", token.name);
-                denied(Reason::Collection, detail)
+    /// 401, or 503 without the keys to check a JWT.
+    pub async fn identify(&self, headers: &HeaderMap, map: &ClusterMap) -> Result<Arc<Principal>, Denied> {
+        let token = match bearer(headers) {
+            Ok(token) => token,
+            Err(Reason::Missing) => return Ok(Arc::clone(&self.anonymous)),
+            Err(reason) => {
+                return Err(Denied::new(
+                    reason,
+                    "the Authorization header must contain exactly one bearer token (RFC 6750)",
+                ));
             }
-            (Some(_) | None, _) => Ok(()),
+        };
+        let digest = token::digest(token);
+        let known = self.in_catalog(&digest, map).or_else(|| self.file.get(&digest).cloned());
+        let principal = match known.or_else(|| self.issuers.cached(&digest)) {
+            Some(principal) => principal,
+            None => Box::pin(self.issuers.verify(token, digest, &self.anonymous.grants)).await?,
+        };
+        if principal.expires_ms.is_some_and(|expires| token::now_ms() >= expires) {
+            return Err(Denied::new(Reason::Expired, "the token has expired"));
         }
+        Ok(principal)
+    }
+
+    fn in_catalog(&self, digest: &Digest, map: &ClusterMap) -> Option<Arc<Principal>> {
+        let held = self.catalog.load();
+        if held.0 >= map.epoch() {
+            return held.1.get(digest).cloned();
+        }
+        let tokens = map.security().tokens.iter().filter_map(|info| {
+            let principal = Principal::new(
+                &info.name,
+                Source::Catalog,
+                vec![info.into()],
+                &self.anonymous.grants,
+                info.expires_ms,
+            );
+            Some((Digest::try_from(&*info.sha256).ok()?, Arc::new(principal)))
+        });
+        let tokens: Tokens = tokens.collect();
+        let found = tokens.get(digest).cloned();
+        self.catalog.store(Arc::new((map.epoch(), tokens)));
+        found
     }
 }
 
@@ -228,62 +128,6 @@ fn bearer(headers: &HeaderMap) -> Result<&str, Reason> {
     }
     let token = token.trim_matches(' ');
     if valid_bearer_token(token) { Ok(token) } else { Err(Reason::Malformed) }
-}
-
-/// What a call needs. `None`: the resource tells nothing about anybody's data and is open.
-pub fn needed(target: &Target<'_>, method: &Method) -> Option<Right> {
-    match target {
-        Target::Livez | Target::Readyz | Target::Metrics => None,
-        Target::Cluster
-        | Target::AdminCollections
-        | Target::AdminCollection { .. }
-        | Target::Indexes { .. }
-        | Target::Index { .. }
-        | Target::Rebalances
-        | Target::Operations
-        | Target::Operation { .. }
-        | Target::OperationControl { .. }
-        | Target::NodeChange { .. } => Some(Right::Admin),
-        // Each operation is checked once the body is read.
-        Target::Transaction => None,
-        Target::Add { .. } => Some(Right::Write),
-        Target::Count { .. } | Target::BatchGet { .. } => Some(Right::Read),
-        // A transaction of checks alone changes nothing, but is ordered like a write and asks for its right.
-        Target::BatchWrite { .. } | Target::Transact { .. } => Some(Right::Write),
-        Target::Collection { .. } | Target::Document { .. } | Target::Item { .. } => match *method {
-            Method::GET | Method::HEAD => Some(Right::Read),
-            _ => Some(Right::Write),
-        },
-    }
-}
-
-/// The one collection that a call's path names.
-pub fn collection_of<'a>(target: &'a Target<'_>) -> Option<&'a str> {
-    match target {
-        Target::Collection { collection }
-        | Target::BatchGet { collection }
-        | Target::Count { collection }
-        | Target::Add { collection, .. }
-        | Target::BatchWrite { collection }
-        | Target::Document { collection, .. }
-        | Target::Item { collection, .. } => Some(collection),
-        // A transaction names its collections in the body; tokens with the right to administer are never confined.
-        Target::Transaction
-        | Target::Transact { .. }
-        | Target::Cluster
-        | Target::AdminCollections
-        | Target::AdminCollection { .. }
-        | Target::Indexes { .. }
-        | Target::Index { .. }
-        | Target::Rebalances
-        | Target::Operations
-        | Target::Operation { .. }
-        | Target::OperationControl { .. }
-        | Target::NodeChange { .. }
-        | Target::Livez
-        | Target::Readyz
-        | Target::Metrics => None,
-    }
 }
 
 /// Parses 64 hex digits, with or without the `  -` that `sha256sum` prints after them.
@@ -304,7 +148,10 @@ pub fn digest_of_hex(text: &str) -> Option<Digest> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
+    use crate::config::TokenConfig;
 
     /// What `printf %s abc | sha256sum` prints (the example of FIPS 180-2).
     const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
@@ -324,13 +171,13 @@ mod tests {
             rights: vec!["read".to_owned()],
             collections: Some(vec!["users".to_owned()]),
         };
-        Auth::new(&AuthConfig { tokens: vec![token] })
+        Auth::new(&AuthConfig { tokens: vec![token], ..AuthConfig::default() }, None).unwrap()
     }
 
     #[test]
     fn a_digest_is_what_sha256sum_prints() {
-        assert_eq!(digest_of_hex(ABC), Some(Sha256::digest("abc").into()));
-        assert_eq!(digest_of_hex(&ABC.to_uppercase()), Some(Sha256::digest("abc").into()));
+        assert_eq!(digest_of_hex(ABC), Some(token::digest("abc")));
+        assert_eq!(digest_of_hex(&ABC.to_uppercase()), Some(token::digest("abc")));
         for text in ["", "abc", &ABC[2..], &ABC[1..], &format!("{ABC}00"), &ABC.replace('b', "g")] {
             assert_eq!(digest_of_hex(text), None, "{text}");
         }
@@ -362,35 +209,34 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_token_is_known_by_its_digest_alone() {
+    async fn identify(auth: &Auth, token: &str) -> Result<Arc<Principal>, Denied> {
+        auth.identify(&headers(&[format!("Bearer {token}").as_bytes()]), &ClusterMap::default()).await
+    }
+
+    #[tokio::test]
+    async fn a_token_is_known_by_its_digest_alone() {
         let auth = auth(ABC);
-        assert_eq!(auth.identify(&headers(&[b"Bearer abc"])).unwrap().token(), Some(0));
+        assert_eq!(identify(&auth, "abc").await.unwrap().name, "t");
         for other in ["abd", "ABC", "abc=", ABC] {
-            let denied = auth.identify(&headers(&[format!("Bearer {other}").as_bytes()])).unwrap_err();
-            assert_eq!(denied.reason, Reason::Unknown, "{other}");
-            assert!(!denied.detail.contains(other), "{}", denied.detail);
+            assert_eq!(identify(&auth, other).await.unwrap_err(), Denied::unknown(), "{other}");
         }
     }
 
-    #[test]
-    fn a_token_that_cannot_be_used_lets_nobody_in() {
+    #[tokio::test]
+    async fn a_token_that_cannot_be_used_lets_nobody_in() {
         let auth = auth("nonsense");
-        assert!(auth.is_on());
-        assert_eq!(auth.identify(&headers(&[])).unwrap_err().reason, Reason::Missing);
-        assert_eq!(auth.identify(&headers(&[b"Bearer nonsense"])).unwrap_err().reason, Reason::Unknown);
-        let off = Auth::new(&AuthConfig::default());
-        assert!(!off.is_on() && matches!(off.identify(&headers(&[])), Ok(Caller::Anyone)));
+        assert!(auth.config.is_on());
+        assert_eq!(identify(&auth, "nonsense").await.unwrap_err(), Denied::unknown());
     }
 
-    #[test]
-    fn rights_and_collections_count_together() {
-        let auth = auth(ABC);
-        let caller = auth.identify(&headers(&[b"Bearer abc"])).unwrap();
-        assert_eq!(caller.may(Right::Read, Some("users")), Ok(()));
-        assert_eq!(caller.may(Right::Read, Some("posts")).unwrap_err().reason, Reason::Collection);
-        assert_eq!(caller.may(Right::Write, Some("users")).unwrap_err().reason, Reason::Right);
-        assert_eq!(caller.may(Right::Admin, None).unwrap_err().reason, Reason::Right);
-        assert_eq!(Caller::Anyone.may(Right::Admin, Some("posts")), Ok(()));
+    #[tokio::test]
+    async fn rights_and_collections_count_together() {
+        let principal = identify(&auth(ABC), "abc").await.unwrap();
+        let may =
+            |right, name| Caller(Some(&principal)).may(right, name, Ids::All).map_err(|denied| denied.reason);
+        assert_eq!(may(Right::Read, Some("users")), Ok(()));
+        assert_eq!(may(Right::Read, Some("posts")), Err(Reason::Collection));
+        assert_eq!(may(Right::Write, Some("users")), Err(Reason::Right));
+        assert_eq!(may(Right::Admin, None), Err(Reason::Right));
     }
 }

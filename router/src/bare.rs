@@ -61,6 +61,7 @@ pub fn completed(written: &[u8], request_id: &str) -> Option<Bytes> {
         (names::NODE, "none"),
         (names::REQUEST_ID, request_id),
         ("cache-control", CACHE_POLICY),
+        ("x-content-type-options", "nosniff"),
         ("connection", "close"),
     ] {
         head.push_str(&format!("{name}: {value}\r\n"));

@@ -9,7 +9,7 @@ use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
-use borough_proto::wire::{self, cluster_client::ClusterClient};
+use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 use wire::operate_reply::Result as OperateResult;
@@ -107,12 +107,45 @@ impl ClusterCalls {
         Err(Refusal::new(kind, reply.refused).outcome(Outcome::NotApplied))
     }
 
-    /// Asks one node after the other until one answers or the deadline passes.
+    /// Changes tokens or the security state. Sending it again is harmless.
+    ///
+    /// # Errors
+    /// 409, 503, or 504 when the outcome is not known.
+    pub async fn change_security(
+        &self,
+        action: wire::security_change::Action,
+        deadline: Instant,
+    ) -> Result<wire::SecurityReply, Refusal> {
+        let change = wire::SecurityChange { action: Some(action) };
+        let call =
+            async |channel: FencedChannel| match AccessClient::new(channel).change(change.clone()).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Err(Status::failed_precondition("upgrade all nodes before managing tokens"))
+                }
+                reply => reply,
+            };
+        self.call_on(true, deadline, call).await
+    }
+
+    /// [`Self::call_on`] for the `Cluster` service.
     async fn call<T, F>(
         &self,
         changes: bool,
         deadline: Instant,
         call: impl Fn(ClusterClient<FencedChannel>) -> F,
+    ) -> Result<T, Refusal>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_on(changes, deadline, move |channel| call(cluster_client(channel))).await
+    }
+
+    /// Asks one node after the other until one answers or the deadline passes.
+    async fn call_on<T, F>(
+        &self,
+        changes: bool,
+        deadline: Instant,
+        call: impl Fn(FencedChannel) -> F,
     ) -> Result<T, Refusal>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -129,7 +162,7 @@ impl ClusterCalls {
                     Ok(channel) => {
                         let channel = Headers::to_address(&self.forwarder.watch().map(), addr).on(channel);
                         let until = deadline.min(Instant::now() + ATTEMPT);
-                        match tokio::time::timeout_at(until, call(cluster_client(channel))).await {
+                        match tokio::time::timeout_at(until, call(channel)).await {
                             Ok(Ok(reply)) => {
                                 self.preferred.store(turn, Ordering::Relaxed);
                                 return Ok(reply.into_inner());
@@ -191,5 +224,5 @@ fn refused(status: &Status, tainted: bool) -> Result<(), Refusal> {
 
 /// Only a connection that was never made, or a node that says so, leaves no doubt.
 fn maybe_done(status: &Status) -> bool {
-    status.code() != Code::Unavailable
+    !matches!(status.code(), Code::Unavailable | Code::Unauthenticated)
 }

@@ -5,15 +5,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
-use borough_proto::http_api::valid_collection_name;
-use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_MAX, DOCUMENT_BYTES_MAX};
+use borough_proto::http_api::{Grant, valid_collection_name};
+use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_MAX, DOCUMENT_BYTES_MAX, TOKENS_MAX};
+use borough_proto::tls::ClusterTlsConfig;
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
 use crate::auth::{Right, digest_of_hex};
 
-/// Most tokens.
-const TOKENS_MAX: usize = 1000;
+mod security;
+
+pub use security::{AnonymousConfig, CorsConfig, GrantConfig, JwtConfig, TlsConfig};
+
 const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Settings of `borough router`.
@@ -61,23 +64,36 @@ pub struct Config {
     pub drain_timeout: Duration,
     #[garde(dive)]
     pub auth: AuthConfig,
+    #[garde(skip)]
+    pub tls: TlsConfig,
+    /// Mutual TLS between nodes, routers and direct clients.
+    #[garde(skip)]
+    pub cluster_tls: ClusterTlsConfig,
+    #[garde(dive)]
+    pub cors: CorsConfig,
     #[garde(dive)]
     pub rate_limit: RateLimitConfig,
     #[garde(dive)]
     pub limits: LimitsConfig,
 }
 
-/// Who may do what. Off, and everybody may do everything, while there is no token.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, Validate)]
+/// Who may do what. Any entry makes this router require tokens.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct AuthConfig {
     #[garde(length(max = TOKENS_MAX), dive)]
     pub tokens: Vec<TokenConfig>,
+    /// Issuers of JWTs.
+    #[garde(length(max = 32), dive)]
+    pub jwt: Vec<JwtConfig>,
+    /// Collections that can be read without a token.
+    #[garde(dive)]
+    pub anonymous: Vec<AnonymousConfig>,
 }
 
 /// A bearer token and what it is good for.
 // Fields are texts, and absent ones empty, so that all faults are found in one run.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, Validate)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct TokenConfig {
     /// For people: problems and this file's faults name it.
@@ -95,7 +111,7 @@ pub struct TokenConfig {
 }
 
 /// Requests of one client: of a token while auth is on, else of an address.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, Validate)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct RateLimitConfig {
     /// Requests a second; 0 switches the limit off.
@@ -159,6 +175,9 @@ impl Default for Config {
             drain_delay: None,
             drain_timeout: Duration::from_secs(20),
             auth: AuthConfig::default(),
+            tls: TlsConfig::default(),
+            cluster_tls: ClusterTlsConfig::default(),
+            cors: CorsConfig::default(),
             rate_limit: RateLimitConfig::default(),
             limits: LimitsConfig::default(),
         }
@@ -207,7 +226,7 @@ impl Config {
         self.drain_delay.unwrap_or(Duration::from_secs(if self.listen.ip().is_loopback() { 1 } else { 5 }))
     }
 
-    /// How connections to nodes are made.
+    /// How connections to nodes are made, before TLS is added. A running router uses `security.channel`.
     pub fn channel(&self) -> ChannelSettings {
         let local_address = outbound_address(&self.outbound_address).unwrap_or_default();
         ChannelSettings { local_address, ..ChannelSettings::default() }
@@ -215,7 +234,7 @@ impl Config {
 
     /// Faults that concern more than one field; the fields' own come from [`Validate`].
     pub fn cross_field_faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut faults = self.security_faults();
         faults.extend(outbound_address(&self.outbound_address).err());
         if self.request_timeout > DEADLINE_MAX {
             faults.push(format!("request-timeout: must be at most {DEADLINE_MAX:?}"));
@@ -231,7 +250,17 @@ impl Config {
     }
 }
 
+impl TokenConfig {
+    pub(crate) fn grant(&self) -> Grant {
+        Grant::new(self.rights.clone(), self.collections.clone(), None)
+    }
+}
+
 impl AuthConfig {
+    pub(crate) fn is_on(&self) -> bool {
+        !(self.tokens.is_empty() && self.jwt.is_empty() && self.anonymous.is_empty())
+    }
+
     fn cross_field_faults(&self, faults: &mut Vec<String>) {
         let (mut names, mut digests) = (HashMap::new(), HashMap::new());
         for (number, token) in self.tokens.iter().enumerate() {
@@ -344,7 +373,11 @@ mod tests {
     }
 
     fn with_tokens(tokens: Vec<TokenConfig>) -> Config {
-        Config { nodes: vec!["a:1".to_owned()], auth: AuthConfig { tokens }, ..Config::default() }
+        Config {
+            nodes: vec!["a:1".to_owned()],
+            auth: AuthConfig { tokens, ..AuthConfig::default() },
+            ..Config::default()
+        }
     }
 
     #[test]

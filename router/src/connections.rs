@@ -1,6 +1,6 @@
 //! Serves accepted connections: HTTP/1.1 on each, a bound on what a head may take and on how long one may be waited for.
 //!
-//! HTTP/2 is not spoken: what refuses a head there leaves no way to say why, and those who want it have a proxy for TLS
+//! HTTP/2 is not spoken: what refuses a head there leaves no way to say why, and those who want it have a proxy
 //! in front, which speaks it.
 
 use std::convert::Infallible;
@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::body::Body;
+use borough_proto::tls::{Credentials, HANDSHAKE_MAX};
 use futures::FutureExt as _;
 use http::Request;
 use hyper::body::Incoming;
@@ -62,22 +63,48 @@ pub async fn serve(
     connections.wait().await;
 }
 
+/// The connection after its handshake, unless that fails or takes too long.
+async fn handshake(
+    connection: Connection,
+    tls: &Credentials,
+    peer: Peer,
+    stop: &CancellationToken,
+) -> Option<Connection> {
+    let accepting =
+        tokio::time::timeout(HANDSHAKE_MAX, connection.accept_tls(tls.current().server.clone().into()));
+    let accepted = tokio::select! {
+        accepted = accepting => accepted.unwrap_or_else(|elapsed| Err(elapsed.into())),
+        () = stop.cancelled().then(|()| tokio::time::sleep(FIRST_REQUEST_MAX)) => return None,
+    };
+    accepted.inspect_err(|error| debug!(peer = %peer.0, %error, "TLS handshake failed")).ok()
+}
+
 async fn serve_one(
     mut http: http1::Builder,
-    connection: Connection,
+    mut connection: Connection,
     peer: Peer,
     entry: Entry,
     stop: CancellationToken,
 ) {
     let overflow = connection.is_overflow();
-    http.keep_alive(!overflow);
+    if let Some(tls) = entry.tls() {
+        let Some(accepted) = Box::pin(handshake(connection, tls, peer, &stop)).await else { return };
+        connection = accepted;
+    }
+    let lacks_tls = entry.tls().is_some() && !connection.is_tls();
+    http.keep_alive(!overflow && !lacks_tls);
     let asked = CancellationToken::new();
     let first = asked.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
         let entry = entry.clone();
-        async move { Ok::<_, Infallible>(entry.answer(request.map(Body::new), overflow).await) }
+        async move {
+            if lacks_tls {
+                return Ok(Box::pin(entry.refuse_plain(request.map(Body::new))).await);
+            }
+            Ok::<_, Infallible>(entry.answer(request.map(Body::new), overflow).await)
+        }
     });
     let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(connection), service));
     let ended = match stop.run_until_cancelled(served.as_mut()).await {

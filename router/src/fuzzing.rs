@@ -12,6 +12,10 @@ pub use crate::http::headers::{CacheControl, Tags};
 pub use crate::http::path::{Target, escape};
 
 /// Everything that a router serves, asking nodes through `forwarder`.
-pub fn service(config: Config, forwarder: Arc<Forwarder>) -> axum::Router {
-    crate::serve::service(&Arc::new(App::new(config, forwarder)))
+///
+/// # Errors
+/// When a file that `config` names is unusable.
+pub fn service(config: Config, forwarder: Arc<Forwarder>) -> Result<axum::Router, String> {
+    let security = crate::security::Security::load(&config)?;
+    Ok(crate::serve::service(&Arc::new(App::new(config, forwarder, security))))
 }

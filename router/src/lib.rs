@@ -5,6 +5,7 @@
 
 mod api;
 mod app;
+mod audit;
 mod auth;
 mod bare;
 mod capacity;
@@ -13,6 +14,7 @@ mod cluster_calls;
 mod config;
 mod connections;
 mod console;
+mod cors;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
@@ -21,9 +23,15 @@ mod metrics;
 mod openapi;
 mod patience;
 mod rate;
+mod reload;
+mod security;
 mod serve;
 #[cfg(test)]
 mod tests;
 
-pub use config::{AuthConfig, Config, LimitsConfig, RateLimitConfig, TokenConfig};
+pub use config::{
+    AnonymousConfig, AuthConfig, Config, CorsConfig, GrantConfig, JwtConfig, LimitsConfig, RateLimitConfig,
+    TlsConfig, TokenConfig,
+};
+pub use reload::SettingsSource;
 pub use serve::{Handle, RunError, run, run_with, run_with_handle};

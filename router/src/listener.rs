@@ -20,6 +20,9 @@ use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use crate::bare;
@@ -83,7 +86,7 @@ impl BoundedListener {
             tracing::warn!(connections, "{}; new connections get 503", self.capacity.exceeded());
         }
         let connection = Connection {
-            stream: PatientStream::new(stream, self.stall_max),
+            stream: Either::Left(PatientStream::new(stream, self.stall_max)),
             refusal: Bytes::new(),
             linger: None,
             stop: self.stop.token().clone(),
@@ -101,9 +104,12 @@ impl BoundedListener {
     }
 }
 
+/// TLS lies above the stall timeout, which then covers its buffered records too.
+type Stream = Either<PatientStream, Box<TlsStream<PatientStream>>>;
+
 /// A connection that gives its place back when it is dropped.
 pub struct Connection {
-    stream: PatientStream,
+    stream: Stream,
     /// What is left to be written of a refusal, in the place of what hyper wrote.
     refusal: Bytes,
     /// Our side is closed; the peer's is being waited for.
@@ -132,7 +138,7 @@ impl Linger {
     }
 
     /// Ready when the peer has closed, broken off, been silent, or sent for too long.
-    fn poll(&mut self, stream: &mut PatientStream, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll(&mut self, stream: &mut Stream, cx: &mut Context<'_>) -> Poll<()> {
         if self.stop.as_mut().is_some_and(|stop| stop.as_mut().poll(cx).is_ready()) {
             self.stop = None;
             self.end = self.end.min(Instant::now() + LINGER_STOP);
@@ -158,6 +164,21 @@ impl Linger {
 }
 
 impl Connection {
+    /// Performs the TLS handshake, if the peer starts one.
+    pub async fn accept_tls(mut self, acceptor: TlsAcceptor) -> io::Result<Self> {
+        self.stream = match self.stream {
+            Either::Left(plain) if plain.peek().await? == borough_proto::tls::HANDSHAKE_BYTE => {
+                Either::Right(Box::new(acceptor.accept(plain).await?))
+            }
+            other => other,
+        };
+        Ok(self)
+    }
+
+    pub fn is_tls(&self) -> bool {
+        matches!(self.stream, Either::Right(_))
+    }
+
     /// Whether this is an overflow connection, limited to one request and to [`OVERFLOW_TIME`].
     pub fn is_overflow(&self) -> bool {
         self.overflow

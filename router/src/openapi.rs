@@ -30,6 +30,7 @@ mod headers;
 mod indexes;
 mod parameters;
 mod problems;
+mod tokens;
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
@@ -58,8 +59,8 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
             request allows stale data. Errors are application/problem+json, and their `outcome` says whether a write took effect. \
             Every `GET` route also supports `HEAD`. Only documents and items have ETags. Malformed HTTP (400), URLs over 64 KiB \
             (414) and more than 100 headers or about 400 KiB of headers (431) are rejected with a new request id, and the \
-            connection is closed. If tokens are configured, reads need the right `read`, writes `write` and admin calls `admin`. \
-            Without `read`, a patch does not return the document. CORS is not supported.",
+            connection is closed. If tokens are required, reads need the right `read`, writes `write` and admin calls `admin`. \
+            Without `read`, a patch does not return the document. Browsers on other origins need `cors.origins`.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
     tags(
@@ -82,6 +83,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         admin::rebalance, admin::list_operations, admin::get_operation,
         admin::pause_operation, admin::resume_operation, admin::cancel_operation,
         admin::drain_node, admin::undrain_node, admin::remove_node,
+        tokens::list, tokens::create, tokens::revoke, tokens::whoami, tokens::require, tokens::secure,
         admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
     ),
     components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd), responses(problems::Problem)),

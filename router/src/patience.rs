@@ -23,6 +23,13 @@ impl PatientStream {
         Self { tcp, stall_max, stalled: None }
     }
 
+    /// The next byte, without consuming it; 0 at the end of the stream.
+    pub async fn peek(&self) -> io::Result<u8> {
+        let mut byte = 0;
+        self.tcp.peek(std::slice::from_mut(&mut byte)).await?;
+        Ok(byte)
+    }
+
     /// What came of a write, which fails once the peer has taken nothing for too long.
     fn in_time(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {

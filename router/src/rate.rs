@@ -20,8 +20,8 @@ type Limiter = RateLimiter<Client, DefaultKeyedStateStore<Client>, DefaultClock,
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Client {
     Address(IpAddr),
-    /// By its position in the configuration.
-    Token(usize),
+    /// A hash of its issuer and name.
+    Token(u64),
 }
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
@@ -35,8 +35,7 @@ pub struct ClientLimit {
     clock: DefaultClock,
     policy: HeaderValue,
     burst: u32,
-    per_second: u32,
-    trust_forwarded: bool,
+    pub config: RateLimitConfig,
 }
 
 impl ClientLimit {
@@ -55,8 +54,7 @@ impl ClientLimit {
             clock: DefaultClock::default(),
             policy,
             burst: burst.get(),
-            per_second: per_second.get(),
-            trust_forwarded: config.trust_forwarded,
+            config: config.clone(),
         })
     }
 
@@ -67,7 +65,7 @@ impl ClientLimit {
     /// 429.
     pub fn check(
         &self,
-        token: Option<usize>,
+        token: Option<u64>,
         peer: Option<SocketAddr>,
         headers: &HeaderMap,
     ) -> Result<HeaderMap, Refusal> {
@@ -78,12 +76,12 @@ impl ClientLimit {
                 let left = state.remaining_burst_capacity();
                 Ok(self.headers(
                     left,
-                    Duration::from_secs(u64::from((self.burst - left).div_ceil(self.per_second))),
+                    Duration::from_secs(u64::from((self.burst - left).div_ceil(self.config.per_second))),
                 ))
             }
             Err(not_until) => {
                 let pause = not_until.wait_time_from(self.clock.now());
-                let detail = format!("rate limit of {} requests per second exceeded", self.per_second);
+                let detail = format!("rate limit of {} requests per second exceeded", self.config.per_second);
                 let mut refusal = Refusal::new(ProblemType::TooManyRequests, detail).retry_after(pause);
                 refusal.headers_mut().extend(self.headers(0, pause));
                 Err(refusal)
@@ -109,7 +107,7 @@ impl ClientLimit {
             let with_port = last.parse::<SocketAddr>().map(|addr| addr.ip());
             with_port.or_else(|_| last.trim_matches(['[', ']']).parse()).ok()
         };
-        let addr = self.trust_forwarded.then(forwarded).flatten().or(peer.map(|peer| peer.ip()))?;
+        let addr = self.config.trust_forwarded.then(forwarded).flatten().or(peer.map(|peer| peer.ip()))?;
         Some(match addr.to_canonical() {
             IpAddr::V4(addr) => IpAddr::V4(addr),
             // A host has a whole /64 to choose its addresses from.

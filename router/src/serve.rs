@@ -11,13 +11,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::mux::Limits;
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::listen::Listener;
+use borough_proto::tls::Credentials;
 use http::header::HOST;
 use http::uri::Authority;
 use http::{HeaderValue, Request, Version};
@@ -30,11 +31,14 @@ use crate::api::call::REQUEST_ID;
 use crate::app::{App, request_id};
 use crate::config::Config;
 use crate::connections;
+use crate::cors::Cors;
 use crate::http::answer::put_common;
 use crate::http::refusal::Refusal;
 use crate::listener::BoundedListener;
 use crate::openapi;
 use crate::rate::ClientLimit;
+use crate::reload::{self, SettingsSource};
+use crate::security::Security;
 
 /// How often metrics are folded and idle clients forgotten.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -49,6 +53,9 @@ pub enum RunError {
     DrainTimeout { after: Duration },
     #[error("a background task of the router stopped unexpectedly; see the log for the cause")]
     TaskStopped,
+    /// Unusable or insufficient security settings.
+    #[error("{0}")]
+    Security(String),
 }
 
 /// Runs a router until `shutdown`, then drains it: `/readyz` says no, requests in flight are finished.
@@ -68,7 +75,7 @@ pub async fn run_with(
     shutdown: CancellationToken,
     on_bound: impl FnOnce(SocketAddr),
 ) -> Result<(), RunError> {
-    run_with_handle(config, shutdown, |addr, _| on_bound(addr)).await
+    run_with_handle(config, None, shutdown, |addr, _| on_bound(addr)).await
 }
 
 /// A running router.
@@ -84,23 +91,26 @@ impl Handle {
     }
 }
 
-/// [`run_with`], also passing a [`Handle`].
+/// [`run_with`], also passing a [`Handle`]. Changes of `[auth]`, `[cors]` and `[rate-limit]` are taken from `source`.
 ///
 /// # Errors
 /// [`RunError`].
 pub async fn run_with_handle(
     config: Config,
+    source: Option<SettingsSource>,
     shutdown: CancellationToken,
     on_bound: impl FnOnce(SocketAddr, Handle),
 ) -> Result<(), RunError> {
+    let security = Security::load(&config).map_err(RunError::Security)?;
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
     let bound = tcp.local_addr();
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    let forwarder = Forwarder::start(config.nodes.clone(), settings(&config), &tasks, &stop);
-    let app = Arc::new(App::new(config, forwarder));
+    let forwarder = Forwarder::start(config.nodes.clone(), settings(&config, &security), &tasks, &stop);
+    let app = Arc::new(App::new(config, forwarder, security));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
-    info!(%bound, auth = app.auth.is_on(), nodes = ?app.config.nodes, "router listening");
+    tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
+    info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
     on_bound(bound, Handle(Arc::clone(&app)));
     // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
     let served =
@@ -112,13 +122,13 @@ pub async fn run_with_handle(
     served
 }
 
-fn settings(config: &Config) -> ForwardSettings {
+fn settings(config: &Config, security: &Security) -> ForwardSettings {
     let mux = Limits {
         in_flight_max: config.limits.calls_per_node_max,
         queued_bytes_max: config.limits.queued_bytes_per_node_max,
         ..Limits::default()
     };
-    ForwardSettings { pool: PoolSettings { channel: config.channel(), mux }, attempt: config.attempt_timeout }
+    ForwardSettings { pool: PoolSettings { channel: security.channel, mux }, attempt: config.attempt_timeout }
 }
 
 async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Result<(), RunError> {
@@ -138,6 +148,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
     };
     tokio::select! {
         () = server => Ok(()),
+        reason = app.check_exposure() => Err(RunError::Security(reason)),
         () = drain => {
             let in_flight = app.in_flight();
             if in_flight == 0 {
@@ -158,11 +169,22 @@ pub struct Entry {
 }
 
 impl Entry {
+    pub fn tls(&self) -> Option<&Credentials> {
+        self.app.security.rest_tls.as_deref()
+    }
+
+    /// Answers plain HTTP on a TLS port.
+    pub async fn refuse_plain(&self, request: Request<Body>) -> Response {
+        let refusal =
+            Refusal::new(ProblemType::BadRequest, "this port speaks https; use an https:// address");
+        completed(&self.app, request, |_| std::future::ready(refusal.into_response())).await
+    }
+
     /// Answers one request. Those of the data plane, which are nearly all, go straight to what answers them: looking for another
     /// route first costs as much as parsing them. What comes on an `overflow` connection does, too.
     pub async fn answer(&self, request: Request<Body>, overflow: bool) -> Response {
         if overflow || request.uri().path().starts_with("/v1/") {
-            return completed(request, |request| self.app.handle(request, overflow)).await;
+            return completed(&self.app, request, |request| self.app.handle(request, overflow)).await;
         }
         // No service of axum's fails.
         let Ok(response) = self.routes.clone().oneshot(request).await;
@@ -172,24 +194,35 @@ impl Entry {
 
 /// Everything that is served.
 pub fn service(app: &Arc<App>) -> Router {
-    openapi::router().fallback(handle).layer(from_fn(complete)).with_state(Arc::clone(app))
+    openapi::router()
+        .fallback(handle)
+        .layer(from_fn_with_state(Arc::clone(app), complete))
+        .with_state(Arc::clone(app))
 }
 
 /// [`completed`], for those that axum leads further.
-async fn complete(request: Request<Body>, next: Next) -> Response {
-    completed(request, |request| next.run(request)).await
+async fn complete(State(app): State<Arc<App>>, request: Request<Body>, next: Next) -> Response {
+    completed(&app, request, |request| next.run(request)).await
 }
 
 /// Gives every answer what each must have, whoever made it.
 async fn completed<F: Future<Output = Response>>(
-    request: Request<Body>,
+    app: &App,
+    mut request: Request<Body>,
     answer: impl FnOnce(Request<Body>) -> F,
 ) -> Response {
     let id = request_id(request.headers());
-    let mut response = match host_fault(&request) {
-        Some(refusal) => refusal.into_response(),
+    // Handlers log the id.
+    request.headers_mut().insert(REQUEST_ID, id.clone());
+    let cors = Cors::of(&app.security.cors.load(), &request);
+    let early = host_fault(&request).map(Refusal::into_response).or_else(|| cors.as_ref()?.preflight());
+    let mut response = match early {
+        Some(response) => response,
         None => answer(request).await,
     };
+    if let Some(cors) = cors {
+        cors.write(response.headers_mut());
+    }
     response.headers_mut().insert(REQUEST_ID, id);
     put_common(response.headers_mut());
     response
@@ -228,10 +261,11 @@ async fn upkeep(app: Arc<App>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(UPKEEP_EVERY);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         app.metrics.upkeep();
+        app.security.refused.forget_old();
         if let Some(limit) = &*app.limit.load()
             && limit.forget_idle()
         {
-            app.limit.store(ClientLimit::new(&app.config.rate_limit).map(Arc::new));
+            app.limit.store(ClientLimit::new(&limit.config).map(Arc::new));
         }
     }
 }

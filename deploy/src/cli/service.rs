@@ -24,6 +24,9 @@ pub struct DevArgs {
     /// Restart a node or router that exits
     #[arg(long)]
     pub restart: bool,
+    /// Use TLS and require tokens; creates certificates and an admin token in the data directory
+    #[arg(long)]
+    pub secure: bool,
     /// Storage engine, `sled` or `fjall`
     #[arg(long, env = "BOROUGH_ENGINE", value_parser = ["sled", "fjall"])]
     pub engine: Option<String>,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use borough_proto::tls;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
@@ -37,6 +38,8 @@ pub struct Server {
     pub seeds: Vec<String>,
     /// Extra arguments.
     pub args: Vec<String>,
+    /// Makes it use TLS, and a cluster that is created on it guarded.
+    pub secure: Option<super::Secure>,
     /// Unused by routers.
     pub data_dir: PathBuf,
     /// A node's admin port; `None` lets the system pick one at each start.
@@ -61,6 +64,7 @@ impl Server {
             port,
             seeds: Vec::new(),
             args: Vec::new(),
+            secure: None,
             admin_port: None,
             admin: String::new(),
             process: None,
@@ -70,6 +74,11 @@ impl Server {
 
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// A router's URL.
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.secure.is_some() { "https" } else { "http" }, self.addr)
     }
 
     pub fn pid(&self) -> Option<u32> {
@@ -129,6 +138,8 @@ impl Server {
                 flag("--advertise", &self.addr);
             }
         }
+        let role = if self.role == Role::Node { tls::Role::Node } else { tls::Role::Router };
+        args.extend(self.secure.iter().flat_map(|secure| secure.args(role)).map(OsString::from));
         args.extend(self.args.iter().map(OsString::from));
         args
     }

@@ -5,8 +5,10 @@ use borough_proto::wire;
 use borough_proto::wire::cluster_client::ClusterClient;
 use futures::future::try_join_all;
 
+use super::Secure;
 use super::layout::was_removed;
 use super::server::{STEP_TIMEOUT, Server};
+use crate::cluster;
 
 /// Starts the nodes, then the routers. A new cluster is initialised with `shards` and `replicas`.
 ///
@@ -26,7 +28,7 @@ pub async fn start_servers(
         let seeds = std::mem::take(&mut first.seeds);
         first.start().await?;
         first.seeds = seeds;
-        if let Err(error) = init(&first.addr, shards, replicas).await {
+        if let Err(error) = init(&first.addr, first.secure.as_ref(), shards, replicas).await {
             first.check_startup()?;
             return Err(first.failure(&format!("failed to initialise the cluster: {error:#}")));
         }
@@ -49,10 +51,12 @@ async fn restart(node: &mut Server) -> Result<()> {
     }
 }
 
-async fn init(addr: &str, shards: u32, replicas: u32) -> Result<()> {
+async fn init(addr: &str, secure: Option<&Secure>, shards: u32, replicas: u32) -> Result<()> {
     let call = async {
-        let mut node = ClusterClient::connect(format!("http://{addr}")).await?;
-        match node.init(wire::InitRequest { shards, replicas, ..Default::default() }).await {
+        let mut node =
+            ClusterClient::new(cluster::channel(addr, secure.map(|secure| secure.cert_dir.as_path()))?);
+        let admin_token = secure.map(|secure| cluster::admin_token(&secure.token)).transpose()?;
+        match node.init(wire::InitRequest { shards, replicas, admin_token, ..Default::default() }).await {
             Err(status) if status.code() != tonic::Code::AlreadyExists => bail!("{}", status.message()),
             Ok(_) | Err(_) => Ok(()),
         }

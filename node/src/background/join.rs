@@ -51,7 +51,9 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
         };
         match tokio::time::timeout(CALL_MAX, client.join(node.join_request(advertised))).await {
             Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
-            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
+            Ok(Err(status))
+                if matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated) =>
+            {
                 return Err(status.message().to_owned());
             }
             Ok(Err(status)) => {

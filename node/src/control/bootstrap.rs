@@ -85,6 +85,14 @@ async fn ask_seed(node: &Node, seed: &str, own: &str) -> Option<wire::InitReply>
     Some(reply.into_inner())
 }
 
+/// The security state of a cluster that is created guarded.
+fn guarded(request: &wire::InitRequest) -> Result<wire::Security, Status> {
+    let token =
+        request.admin_token.clone().ok_or_else(|| Status::invalid_argument("an admin token is missing"))?;
+    borough_proto::token::check(&token).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(wire::Security { tokens_required: true, guarded: true, tokens: vec![token] })
+}
+
 /// Creates the cluster with this node as node 1 and returns the cluster id.
 ///
 /// # Errors
@@ -98,6 +106,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
     if !(1..=limits::REPLICAS_MAX).contains(&request.replicas) {
         return Err(Status::invalid_argument(format!("replicas: must be 1 to {}", limits::REPLICAS_MAX)));
     }
+    let security = node.config.requires_tls().then(|| guarded(request)).transpose()?;
     let _one_at_a_time = node.initialising.lock().await;
     let _creating = Creating::announce(node);
     if node.identity.get().is_none() {
@@ -125,6 +134,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
     let command = wire::CatalogCommand {
         change: Some(Change::Init(wire::InitCatalog {
             cluster_id: cluster_id.clone(),
+            security,
             shards: request.shards,
             replicas: request.replicas,
             node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),

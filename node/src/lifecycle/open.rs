@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -53,7 +54,10 @@ pub(crate) async fn build(
     }
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
     let lineage = runs::next(&dir, admitted, config.take_identity)?;
-    let channel = ChannelSettings { connector: environment.connector, ..config.channel() };
+    super::security::check_guarded(&config, &stored)?;
+    let mut channel = ChannelSettings { connector: environment.connector, ..config.channel() };
+    let tls = ClusterTls::enable(&mut channel, &config.cluster_tls, Role::Node);
+    let tls = tls.map_err(|error| RunError::Security(error.to_string()))?;
     let survey = preflight::check(&config, &dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
     runs::store(&dir, &lineage)?;
@@ -71,7 +75,7 @@ pub(crate) async fn build(
     if let Some(opened) = environment.on_engine {
         opened(Arc::clone(&engine));
     }
-    let node = assemble(config, channel, Opened { dir, identity, lineage, registry, wal, engine })?;
+    let node = assemble(config, channel, tls, Opened { dir, identity, lineage, registry, wal, engine })?;
     node.map.offer(Arc::clone(&stored));
     if seeds::may_be_second_cluster(&node.config, &node.dir, &stored, node.node_id()) {
         node.addresses.distrust(Arc::clone(&stored));
@@ -91,7 +95,12 @@ struct Opened {
     engine: Arc<dyn Engine>,
 }
 
-fn assemble(config: Config, channel: ChannelSettings, opened: Opened) -> Result<Arc<Node>, RunError> {
+fn assemble(
+    config: Config,
+    channel: ChannelSettings,
+    tls: Option<Arc<Credentials>>,
+    opened: Opened,
+) -> Result<Arc<Node>, RunError> {
     let Opened { dir, identity, lineage, registry, wal, engine } = opened;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let map = MapCell::default();
@@ -108,6 +117,7 @@ fn assemble(config: Config, channel: ChannelSettings, opened: Opened) -> Result<
         ),
         requests: Semaphore::new(config.limits.requests_max),
         config,
+        tls,
         dir,
         registry,
         identity,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::listen::Listener;
+use borough_proto::wire::access_server::AccessServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
@@ -20,7 +21,9 @@ use super::RunError;
 use super::open::open_stored;
 use crate::identity::Runtime;
 use crate::node::{Advertised, Node};
+use crate::rpc::access::AccessService;
 use crate::rpc::admin;
+use crate::rpc::authorize::Authorize;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
 use crate::rpc::fence::Fence;
@@ -86,6 +89,12 @@ pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
             tracing::error!(%error, "the admin server failed");
         }
     });
+    if let Some(tls) = node.tls.clone() {
+        return Ok(Box::pin(grpc(
+            node,
+            super::security::incoming(listener, tls, node.config.requires_tls()),
+        )));
+    }
     Ok(Box::pin(grpc(node, listener.incoming())))
 }
 
@@ -106,6 +115,7 @@ where
     let cluster = ClusterServer::new(ClusterService(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let map = node.map.clone();
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -113,7 +123,9 @@ where
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
         // By default, 20 calls that time out while this node is stalled would close the connection.
         .http2_max_pending_accept_reset_streams(Some(node.config.limits.requests_max))
+        .layer(tower::layer::layer_fn(move |inner| Authorize { inner, map: map.clone() }))
         .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
+        .add_service(AccessServer::new(AccessService(Arc::clone(node))))
         .add_service(data)
         .add_service(raft)
         .add_service(cluster)

@@ -55,7 +55,11 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
     }
     let refusal = tokio::select! {
         Some(cause) = failures.next() => return RunError::Failed(cause),
-        Err(reason) = join::join(node) => return RunError::Refused(reason),
+        Err(reason) = join::join(node) => return match reason.as_str() {
+            borough_proto::tls::TLS_REQUIRED => RunError::Security(reason),
+            _ => RunError::Refused(reason),
+        },
+        error = super::security::watch(node) => return error,
         refusal = peer_watch::run(shared()) => refusal,
         () = node.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
     };

@@ -9,6 +9,7 @@ use wire::catalog_command::Change;
 pub mod format;
 pub mod indexes;
 pub mod operations;
+mod security;
 
 /// The collection that exists from the start.
 const FIRST_COLLECTION: &str = "users";
@@ -28,6 +29,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::Join(join)) => join_node(catalog, &join),
         Some(Change::PutCollection(put)) => put_collection(catalog, put.collection.unwrap_or_default()),
         Some(Change::DeleteCollection(delete)) => delete_collection(catalog, &delete.name),
+        Some(Change::Security(change)) => security::apply(catalog, change),
         Some(Change::StartOperation(start)) => operations::start(catalog, start),
         Some(Change::BeginMove(begin)) => operations::begin_move(catalog, &begin),
         Some(Change::FinishMove(finish)) => operations::finish_move(catalog, &finish),
@@ -80,6 +82,7 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
     catalog.next_replica = next_replica;
     catalog.map = Some(wire::ClusterMap {
         cluster_id: init.cluster_id,
+        security: init.security,
         epoch: 1,
         replication_factor: init.replicas.clamp(1, limits::REPLICAS_MAX),
         nodes: vec![node_info(node, &join)],

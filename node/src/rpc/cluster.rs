@@ -35,7 +35,7 @@ fn meta_status(error: &MetaError) -> Status {
 }
 
 impl ClusterService {
-    async fn propose(&self, change: Change) -> Result<wire::CatalogReply, Status> {
+    pub(super) async fn propose(&self, change: Change) -> Result<wire::CatalogReply, Status> {
         let command = wire::CatalogCommand { change: Some(change) };
         meta_leader::propose(&self.0, command, Instant::now() + PATIENCE)
             .await
@@ -49,6 +49,7 @@ impl wire::cluster_server::Cluster for ClusterService {
 
     async fn init(&self, request: Request<wire::InitRequest>) -> Result<Response<wire::InitReply>, Status> {
         let (node, request) = (&self.0, request.into_inner());
+        let (requires_tls, exposed) = (node.config.requires_tls(), node.config.is_exposed());
         if !request.asking.is_empty() {
             let cluster_id = node.identity.get().map(|identity| identity.cluster_id.clone());
             let own = node.advertised.get().filter(|_| node.creating.load(Ordering::SeqCst));
@@ -56,10 +57,12 @@ impl wire::cluster_server::Cluster for ClusterService {
                 cluster_id: cluster_id.unwrap_or_default(),
                 creating: own.map(|own| own.addr.clone()).unwrap_or_default(),
                 probe: request.probe.map(|probe| super::fence::answer_probe(node, &probe)),
+                requires_tls,
+                exposed,
             }));
         }
         let cluster_id = init(node, &request).await?;
-        Ok(Response::new(wire::InitReply { cluster_id, ..Default::default() }))
+        Ok(Response::new(wire::InitReply { cluster_id, requires_tls, exposed, ..Default::default() }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {

@@ -1,6 +1,8 @@
 //! The node's gRPC services and admin pages: bytes from the network become calls on groups and shards.
 
+pub mod access;
 pub mod admin;
+pub mod authorize;
 pub mod cluster;
 pub mod data;
 pub mod fence;

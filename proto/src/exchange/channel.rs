@@ -13,12 +13,15 @@ use tower::service_fn;
 
 use crate::limits::MESSAGE_BYTES_MAX;
 
+/// Tells nodes that the caller knows catalog tokens. Once tokens are required, they refuse callers without it.
+pub const USER_AGENT: &str = "borough";
+
 /// A connection's bytes in both directions.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// Makes connections by other means than TCP, for simulations. It is the way to everywhere, so it lives as long as
+/// Makes connections by other means than plain TCP: TLS, or a simulation. It is the way to everywhere, so it lives as long as
 /// the process.
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Connects to `addr` (`host:port`).
@@ -75,6 +78,7 @@ impl ChannelSettings {
             return Err(bad());
         }
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|_| bad())?;
+        let endpoint = endpoint.user_agent(USER_AGENT).map_err(|_| bad())?;
         Ok(endpoint
             .local_address(self.local_address)
             .connect_timeout(self.connect_timeout)

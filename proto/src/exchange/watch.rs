@@ -116,6 +116,10 @@ impl MapWatch {
                     warn!(addr, %error, "cluster map cannot be used");
                     RECONNECTS.pause(failures)
                 }
+                WatchError::Rpc(status) if status.code() == tonic::Code::Unauthenticated => {
+                    warn!(addr, reason = status.message(), "the node refused the connection");
+                    RECONNECTS.max
+                }
                 WatchError::Rpc(_) | WatchError::Silent | WatchError::Closed => {
                     if heard {
                         info!(addr, %error, "cluster map watch disconnected; trying the next node")

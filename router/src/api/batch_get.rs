@@ -15,6 +15,7 @@ use http::StatusCode;
 
 use super::call::{Call, check_sort, shard_of};
 use super::settle::{Named, not_found};
+use crate::auth::Right;
 use crate::http::answer::{Gathered, Items, json, put_etag_json, put_json};
 use crate::http::json::{BatchGetBody, KeyBody, parse};
 use crate::http::path::check_key;
@@ -48,6 +49,8 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
             BatchKey::Id(id) => (id, None),
             BatchKey::Sorted { id, sort } => (id, Some(sort)),
         };
+        call.may_access(Right::Read, &info.name, &id)
+            .map_err(|refusal| refusal.within(&format!("ids[{position}]")))?;
         // A plain id is the item itself; in an object it is a field.
         let is_id = |refusal: &Refusal| sort.is_none() && refusal.is_of("id");
         check_item(info, &id, sort.as_deref()).map_err(|refusal| {

@@ -21,6 +21,7 @@ use super::batch_get::{check_count, check_item, put_problem};
 use super::call::{Call, require_precondition, shard_of};
 use super::exact_expiry;
 use super::settle::{Named, settle_write};
+use crate::auth::Right;
 use crate::http::answer::{Items, json, put_json};
 use crate::http::headers::{Tags, idempotency_key};
 use crate::http::json::{BatchWriteBody, Object, WriteBody, parse};
@@ -56,6 +57,7 @@ pub async fn batch_write(
         let (id, sort) = key(&write);
         let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
         let place = format!("writes[{position}].{}", kind(&write));
+        call.may_access(Right::Write, &info.name, &id).map_err(|refusal| refusal.within(&place))?;
         let planned = unit(call, info, position, write).map_err(|refusal| refusal.within(&place));
         let added = planned.iter().flat_map(|unit| &unit.ops).flat_map(add::fields).collect();
         let planned = planned.and_then(|unit| Ok((shard_of(&map, &id)?, unit)));

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::settle::{Named, settle};
 use crate::app::App;
-use crate::auth::{Caller, Right};
+use crate::auth::{Caller, Ids, Right};
 use crate::http::answer::Trace;
 use crate::http::body;
 use crate::http::headers::{self, CacheControl};
@@ -48,12 +48,13 @@ impl<'a> Call<'a> {
         Ok(Self { app, head, arrived, caller, deadline: arrived + timeout, session, cache, body })
     }
 
-    /// Whether the caller may use `right` on a collection that its path does not name.
+    /// Whether the caller may use `right` on a document that the body names.
     ///
     /// # Errors
     /// 403.
-    pub fn may(&self, right: Right, collection: &str) -> Result<(), Refusal> {
-        self.caller.may(right, Some(collection)).map_err(|denied| self.app.deny(denied))
+    pub fn may_access(&self, right: Right, collection: &str, id: &str) -> Result<(), Refusal> {
+        let allowed = self.caller.may(right, Some(collection), Ids::One(id));
+        allowed.map_err(|denied| self.app.deny(self.head, self.caller, denied))
     }
 
     /// The cluster map, waiting for the first one if need be.
@@ -135,7 +136,7 @@ impl<'a> Call<'a> {
     pub fn idempotency(&self, position: u32, parts: &[&[u8]]) -> Result<Option<Idempotency>, Refusal> {
         let Some(key) = headers::idempotency_key(&self.head.headers)? else { return Ok(None) };
         let fingerprint = fingerprint(self.head.method.as_str(), parts);
-        Ok(Some(Idempotency { key: key.to_owned(), position, fingerprint, note: None }))
+        Ok(Some(Idempotency { key: self.caller.idempotency_key(key), position, fingerprint, note: None }))
     }
 
     /// Claims the caller's `Idempotency-Key`, if there is one, for this request, whatever shards its body names. Answers

@@ -15,5 +15,6 @@ pub mod query;
 mod router_view;
 pub mod settle;
 mod snapshot;
+pub mod tokens;
 pub mod transact;
 pub mod write;

@@ -110,7 +110,7 @@ fn operations(body: &[u8], partition: Option<&str>) -> Result<Vec<TransactionOp>
 fn authorize(call: &Call<'_>, ops: &[TransactionOp]) -> Result<(), Refusal> {
     for (position, op) in ops.iter().enumerate() {
         let right = if op.get { Right::Read } else { Right::Write };
-        let allowed = call.may(right, &op.collection);
+        let allowed = call.may_access(right, &op.collection, op.id.as_deref().unwrap_or_default());
         allowed.map_err(|refusal| refusal.detail(&format!("ops[{position}]")).op(position))?;
     }
     Ok(())

@@ -110,11 +110,12 @@ pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> 
         (true, KeyField::Text(sort)) => Some(sort.clone()),
         (true, KeyField::Absent | KeyField::Other(_)) => return Err(needs_both(info)),
     };
+    let own = call.caller.own_partition(&info.name);
     let mut made = None;
     let mut id = match &inspected.id {
         KeyField::Text(id) => id.clone(),
-        KeyField::Absent if !info.sort_key => {
-            let id = Uuid::now_v7().to_string();
+        KeyField::Absent if !info.sort_key || own.is_some() => {
+            let id = own.map_or_else(|| Uuid::now_v7().to_string(), str::to_owned);
             made = Some(Bytes::from(id.clone()));
             Cow::Owned(id)
         }
@@ -125,6 +126,7 @@ pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> 
         }
     };
     check_key(&id, "id", ID_BYTES_MAX)?;
+    call.may_access(Right::Write, &info.name, &id)?;
     let sort_checked = sort.as_ref().map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX));
     let flags = sort_checked.and_then(|()| Ok(flags(&inspected, &id, sort.as_deref())?));
     let flags = flags.map_err(|refusal| call.app.concerning(&id, refusal))?;
@@ -134,6 +136,7 @@ pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> 
     if let Some(first) = call.claim(info, parts, made).await? {
         // A retry goes on with the id that the first attempt made.
         id = Cow::Owned(String::from_utf8(first.into()).map_err(|_| foreign_note())?);
+        call.may_access(Right::Write, &info.name, &id)?;
     }
     let edit = Edit {
         info,
@@ -190,7 +193,7 @@ async fn run(call: &Call<'_>, edit: Edit<'_>) -> Result<Response, Refusal> {
                 Some(put) => Some(present(&edit.id, sort, put.flags, &put.document)),
                 None if status == 204 => None,
                 // The merged document shows what was there before: not to a caller who may only write.
-                None if !call.caller.has(Right::Read) => None,
+                None if !call.caller.can_read(&edit.info.name, &edit.id) => None,
                 None => Some(present(&edit.id, sort, reply.flags, &reply.document)),
             };
             // It is done, so it is told, whether there is room or not.

@@ -117,6 +117,7 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, text: String) {
 /// Adds the headers of every response: the cache policy, and `none` for a shard or node that is not set yet.
 pub fn put_common(headers: &mut HeaderMap) {
     headers.insert(CACHE_CONTROL, const { HeaderValue::from_static(CACHE_POLICY) });
+    headers.insert(http::header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
     for name in [SHARD, NODE] {
         headers.entry(name).or_insert(HeaderValue::from_static("none"));
     }

@@ -74,6 +74,18 @@ pub enum Target<'a> {
     },
     /// `/admin/v1/rebalances`
     Rebalances,
+    /// `/admin/v1/tokens`
+    Tokens,
+    /// `/admin/v1/tokens/{name}`
+    Token {
+        name: Cow<'a, str>,
+    },
+    /// `/admin/v1/whoami`
+    Whoami,
+    /// `/admin/v1/auth:require`, or `/admin/v1/cluster:secure` with `guard`
+    RequireTokens {
+        guard: bool,
+    },
     /// `/admin/v1/operations`
     Operations,
     /// `/admin/v1/operations/{id}`
@@ -130,12 +142,19 @@ impl<'a> Target<'a> {
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
             "/admin/v1/collections" => return Ok(Self::AdminCollections),
+            "/admin/v1/tokens" => return Ok(Self::Tokens),
+            "/admin/v1/whoami" => return Ok(Self::Whoami),
+            "/admin/v1/auth:require" => return Ok(Self::RequireTokens { guard: false }),
+            "/admin/v1/cluster:secure" => return Ok(Self::RequireTokens { guard: true }),
             "/admin/v1/rebalances" => return Ok(Self::Rebalances),
             "/admin/v1/operations" => return Ok(Self::Operations),
             _ => {}
         }
         if let Some(rest) = path.strip_prefix("/admin/v1/operations/").filter(|rest| !rest.contains('/')) {
             return Self::operation(path, rest);
+        }
+        if let Some(name) = path.strip_prefix("/admin/v1/tokens/").filter(|name| !name.contains('/')) {
+            return Ok(Self::Token { name: decode(name, "name")? });
         }
         if let Some(rest) = path.strip_prefix("/admin/v1/nodes/").filter(|rest| !rest.contains('/')) {
             return Self::node(path, rest);

@@ -68,7 +68,7 @@ fn describe(operation: &mut Operation) {
     for (status, response) in &mut operation.responses.responses {
         let RefOr::T(response) = response else { continue };
         add(response, &["X-Request-Id", "Borough-Shard", "Borough-Node", "Cache-Control"]);
-        if id == "docs" || status == "202" {
+        if id == "docs" || id == "createToken" || status == "202" {
             add(response, &["Location"]);
         }
         if process {

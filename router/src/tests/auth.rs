@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use sha2::{Digest as _, Sha256};
+use borough_proto::token::digest;
 
 use super::{Reply, World};
 use crate::config::{AuthConfig, Config, RateLimitConfig, TokenConfig};
@@ -11,7 +11,7 @@ const DOCUMENT: &str = "{\"n\":1}";
 
 fn token(name: &str, rights: &[&str], collections: Option<&[&str]>) -> TokenConfig {
     let mut sha256 = String::new();
-    for byte in Sha256::digest(format!("{name}-token")) {
+    for byte in digest(&format!("{name}-token")) {
         write!(sha256, "{byte:02x}").unwrap();
     }
     let owned = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
@@ -27,7 +27,7 @@ fn config() -> Config {
         token("admin", &["admin"], None),
         token("shop", &["read", "write"], Some(&["users"])),
     ];
-    Config { auth: AuthConfig { tokens }, ..Config::default() }
+    Config { auth: AuthConfig { tokens, ..AuthConfig::default() }, ..Config::default() }
 }
 
 impl World {

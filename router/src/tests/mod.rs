@@ -67,7 +67,8 @@ impl World {
         config.request_timeout = Duration::from_secs(5);
         let settings = ForwardSettings { attempt: Duration::from_millis(500), ..ForwardSettings::default() };
         let forwarder = Forwarder::start(vec![addr], settings, &tasks, &stop);
-        Self { app: Arc::new(App::new(config, forwarder)), node }
+        let security = crate::security::Security::load(&config).unwrap();
+        Self { app: Arc::new(App::new(config, forwarder, security)), node }
     }
 
     /// Waits until the router has the map of `epoch`.

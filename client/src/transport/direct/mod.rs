@@ -19,6 +19,7 @@ use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
 use borough_proto::idempotency::{CLAIM, position_of};
 use borough_proto::problem::FullProblem;
+use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::{ClusterMap, ShardId, add, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -38,6 +39,7 @@ const NEW_COLLECTION: Duration = Duration::from_secs(1);
 pub(crate) struct Direct {
     seeds: Vec<String>,
     channel: ChannelSettings,
+    tls: Option<Arc<Credentials>>,
     running: OnceLock<Running>,
 }
 
@@ -62,7 +64,11 @@ struct Way<'a> {
 }
 
 impl Direct {
-    pub fn new(seeds: Vec<String>, channel: ChannelSettings) -> Result<Self, BuildError> {
+    pub fn new(
+        seeds: Vec<String>,
+        mut channel: ChannelSettings,
+        tls: &ClusterTlsConfig,
+    ) -> Result<Self, BuildError> {
         if seeds.is_empty() {
             return Err(BuildError::NowhereToGo);
         }
@@ -71,7 +77,9 @@ impl Direct {
                 .endpoint(addr)
                 .map_err(|error| BuildError::BadNode { addr: addr.clone(), reason: error.to_string() })?;
         }
-        Ok(Self { seeds, channel, running: OnceLock::new() })
+        let tls = ClusterTls::enable(&mut channel, tls, Role::Client)
+            .map_err(|error| BuildError::NodeTls { source: error.into() })?;
+        Ok(Self { seeds, channel, tls, running: OnceLock::new() })
     }
 
     fn forwarder(&self) -> &Forwarder {
@@ -80,6 +88,9 @@ impl Direct {
             let pool = PoolSettings { channel: self.channel, ..PoolSettings::default() };
             let settings = ForwardSettings { pool, ..ForwardSettings::default() };
             let forwarder = Forwarder::start(self.seeds.clone(), settings, &TaskTracker::new(), &stop);
+            if let Some(tls) = self.tls.clone() {
+                TaskTracker::new().spawn(stop.clone().run_until_cancelled_owned(tls.watch()));
+            }
             Running { forwarder, _stop: stop.drop_guard() }
         };
         &self.running.get_or_init(start).forwarder

@@ -86,7 +86,7 @@ impl World {
             let settings = ForwardSettings { attempt: PATIENCE, ..ForwardSettings::default() };
             let forwarder = Forwarder::start(vec![addr], settings, &tasks, &stop);
             assert!(forwarder.watch().reached(1, Instant::now() + PATIENCE).await, "no map");
-            (service(config, Arc::clone(&forwarder)), node)
+            (service(config, Arc::clone(&forwarder)).unwrap_or_else(|error| panic!("{error}")), node)
         });
         Self { runtime, router, node }
     }

@@ -1,0 +1,123 @@
+//! Decides which gRPC methods a caller may use: by its certificate's role, and by whether it knows catalog tokens.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use borough_proto::exchange::channel::USER_AGENT;
+use borough_proto::tls::Role;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use http_body_util::{BodyStream, StreamBody};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response, header};
+use tower::Service;
+
+use crate::map::MapCell;
+
+/// The other end of a connection. Requests carry none while TLS is off.
+pub struct Peer {
+    pub addr: SocketAddr,
+    pub trust: Trust,
+}
+
+pub enum Trust {
+    /// No TLS, in mode `prefer`: it may call everything.
+    Plain,
+    Certified {
+        subject: String,
+        roles: Vec<Role>,
+    },
+    /// Every call fails with this reason.
+    Refused(String),
+}
+
+impl Peer {
+    pub fn name(&self) -> &str {
+        match &self.trust {
+            Trust::Certified { subject, .. } => subject,
+            Trust::Plain | Trust::Refused(_) => "anonymous",
+        }
+    }
+
+    fn check(&self, path: &str) -> Result<(), Status> {
+        match &self.trust {
+            Trust::Plain => Ok(()),
+            Trust::Certified { roles, .. } if roles.iter().any(|&role| may_call(role, path)) => Ok(()),
+            Trust::Certified { subject, .. } => Err(Status::permission_denied(format!(
+                "the role of certificate {subject:?} may not call {path}"
+            ))),
+            Trust::Refused(reason) => Err(Status::unauthenticated(reason)),
+        }
+    }
+}
+
+/// A method that is not listed is for nodes only.
+fn may_call(role: Role, path: &str) -> bool {
+    let others: &[Role] = match path.strip_prefix("/borough.v1.").unwrap_or_default() {
+        "Cluster/Watch" => &[Role::Router, Role::Client, Role::Admin],
+        "Traffic/Diagnose" | "Traffic/HotKeys" | "Traffic/ClaimRefresh" => &[Role::Router],
+        "Data/Exchange" => &[Role::Router, Role::Client],
+        "Cluster/Status"
+        | "Cluster/Operate"
+        | "Cluster/PutCollection"
+        | "Cluster/DeleteCollection"
+        | "Access/Change" => &[Role::Router, Role::Admin],
+        "Cluster/Init" => &[Role::Admin],
+        _ => &[],
+    };
+    role == Role::Node || others.contains(&role)
+}
+
+/// Wraps the node's services.
+#[derive(Clone)]
+pub struct Authorize<S> {
+    pub inner: S,
+    pub map: MapCell,
+}
+
+impl<S> Authorize<S> {
+    fn admit(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
+        if let Some(peer) = request.extensions().get::<Arc<Peer>>() {
+            peer.check(request.uri().path())?;
+        }
+        let agent = request.headers().get(header::USER_AGENT);
+        if agent.is_some_and(|agent| agent.as_bytes().starts_with(USER_AGENT.as_bytes())) {
+            return Ok(request);
+        }
+        // An older router would let everybody in. Its open streams end too.
+        if self.map.get().security().tokens_required {
+            return Err(Status::unavailable(
+                "the cluster requires tokens, which this router or client is too old for; upgrade it",
+            ));
+        }
+        let mut maps = self.map.watch();
+        let required = async move { drop(maps.wait_for(|map| map.security().tokens_required).await) };
+        Ok(request.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(required)))))
+    }
+}
+
+impl<S, B> Service<Request<Body>> for Authorize<S>
+where
+    S: Service<Request<Body>, Response = Response<B>, Future: Send + 'static>,
+    B: tonic::codegen::Body<Data = bytes::Bytes, Error: Into<tonic::codegen::StdError>> + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let admitted = self.admit(request).map(|request| self.inner.call(request));
+        Box::pin(async move {
+            match admitted {
+                Ok(response) => Ok(response.await?.map(Body::new)),
+                Err(status) => Ok(status.into_http()),
+            }
+        })
+    }
+}

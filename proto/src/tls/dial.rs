@@ -1,0 +1,113 @@
+//! Connects to nodes with mutual TLS.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use futures::future::BoxFuture;
+use hyper_util::client::legacy::connect::HttpConnector;
+use parking_lot::Mutex;
+use rustls::InvalidMessage;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tower::ServiceExt as _;
+
+use super::{ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError};
+use crate::exchange::channel::{ByteStream, ChannelSettings, Connect};
+use crate::listen::LogThrottle;
+
+/// [`ChannelSettings`] needs a connector that lives as long as the process. Equal ones are shared, so that building
+/// clients repeatedly leaks nothing.
+static OPENED: Mutex<Vec<&'static ClusterTls>> = Mutex::new(Vec::new());
+
+/// A process's TLS identity within its cluster.
+#[derive(Clone)]
+pub struct ClusterTls {
+    credentials: Arc<Credentials>,
+    config: ClusterTlsConfig,
+    role: Role,
+    local_address: Option<IpAddr>,
+    failures: Arc<Mutex<LogThrottle>>,
+}
+
+impl fmt::Debug for ClusterTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.config.fmt(f)
+    }
+}
+
+impl ClusterTls {
+    /// Makes `channel` connect with TLS, unless it is off. Run [`Credentials::watch`] on the result to pick up new files.
+    ///
+    /// # Errors
+    /// [`TlsError`].
+    pub fn enable(
+        channel: &mut ChannelSettings,
+        config: &ClusterTlsConfig,
+        role: Role,
+    ) -> Result<Option<Arc<Credentials>>, TlsError> {
+        if config.effective_mode() == Mode::Off {
+            return Ok(None);
+        }
+        let local_address = channel.local_address;
+        let mut opened = OPENED.lock();
+        let same = |tls: &&Self| (&tls.config, tls.role, tls.local_address) == (config, role, local_address);
+        let tls = match opened.iter().copied().find(same) {
+            Some(tls) => tls.credentials.reload().map(|_| tls)?,
+            None => {
+                let credentials = Credentials::cluster(config, role)?;
+                let tls = Self {
+                    credentials,
+                    config: config.clone(),
+                    role,
+                    local_address,
+                    failures: Arc::default(),
+                };
+                let tls: &'static Self = Box::leak(Box::new(tls));
+                opened.push(tls);
+                tls
+            }
+        };
+        channel.connector = Some(tls);
+        Ok(Some(Arc::clone(&tls.credentials)))
+    }
+
+    async fn tcp(&self, addr: &str) -> io::Result<TcpStream> {
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        connector.set_local_address(self.local_address);
+        let uri = format!("http://{addr}").parse::<tonic::transport::Uri>().map_err(io::Error::other)?;
+        Ok(connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner())
+    }
+
+    async fn dial(self, addr: String) -> io::Result<Box<dyn ByteStream>> {
+        let loaded = self.credentials.current();
+        let connector = TlsConnector::from(loaded.client.clone().ok_or(io::ErrorKind::Unsupported)?);
+        let name = Role::Node.dns_name().try_into().map_err(io::Error::other)?;
+        let error = match connector.connect(name, self.tcp(&addr).await?).await {
+            Ok(tls) => return Ok(Box::new(Stream::new(tls, (), loaded.retired()))),
+            Err(error) => error,
+        };
+        let reason = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            // A plain HTTP/2 server has sent its settings. No other failure leads to a plain connection.
+            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+                if self.config.effective_mode() == Mode::Prefer {
+                    return Ok(Box::new(self.tcp(&addr).await?));
+                }
+                "the node does not speak TLS".to_owned()
+            }
+            Some(other) => other.to_string(),
+            None => return Err(error),
+        };
+        if let Some(failures) = self.failures.lock().record() {
+            tracing::warn!(addr, reason, failures, "TLS handshake with a node failed");
+        }
+        Err(io::Error::other(format!("TLS handshake failed: {reason}")))
+    }
+}
+
+impl Connect for ClusterTls {
+    fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        Box::pin(self.clone().dial(addr))
+    }
+}

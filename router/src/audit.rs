@@ -1,0 +1,124 @@
+//! The audit log: lines with the target `audit` for admin changes and refused callers.
+//!
+//! They never contain a body, a token or the path of a document.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use axum::response::Response;
+use borough_proto::http_api::TOKEN_PREFIX;
+use http::header::LOCATION;
+use http::request::Parts;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::api::call::REQUEST_ID;
+use crate::auth::{Caller, Reason};
+use crate::connections::Peer;
+use crate::http::refusal::Refusal;
+
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// Bounds the memory, and the lines per minute (I8).
+const REFUSED_MAX: usize = 1000;
+
+fn peer(head: &Parts) -> Option<SocketAddr> {
+    head.extensions.get::<Peer>().map(|peer| peer.0)
+}
+
+fn request_id(head: &Parts) -> Option<&str> {
+    head.headers.get(REQUEST_ID)?.to_str().ok()
+}
+
+/// An admin path, or only the collection of a data path: ids may be personal data.
+fn object(head: &Parts) -> String {
+    let path = head.uri.path();
+    // A token may have been given in place of its name.
+    let has_token = path.strip_prefix("/admin/v1/tokens/").is_some_and(|name| name.starts_with(TOKEN_PREFIX));
+    let segments = match (path.starts_with("/admin/"), has_token) {
+        (true, true) => 4,
+        (true, false) => 8,
+        (false, _) if path.starts_with("/v1/") => 3,
+        (false, _) => 2,
+    };
+    format!("{:.200}", path.split('/').take(segments).collect::<Vec<_>>().join("/"))
+}
+
+/// An admin call that may change something. It is logged when dropped, so a disconnect does not hide it.
+pub struct Change<'a> {
+    head: &'a Parts,
+    caller: Caller<'a>,
+    status: Option<u16>,
+    created: Option<String>,
+}
+
+impl<'a> Change<'a> {
+    pub fn begin(head: &'a Parts, caller: Caller<'a>) -> Option<Self> {
+        let changes = !head.method.is_safe()
+            && head.uri.path().starts_with("/admin/")
+            && head.uri != "/admin/v1/rebalances?validateOnly=true";
+        changes.then(|| Self { head, caller, status: None, created: None })
+    }
+
+    pub fn end(mut self, result: &Result<Response, Refusal>) {
+        self.status =
+            Some(result.as_ref().map_or_else(Refusal::status, |response| response.status().as_u16()));
+        let created = result.as_ref().ok().filter(|response| response.status() == 201);
+        self.created =
+            created.and_then(|response| Some(response.headers().get(LOCATION)?.to_str().ok()?.to_owned()));
+    }
+}
+
+impl Drop for Change<'_> {
+    fn drop(&mut self) {
+        let outcome = match self.status {
+            Some(..400) => "applied",
+            Some(500 | 504) | None => "unknown",
+            Some(_) => "not-applied",
+        };
+        tracing::info!(
+            target: "audit",
+            actor = self.caller.actor(),
+            action = self.head.method.as_str(),
+            object = self.created.take().unwrap_or_else(|| object(self.head)),
+            outcome,
+            status = self.status,
+            peer = peer(self.head).map(display),
+            request_id = request_id(self.head),
+            "admin request"
+        );
+    }
+}
+
+/// Logs refused callers, once a minute for each reason and address.
+#[derive(Default)]
+pub struct Refused(Mutex<HashMap<(Reason, Option<IpAddr>), Instant>>);
+
+impl Refused {
+    pub fn log(&self, head: &Parts, caller: Caller<'_>, reason: Reason) {
+        let key = (reason, peer(head).map(|peer| peer.ip()));
+        let mut logged = self.0.lock();
+        if logged.len() >= REFUSED_MAX || logged.contains_key(&key) {
+            return;
+        }
+        logged.insert(key, Instant::now());
+        drop(logged);
+        tracing::info!(
+            target: "audit",
+            actor = caller.actor(),
+            action = head.method.as_str(),
+            object = object(head),
+            outcome = "refused",
+            reason = reason.name(),
+            status = reason.problem().status(),
+            peer = peer(head).map(display),
+            request_id = request_id(head),
+            "request refused"
+        );
+    }
+
+    /// To be called every few seconds.
+    pub fn forget_old(&self) {
+        self.0.lock().retain(|_, at| at.elapsed() < REPEAT_AFTER);
+    }
+}

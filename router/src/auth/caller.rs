@@ -1,0 +1,191 @@
+//! Who sent a request, and what their grants allow. One grant must cover the right, the collection and the id together.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use borough_proto::http_api::Grant;
+use borough_proto::token;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::denied::{Denied, Reason};
+use crate::http::path::escape;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Right {
+    Read,
+    Write,
+    Admin,
+}
+
+impl Right {
+    pub const ALL: &[Self] = &[Self::Read, Self::Write, Self::Admin];
+
+    /// As the configuration and challenges name it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+        }
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|right| right.name() == text)
+    }
+}
+
+/// Where a principal is defined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    File,
+    Catalog,
+    Jwt { issuer: String },
+    Anonymous,
+}
+
+impl Source {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Catalog => "catalog",
+            Self::Jwt { .. } => "jwt",
+            Self::Anonymous => "anonymous",
+        }
+    }
+}
+
+/// The holder of a token.
+#[derive(Debug)]
+pub struct Principal {
+    pub name: String,
+    pub source: Source,
+    pub grants: Vec<Grant>,
+    pub expires_ms: Option<u64>,
+    /// Identifies it for rate limits.
+    id: u64,
+    /// Separates its idempotency keys from other callers'. Stored keys depend on this text, so it must never change.
+    key_scope: Option<String>,
+}
+
+impl Principal {
+    /// `public` is what everybody may do, even without a token.
+    pub fn new(
+        name: &str,
+        source: Source,
+        mut grants: Vec<Grant>,
+        public: &[Grant],
+        expires_ms: Option<u64>,
+    ) -> Self {
+        let key_scope = match (&source, grants.first()) {
+            (Source::Jwt { issuer }, _) => Some(format!("jwt:{}:{issuer}{name}", issuer.len())),
+            // Not by name, so that a retry with a rotated token is still recognised.
+            (Source::Catalog, Some(grant)) if grant.collections.is_some() || grant.partition.is_some() => {
+                let mut collections = grant.collections.clone().unwrap_or_default();
+                collections.sort();
+                Some(format!(
+                    "token:{}:{}",
+                    collections.join(","),
+                    grant.partition.as_deref().unwrap_or_default()
+                ))
+            }
+            (Source::Catalog | Source::File | Source::Anonymous, _) => None,
+        };
+        grants.extend_from_slice(public);
+        let id = xxh3_64(format!("{source:?}{name}").as_bytes());
+        Self { name: name.to_owned(), source, grants, expires_ms, id, key_scope }
+    }
+
+    /// The grants that give `right` on `collection`, or on any collection.
+    pub fn granting(&self, right: Right, collection: Option<&str>) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(move |grant| {
+            grant.rights.iter().any(|own| own == right.name())
+                && grant
+                    .collections
+                    .as_ref()
+                    .zip(collection)
+                    .is_none_or(|(names, name)| names.iter().any(|own| own == name))
+        })
+    }
+}
+
+/// Which ids a call touches.
+#[derive(Debug, Clone, Copy)]
+pub enum Ids<'a> {
+    All,
+    One(&'a str),
+    /// Not known until the body is read. The handler must check each one.
+    InBody,
+}
+
+/// Who sent a request. `None` while tokens are not required: everything is allowed.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller<'a>(pub Option<&'a Principal>);
+
+impl<'a> Caller<'a> {
+    /// Identifies the token for rate limits, if there is one.
+    pub fn token(self) -> Option<u64> {
+        self.0.filter(|principal| principal.source != Source::Anonymous).map(|principal| principal.id)
+    }
+
+    /// `SOURCE:NAME`, for the audit log.
+    pub fn actor(self) -> String {
+        let known = self.0.filter(|principal| principal.source != Source::Anonymous);
+        known
+            .map_or_else(|| "anonymous".to_owned(), |known| format!("{}:{}", known.source.name(), known.name))
+    }
+
+    /// Whether a write may return the document, which shows what was there before.
+    pub fn can_read(self, collection: &str, id: &str) -> bool {
+        self.may(Right::Read, Some(collection), Ids::One(id)).is_ok()
+    }
+
+    /// The only id that it may write in `collection`, if there is exactly one.
+    pub fn own_partition(self, collection: &str) -> Option<&'a str> {
+        let mut partitions =
+            self.0?.granting(Right::Write, Some(collection)).map(|grant| grant.partition.as_deref());
+        let first = partitions.next()?;
+        first.filter(|_| partitions.all(|other| other == first))
+    }
+
+    /// `key` as it is stored. A restricted caller can neither replay nor block the keys of others.
+    pub fn idempotency_key(self, key: &str) -> String {
+        match self.0.and_then(|principal| principal.key_scope.as_ref()) {
+            Some(scope) => URL_SAFE_NO_PAD.encode(token::digest(&format!("{}:{scope}{key}", scope.len()))),
+            None => key.to_owned(),
+        }
+    }
+
+    /// Checks `right` on `ids` in `collection`, or in at least one collection if that is not known yet.
+    ///
+    /// # Errors
+    /// 403, or 401 without a token. Neither depends on what exists.
+    pub fn may(self, right: Right, collection: Option<&str>, ids: Ids<'_>) -> Result<(), Denied> {
+        let Some(principal) = self.0 else { return Ok(()) };
+        let mut restricted_to = None;
+        for grant in principal.granting(right, collection) {
+            match (grant.partition.as_deref(), ids) {
+                (None, _) | (_, Ids::InBody) => return Ok(()),
+                (Some(own), Ids::One(id)) if own == id => return Ok(()),
+                (Some(own), Ids::One(_) | Ids::All) => restricted_to = Some(own),
+            }
+        }
+        if principal.source == Source::Anonymous {
+            return Err(Denied::missing());
+        }
+        let (name, collection) = (&principal.name, collection.unwrap_or_default());
+        let (reason, detail) = match (restricted_to, ids) {
+            (Some(own), Ids::One(id)) => (
+                Reason::Partition,
+                format!("this token is restricted to id {own:?} and has no access to {id:?}"),
+            ),
+            (Some(own), Ids::All | Ids::InBody) => (
+                Reason::Partition,
+                format!("this token reads its own partition: GET /v1/{collection}/{}", escape(own)),
+            ),
+            (None, _) if principal.granting(right, None).next().is_some() => {
+                (Reason::Collection, format!("token {name:?} has no access to collection {collection:?}"))
+            }
+            (None, _) => (Reason::Right, format!("token {name:?} lacks the right {:?}", right.name())),
+        };
+        Err(Denied { reason, detail, needed: Some(right) })
+    }
+}

@@ -1,0 +1,208 @@
+//! Verifies JWTs (RFC 7519, RFC 8725) and turns their claims into grants.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use borough_proto::http_api::Grant;
+use borough_proto::token::{Digest, now_ms};
+use quick_cache::sync::Cache;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::caller::{Principal, Source};
+use super::denied::{Denied, Reason};
+use super::key_source::{KeySource, Keys, Location};
+use crate::config::{GrantConfig, JwtConfig};
+
+/// Allowed difference between our clock and the issuer's.
+const LEEWAY_MS: u64 = 60_000;
+/// Verifying a signature costs more than serving a read, so results are cached.
+const CACHED_MAX: usize = 10_000;
+const CACHED_FOR: Duration = Duration::from_secs(300);
+
+/// The configured issuers.
+pub struct Issuers {
+    issuers: Vec<(JwtConfig, Arc<KeySource>)>,
+    verified: Cache<Digest, Arc<Verified>>,
+}
+
+struct Verified {
+    principal: Arc<Principal>,
+    at: Instant,
+    source: Arc<KeySource>,
+    keys: Keys,
+}
+
+impl Issuers {
+    /// Keeps the keys of `previous`, so that a reload does not depend on the key servers.
+    pub fn new(configs: &[JwtConfig], previous: Option<&Self>) -> Result<Self, String> {
+        let open = |config: &JwtConfig| -> Result<_, String> {
+            let location = Location::of(config)?;
+            match previous.iter().flat_map(|old| &old.issuers).find(|(_, source)| source.location == location)
+            {
+                Some((_, source)) => Ok(Arc::clone(source)),
+                None => KeySource::open(location).map(Arc::new),
+            }
+        };
+        let issuers = configs.iter().enumerate().map(|(number, config)| {
+            Ok((config.clone(), open(config).map_err(|why| format!("auth.jwt[{number}]: {why}"))?))
+        });
+        Ok(Self { issuers: issuers.collect::<Result<_, String>>()?, verified: Cache::new(CACHED_MAX) })
+    }
+
+    /// Refreshes the keys that are due. Returns whether any have changed.
+    pub async fn refresh(&self) -> Result<bool, String> {
+        let mut refreshes = Vec::new();
+        for (config, source) in &self.issuers {
+            refreshes.push(async move {
+                let result = source.refresh_if_due().await;
+                metrics::gauge!("borough_router_jwks_age_seconds", "issuer" => config.issuer.clone())
+                    .set(source.age());
+                result.map_err(|why| format!("issuer {}: {why}", config.issuer))
+            });
+        }
+        futures::future::join_all(refreshes)
+            .await
+            .into_iter()
+            .try_fold(false, |any, changed| Ok(any | changed?))
+    }
+
+    /// The result of an earlier [`Self::verify`], unless the keys have changed since.
+    pub fn cached(&self, digest: &Digest) -> Option<Arc<Principal>> {
+        let hit = self.verified.get(digest).filter(|hit| hit.at.elapsed() < CACHED_FOR)?;
+        Arc::ptr_eq(&hit.source.current()?, &hit.keys).then(|| Arc::clone(&hit.principal))
+    }
+
+    /// Checks everything but expiry, which the caller checks on every request.
+    pub async fn verify(
+        &self,
+        token: &str,
+        digest: Digest,
+        public: &[Grant],
+    ) -> Result<Arc<Principal>, Denied> {
+        let jwt = Jwt::parse(token).filter(|_| !self.issuers.is_empty()).ok_or_else(Denied::unknown)?;
+        if jwt.header.get("crit").is_some() {
+            return Err(Denied::new(
+                Reason::Malformed,
+                "the token has critical extensions (crit), which are not supported",
+            ));
+        }
+        let (config, source) = self.issuer_of(&jwt.claims)?;
+        let (kid, algorithm) = (text(jwt.header.get("kid")), text(jwt.header.get("alg")));
+        let keys = source.including(kid).await?;
+        let mut candidates =
+            keys.iter().filter(|key| key.matches(kid) && algorithm == Some(key.algorithm())).peekable();
+        if candidates.peek().is_none() {
+            return Err(Denied::new(
+                Reason::Signature,
+                "the token's algorithm (alg) is not that of its issuer's key",
+            ));
+        }
+        if !candidates.any(|key| key.verifies(jwt.signed.as_bytes(), &jwt.signature)) {
+            return Err(Denied::new(Reason::Signature, "the token's signature is invalid"));
+        }
+        let principal = Arc::new(principal(config, &jwt.claims, public)?);
+        let verified = Verified {
+            principal: Arc::clone(&principal),
+            at: Instant::now(),
+            source: Arc::clone(source),
+            keys,
+        };
+        self.verified.insert(digest, Arc::new(verified));
+        Ok(principal)
+    }
+
+    fn issuer_of(&self, claims: &Value) -> Result<&(JwtConfig, Arc<KeySource>), Denied> {
+        let mut named = self
+            .issuers
+            .iter()
+            .filter(|(config, _)| text(claims.get("iss")) == Some(&config.issuer))
+            .peekable();
+        named
+            .peek()
+            .ok_or_else(|| Denied::new(Reason::Unknown, "the token's issuer (iss) is not configured"))?;
+        let found = named.find(|(config, _)| has(claims, "aud", &config.audience.as_str().into()));
+        found.ok_or_else(|| {
+            Denied::new(Reason::Audience, "the token's audience (aud) is not the configured one")
+        })
+    }
+}
+
+/// A token in compact serialization, not verified yet.
+struct Jwt<'a> {
+    header: Value,
+    claims: Value,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl<'a> Jwt<'a> {
+    fn parse(token: &'a str) -> Option<Self> {
+        let json = |part: &str| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        Some(Self {
+            header: json(header)?,
+            claims: json(claims)?,
+            signed,
+            signature: URL_SAFE_NO_PAD.decode(signature).ok()?,
+        })
+    }
+}
+
+fn principal(config: &JwtConfig, claims: &Value, public: &[Grant]) -> Result<Principal, Denied> {
+    let time_ms = |name: &str| match claims.get(name).and_then(Value::as_f64) {
+        // The cast saturates.
+        Some(seconds) => Ok((seconds * 1000.0) as u64),
+        None => Err(Denied::new(Reason::Malformed, format!("the token's {name} claim must be a number"))),
+    };
+    let expires_ms = time_ms("exp")?.saturating_add(LEEWAY_MS);
+    if claims.get("nbf").is_some() && time_ms("nbf")? > now_ms() + LEEWAY_MS {
+        return Err(Denied::new(Reason::Expired, "the token is not valid yet (nbf)"));
+    }
+    let Some(subject) = text(claims.get("sub")) else {
+        return Err(Denied::new(
+            Reason::Right,
+            "the token grants nothing: its sub claim must be a non-empty string",
+        ));
+    };
+    let grants = config.grants.iter().filter_map(|grant| granted(grant, claims)).collect();
+    Ok(Principal::new(
+        subject,
+        Source::Jwt { issuer: config.issuer.clone() },
+        grants,
+        public,
+        Some(expires_ms),
+    ))
+}
+
+/// An absent claim never matches, and gives no partition.
+fn granted(grant: &GrantConfig, claims: &Value) -> Option<Grant> {
+    let own_claim = grant.own_claim.as_deref().unwrap_or("sub");
+    let partition = if grant.own { Some(text(claim(claims, own_claim))?.to_owned()) } else { None };
+    let applies = grant.when.iter().all(|(name, wanted)| has(claims, name, wanted));
+    applies.then(|| Grant::new(grant.rights.clone(), grant.collections.clone(), partition))
+}
+
+fn text(value: Option<&Value>) -> Option<&str> {
+    value?.as_str().filter(|text| !text.is_empty())
+}
+
+/// The claim with this exact name, or else at this dotted path.
+fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    claims.get(name).or_else(|| name.split('.').try_fold(claims, |value, part| value.get(part)))
+}
+
+/// Whether a claim equals `wanted` or is a list that contains it.
+fn has(claims: &Value, name: &str, wanted: &Value) -> bool {
+    match claim(claims, name) {
+        Some(Value::Array(items)) => items.contains(wanted),
+        // OAuth scopes are separated by spaces (RFC 8693 §4.2).
+        Some(Value::String(scopes)) if matches!(name, "scope" | "scp") => {
+            scopes.split(' ').any(|scope| wanted == scope)
+        }
+        found => found == Some(wanted),
+    }
+}

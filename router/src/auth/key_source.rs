@@ -1,0 +1,187 @@
+//! Keeps an issuer's keys current, from a URL or a file. After a failure the old keys stay in use for a day.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::reload::{self, FILE_BYTES_MAX};
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, USER_AGENT};
+use http::{Request, Uri};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use parking_lot::RwLock;
+use tokio::time::Instant;
+
+use super::denied::{Denied, Reason};
+use super::keys::Key;
+use crate::config::JwtConfig;
+
+const FETCH_MAX: Duration = Duration::from_secs(5);
+const REFRESH_MIN: Duration = Duration::from_secs(300);
+const DAY: Duration = Duration::from_secs(86_400);
+/// Unknown key ids cause one fetch in this period, for all callers together.
+const ON_DEMAND_EVERY: Duration = Duration::from_secs(30);
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+pub type Keys = Arc<Vec<Key>>;
+
+#[derive(Clone, PartialEq, Eq)]
+pub enum Location {
+    Url(Uri),
+    JwksFile(PathBuf),
+    SecretFile(PathBuf),
+}
+
+impl Location {
+    /// # Errors
+    /// What is wrong with the settings.
+    pub fn of(config: &JwtConfig) -> Result<Self, &'static str> {
+        match (config.jwks.as_str(), config.secret_file.as_os_str().is_empty()) {
+            ("", false) => Ok(Self::SecretFile(config.secret_file.clone())),
+            ("", true) | (_, false) => Err("set exactly one of jwks and secret-file"),
+            (path, true) if !path.contains("://") => Ok(Self::JwksFile(path.into())),
+            (url, true) => {
+                let uri = url.parse::<Uri>().ok().filter(|uri| match uri.scheme_str() {
+                    Some("http") => matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]")),
+                    scheme => scheme == Some("https"),
+                });
+                uri.map(Self::Url).ok_or("must be a file, an https:// URL, or an http:// URL on loopback")
+            }
+        }
+    }
+
+    /// The keys in a file; none for a URL.
+    fn read(&self) -> Result<Vec<Key>, String> {
+        match self {
+            Self::Url(_) => Ok(Vec::new()),
+            Self::JwksFile(path) => Key::from_jwks(&reload::read(path)?),
+            Self::SecretFile(path) => {
+                // The value may be the secret itself, given by mistake.
+                let hide = |error: String| {
+                    error.replacen(&format!("read {}", path.display()), "read secret-file", 1)
+                };
+                Ok(vec![Key::from_secret(&reload::read(path).map_err(hide)?)?])
+            }
+        }
+    }
+}
+
+pub struct KeySource {
+    pub location: Location,
+    state: RwLock<State>,
+    /// Held during a refresh. Holds the time of the last one that a request caused.
+    refreshing: tokio::sync::Mutex<Option<Instant>>,
+}
+
+struct State {
+    keys: Keys,
+    loaded: Instant,
+    max_age: Duration,
+    failed: bool,
+}
+
+impl KeySource {
+    /// Reads a file at once. A URL is fetched later, so that a router starts while the issuer is down.
+    pub fn open(location: Location) -> Result<Self, String> {
+        let state = State {
+            keys: Arc::new(location.read()?),
+            loaded: Instant::now(),
+            max_age: Duration::ZERO,
+            failed: false,
+        };
+        Ok(Self { location, state: RwLock::new(state), refreshing: tokio::sync::Mutex::default() })
+    }
+
+    pub fn age(&self) -> Duration {
+        self.state.read().loaded.elapsed()
+    }
+
+    /// The usable keys. The `Arc` stays the same while the keys do.
+    pub fn current(&self) -> Option<Keys> {
+        let state = self.state.read();
+        (!state.keys.is_empty() && state.loaded.elapsed() < state.max_age + DAY)
+            .then(|| Arc::clone(&state.keys))
+    }
+
+    /// Keys that include `kid`, fetched if necessary.
+    pub async fn including(&self, kid: Option<&str>) -> Result<Keys, Denied> {
+        let known = || self.current().filter(|keys| keys.iter().any(|key| key.matches(kid)));
+        if let Some(keys) = known() {
+            return Ok(keys);
+        }
+        let mut last = self.refreshing.lock().await;
+        if known().is_none() && last.is_none_or(|at| at.elapsed() >= ON_DEMAND_EVERY) {
+            *last = Some(Instant::now());
+            // After a failure, the background refresh retries and logs the cause.
+            let _failed = self.refresh().await;
+        }
+        known().ok_or_else(|| {
+            if self.current().is_none() || self.state.read().failed {
+                Denied::new(
+                    Reason::Keys,
+                    "the token cannot be checked, because its issuer's keys are unavailable",
+                )
+            } else {
+                Denied::new(Reason::Signature, "the token's key id is not among its issuer's keys")
+            }
+        })
+    }
+
+    /// Returns whether the keys have changed.
+    pub async fn refresh_if_due(&self) -> Result<bool, String> {
+        let _one_at_a_time = self.refreshing.lock().await;
+        let due = {
+            let state = self.state.read();
+            state.failed || state.loaded.elapsed() >= state.max_age
+        };
+        if due { self.refresh().await } else { Ok(false) }
+    }
+
+    async fn refresh(&self) -> Result<bool, String> {
+        // Set first, so that a cancelled refresh is retried too.
+        self.state.write().failed = true;
+        let loaded = tokio::time::timeout(FETCH_MAX, load(self.location.clone())).await;
+        let (keys, max_age) =
+            loaded.map_err(|_| format!("no response within {FETCH_MAX:?}"))?.map_err(|error| {
+                let causes = std::iter::successors(error.source(), |&cause| cause.source());
+                causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+            })?;
+        let mut state = self.state.write();
+        let changed = *state.keys != keys;
+        let keys = if changed { Arc::new(keys) } else { Arc::clone(&state.keys) };
+        *state = State { keys, loaded: Instant::now(), max_age, failed: false };
+        Ok(changed)
+    }
+}
+
+/// The keys, and how long they are fresh.
+async fn load(location: Location) -> Result<(Vec<Key>, Duration), Cause> {
+    let Location::Url(uri) = location else {
+        return Ok((tokio::task::spawn_blocking(move || location.read()).await??, Duration::ZERO));
+    };
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(
+        tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
+    );
+    let tls = rustls::ClientConfig::builder_with_provider(borough_proto::tls::provider());
+    let tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
+    let connector = hyper_rustls::HttpsConnectorBuilder::new()
+        .with_tls_config(tls)
+        .https_or_http()
+        .enable_http1()
+        .build();
+    let request = Request::get(uri).header(USER_AGENT, "borough").body(Empty::<Bytes>::new())?;
+    let (head, body) =
+        Client::builder(TokioExecutor::new()).build(connector).request(request).await?.into_parts();
+    if !head.status.is_success() {
+        return Err(format!("the key server responded with {}", head.status).into());
+    }
+    let keys = Key::from_jwks(&Limited::new(body, FILE_BYTES_MAX).collect().await?.to_bytes())?;
+    let directives =
+        head.headers.get(CACHE_CONTROL).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let max_age =
+        directives.split(',').find_map(|directive| directive.trim().strip_prefix("max-age=")?.parse().ok());
+    Ok((keys, Duration::from_secs(max_age.unwrap_or(0)).clamp(REFRESH_MIN, DAY)))
+}
