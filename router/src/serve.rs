@@ -87,7 +87,7 @@ impl Handle {
     /// # Errors
     /// The reason why the router is not ready.
     pub fn ready(&self) -> Result<(), String> {
-        self.0.ready().map(drop).map_err(|refusal| refusal.into_problem().detail)
+        self.0.ready().map(drop).map_err(|refusal| refusal.into_problem().detail.clone())
     }
 }
 
