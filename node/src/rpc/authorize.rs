@@ -61,6 +61,7 @@ fn may_call(role: Role, path: &str) -> bool {
         "Data/Exchange" => &[Role::Router, Role::Client],
         "Cluster/Status"
         | "Cluster/Operate"
+        | "Cluster/ChangeIndex"
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"
         | "Access/Change" => &[Role::Router, Role::Admin],
