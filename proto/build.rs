@@ -1,7 +1,7 @@
 //! Compiles the `.proto` files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["index", "command", "data", "cluster", "raft", "security"]
+    let files = ["index", "command", "data", "cluster", "raft", "security", "traffic"]
         .map(|name| format!("proto/borough/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;

@@ -216,7 +216,8 @@ impl ClientBuilder {
             tls::trusting(rustls::RootCertStore::empty())
         };
         let http = Pool::new(tls.map_err(|source| BuildError::Http { source })?);
-        Ok(Rest { http, endpoints: Endpoints::new(endpoints), authorization })
+        let retries = borough_proto::budget::Budget::for_retries(std::time::Instant::now());
+        Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints), authorization })
     }
 }
 

@@ -262,7 +262,7 @@ async fn ask_now(
         epoch: named,
         timeout_ms: u32::try_from(PATIENCE.as_millis()).unwrap_or(u32::MAX),
         op: Some(Op::Read(wire::Read { keys: vec![document], freshness })),
-        unreachable: Vec::new(),
+        ..Default::default()
     };
     let key = key(target.shard);
     let input = json!({

@@ -101,6 +101,26 @@ impl Cache {
         }
     }
 
+    /// Loads a record ahead of its readers, counting neither a hit nor a miss. Returns the bytes added, or `None`
+    /// if it is cached or being loaded.
+    ///
+    /// # Errors
+    /// That of `load`.
+    pub fn preload<E>(
+        &self,
+        space: Instance,
+        document: Bytes,
+        load: impl FnOnce() -> Result<Option<Bytes>, E>,
+    ) -> Result<Option<u64>, E> {
+        let key = Key { space, document };
+        let GuardResult::Guard(guard) = self.inner.get_value_or_guard(&key, Some(Duration::ZERO)) else {
+            return Ok(None);
+        };
+        let record = load()?;
+        let bytes = Weigh.weight(&key, &record);
+        Ok(guard.insert(record).ok().map(|()| bytes))
+    }
+
     fn hit(&self, record: Option<Bytes>) -> (Option<Bytes>, bool) {
         self.hits.fetch_add(1, Ordering::Relaxed);
         (record, true)

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use borough_proto::exchange::admission;
 use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
 use borough_proto::tls::{self, ClusterTlsConfig};
 use garde::Validate;
@@ -144,6 +145,13 @@ pub struct LimitsConfig {
     /// Data requests in flight; more are refused with `busy`.
     #[garde(range(min = 16))]
     pub requests_max: usize,
+    /// Queueing delay above which a share of new requests is refused with 503; 0s turns admission control off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub queue_delay_max: Duration,
+    /// A queue of up to this many requests is never treated as overload.
+    #[garde(range(min = 8))]
+    pub queue_length_min: usize,
     /// Bytes of writes proposed and not yet applied; more are refused with `busy`.
     #[garde(range(min = 2 << 20))]
     pub proposed_bytes_max: u64,
@@ -224,6 +232,8 @@ impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             requests_max: 16_384,
+            queue_delay_max: admission::QUEUE_DELAY_MAX,
+            queue_length_min: admission::QUEUE_LENGTH_MIN,
             proposed_bytes_max: 64 << 20,
             engine_buffer_bytes_max: 64 << 20,
             idempotency_bytes_max: 16 << 20,

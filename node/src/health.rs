@@ -1,9 +1,10 @@
 //! Problems that do not stop a node but that an operator should see, in `/readyz` and in the log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::{GroupId, ReplicaId, wire};
+use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
 use crate::node::Node;
 use crate::registry::Standing;
@@ -28,6 +29,7 @@ pub fn warnings(node: &Node) -> Vec<String> {
 /// Logs whenever the number of leaderless or rebuilding replicas changes.
 pub async fn log_changes(node: Arc<Node>) {
     let mut logged = (0, 0);
+    let mut silent = Vec::new();
     while node.stop.run_until_cancelled(tokio::time::sleep(LOG_EVERY)).await.is_some() {
         let (leaderless, rebuilding) = (leaderless(&node), rebuilding(&node));
         if leaderless.len() != logged.0 {
@@ -42,7 +44,40 @@ pub async fn log_changes(node: Arc<Node>) {
             tracing::info!(remaining = rebuilding, "rebuilding replicas from their peers");
         }
         logged = (leaderless.len(), rebuilding);
+        silent = log_silent_nodes(&node, &silent);
     }
+}
+
+/// Whether this node leads the meta group. A leader that is cut off does not count: its view is outdated.
+pub fn leads_meta(node: &Node) -> bool {
+    node.meta().is_some_and(|meta| {
+        meta.is_leader() && !meta.is_leaderless(node.config.raft.election_timeout_max * 3)
+    })
+}
+
+/// As meta leader, names each silent node that is not `logged` yet, with its effect. Returns all silent nodes.
+fn log_silent_nodes(node: &Node, logged: &[u64]) -> Vec<u64> {
+    let silences = if leads_meta(node) { node.observed.lock().silences().to_vec() } else { Vec::new() };
+    let (silent, map) = (silences.iter().map(|silence| silence.node).collect::<Vec<_>>(), node.map.get());
+    for &wire::Silence { node: id, ms } in silences.iter().filter(|silence| !logged.contains(&silence.node)) {
+        let mut shards_by_live = BTreeMap::new();
+        for shard in
+            map.shards().iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == id))
+        {
+            let live = shard.replicas.iter().filter(|replica| !silent.contains(&replica.node)).count();
+            *shards_by_live.entry((live, shard.replicas.len())).or_insert(0) += 1;
+        }
+        let effects = shards_by_live.iter().map(|((live, all), &count)| {
+            format!(
+                "; {count} {} {live} of {all} replicas",
+                if count == 1 { "shard has" } else { "shards have" }
+            )
+        });
+        let (effects, addr) =
+            (effects.collect::<String>(), map.node(NodeId(id)).map_or("", |info| &info.addr));
+        tracing::warn!(node = id, "node {id} ({addr}) has been silent for {} s{effects}", ms / 1000);
+    }
+    silent
 }
 
 /// Groups that have had no working leader for longer than an election takes.
@@ -52,7 +87,7 @@ fn leaderless(node: &Node) -> Vec<GroupId> {
 }
 
 /// Replicas of this node that were discarded as damaged or are still being copied to it.
-fn rebuilding(node: &Node) -> usize {
+pub fn rebuilding(node: &Node) -> usize {
     let map = node.map.get();
     let replicas = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
     replicas

@@ -30,6 +30,16 @@ impl Identity {
     }
 }
 
+/// Reads the identity of the directory at `path` without locking it.
+pub fn peek(path: &Path) -> Option<Identity> {
+    serde_json::from_slice(&fs::read(path.join(IDENTITY)).ok()?).ok()
+}
+
+/// Whether it is certain that no process has locked the directory at `path`.
+pub fn is_unused(path: &Path) -> bool {
+    File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
+}
+
 /// Where the running node listens, for tools on the same machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runtime {

@@ -11,6 +11,7 @@ pub mod config;
 pub mod control;
 mod crash;
 mod defect;
+mod disk_trend;
 pub mod environment;
 pub mod fencing;
 #[cfg(feature = "fuzzing")]
@@ -29,6 +30,7 @@ pub mod rpc;
 pub mod shard;
 pub mod state;
 pub mod store;
+pub mod traffic;
 pub mod transactions;
 pub mod wal;
 

@@ -56,6 +56,7 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`]; the data directory is then as a crash would leave it, which the next start recovers.
 pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunError> {
+    server::install_metrics();
     run_in(config, Environment::default(), shutdown).await
 }
 

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::cache::Cache;
 use crate::config::Config;
 use crate::crash;
+use crate::disk_trend::DiskTrend;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{self, probe, runs};
 use crate::identity::{DataDir, Identity};
@@ -26,6 +27,8 @@ use crate::placement::observe::Observed;
 use crate::raft::{Group, Groups, OpenError, Peers};
 use crate::registry::{Registry, Standing};
 use crate::shard::{Shard, ShardMachine};
+use crate::store::BufferedEngine;
+use crate::traffic::{Traffic, warm};
 
 /// Shared by everything that runs in the node.
 pub struct Node {
@@ -51,6 +54,8 @@ pub struct Node {
     /// Reaches other shards. Started by the first transaction that needs it.
     pub forwarder: OnceLock<Arc<Forwarder>>,
     pub cache: Arc<Cache>,
+    pub engine: Arc<BufferedEngine>,
+    pub traffic: Arc<Traffic>,
     pub wal: crate::wal::Wal,
     pub catalog: Arc<CatalogMachine>,
     pub shards: ArcSwap<HashMap<ShardId, Shard>>,
@@ -67,6 +72,7 @@ pub struct Node {
     /// Free space is below the limit: writes are refused, reads go on.
     pub disk_full: AtomicBool,
     pub disk_free_bytes: AtomicU64,
+    pub disk_trend: Mutex<DiskTrend>,
     pub requests: Semaphore,
     pub proposed_bytes: AtomicU64,
     /// The newest term of the meta group that this node has heard of: what an older leader decided is refused.
@@ -258,6 +264,7 @@ impl Node {
                 let machine = ShardMachine::new(replica, Arc::clone(&self.cache));
                 let opened = self.groups.open(group, replica, Arc::clone(&machine) as _).await;
                 if let Ok(group) = &opened {
+                    warm::send_before_transfers(group, shard, &self.traffic, &self.peers);
                     let served = Shard { group: Arc::clone(group), machine };
                     self.change_shards(|shards| {
                         shards.insert(shard, served);

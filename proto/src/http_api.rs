@@ -24,6 +24,7 @@ pub mod headers {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
     pub const SESSION: &str = "borough-session";
     pub const EXPIRES: &str = "borough-expires";
+    pub const REFRESH: &str = "borough-refresh";
     pub const SHARD: &str = "borough-shard";
     pub const NODE: &str = "borough-node";
     pub const REQUEST_ID: &str = "x-request-id";

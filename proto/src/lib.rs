@@ -5,8 +5,10 @@
 //! caller may do about them, and the JSON types of the REST API. Only the `exchange` feature uses sockets.
 
 pub mod add;
+pub mod budget;
 pub mod cluster_map;
 pub mod decimal;
+pub mod diagnostics;
 pub mod document;
 pub mod error;
 #[cfg(feature = "exchange")]

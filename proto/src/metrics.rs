@@ -3,6 +3,9 @@
 //!
 //! No label may hold a collection, id, token or shard: their number is unbounded, and ids can be personal data.
 
+#[cfg(feature = "prometheus")]
+pub mod recorder;
+
 /// The processes that export a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -1,25 +1,30 @@
 //! Every request's way in and out: limits, dispatch by path and method, request id, metrics.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::Forwarder;
+use borough_proto::exchange::admission::{Admission, Delayed};
+use borough_proto::exchange::trace::Span;
+use borough_proto::exchange::{Answer, Forwarder};
+use borough_proto::metrics::recorder;
+use borough_proto::wire::ReadReply;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::error;
 
 use crate::api::call::{Call, REQUEST_ID, check_sort, panicked};
 use crate::api::{
-    admin, batch_get, batch_write, document, indexes, list, operations, preconditions, query, tokens,
-    transact, write,
+    admin, batch_get, batch_write, diagnostics, document, indexes, list, operations, preconditions, query,
+    refresh, tokens, transact, write,
 };
 use crate::audit;
 use crate::auth::Caller;
@@ -34,9 +39,12 @@ use crate::http::headers::{explain_weak_tag, valid_request_id};
 use crate::http::path::{SLASH_HINT, Target};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
-use crate::metrics::{Metrics, Route};
+use crate::metrics::{Metrics, Route, refused};
+use crate::overload;
 use crate::rate::ClientLimit;
+use crate::request_log::{self, RequestLog};
 use crate::security::Security;
+use crate::shared_reads::SharedReads;
 
 /// An answer of this size is with the system at once, however slowly it is read.
 const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
@@ -53,6 +61,12 @@ pub struct App {
     pub limit: ArcSwapOption<ClientLimit>,
     pub bodies: Room,
     pub answers: Arc<Room>,
+    pub admission: Admission,
+    pub shared_reads: SharedReads<Answer<ReadReply>>,
+    pub refreshes: refresh::Asked,
+    /// The listener's permits, once it exists.
+    pub free_connections: OnceLock<Arc<Semaphore>>,
+    log: RequestLog,
     /// The router is stopping: `/readyz` says no.
     pub draining: AtomicBool,
     in_flight: AtomicUsize,
@@ -65,6 +79,12 @@ impl App {
         let bodies = Room::new(config.limits.body_bytes_max, 0);
         let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
         Self {
+            admission: Admission::new(
+                config.limits.queue_delay_max,
+                config.limits.queue_length_min,
+                Delayed::Most,
+            ),
+            log: RequestLog::new(config.log_slow_after),
             capacity: Capacity::of_process(config.limits.connections_max),
             config,
             forwarder,
@@ -75,6 +95,9 @@ impl App {
             limit,
             bodies,
             answers,
+            shared_reads: SharedReads::default(),
+            refreshes: refresh::Asked::default(),
+            free_connections: OnceLock::new(),
             draining: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
         }
@@ -93,12 +116,20 @@ impl App {
         let _place = Place::take(&self.in_flight);
         let mut extra = HeaderMap::new();
         let mut route = Route::Other;
-        let work = self.answer(&head, &mut body, arrived, overflow, &mut route, &mut extra);
-        let answer = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
-            error!(method = %head.method, ?route, "panic while handling a request");
+        let (answer, span) = {
+            let work =
+                std::pin::pin!(self.answer(&head, &mut body, arrived, overflow, &mut route, &mut extra));
+            let work = AssertUnwindSafe(work).catch_unwind();
+            match request_log::start_span(&head) {
+                Some((span, collection)) => (span.0.context.scope(collection, work).await, Some(span)),
+                None => (work.await, None),
+            }
+        };
+        let answer = answer.unwrap_or_else(|_| {
+            error!(method = %head.method, route = route.name(), "panic while handling a request");
             Err(panicked())
         });
-        let mut response = answer.unwrap_or_else(Refusal::into_response);
+        let mut response = self.finish(&head, route, arrived, span, answer);
         if head.method == Method::HEAD {
             response = without_body(response);
         }
@@ -109,7 +140,32 @@ impl App {
         if body::ends_connection(&body) || self.draining.load(Ordering::Relaxed) {
             response.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
         }
-        self.metrics.request(route, response.status(), arrived.elapsed());
+        response
+    }
+
+    /// Builds the response and records it in metrics, admission control, the log and the trace.
+    fn finish(
+        &self,
+        head: &Parts,
+        route: Route,
+        arrived: Instant,
+        span: Option<Span>,
+        answer: Result<Response, Refusal>,
+    ) -> Response {
+        let took = arrived.elapsed();
+        let problem = answer.as_ref().err().map(Refusal::problem);
+        let logged = self.log.wants(route, problem, took).then(|| problem.cloned());
+        let mut response = answer.unwrap_or_else(Refusal::into_response);
+        self.metrics.request(route, response.status(), took);
+        if route.is_data() && response.status() < StatusCode::TOO_MANY_REQUESTS {
+            self.admission.served(1, took, arrived + took);
+        }
+        if let Some(problem) = logged {
+            request_log::write(head, route, problem.as_ref(), took, span.as_ref(), &mut response);
+        }
+        if let Some(span) = span {
+            request_log::end_span(span, &response);
+        }
         response
     }
 
@@ -158,6 +214,7 @@ impl App {
             _ => {}
         }
         if overflow {
+            refused("connections");
             let detail = self.capacity.exceeded();
             return Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1)));
         }
@@ -169,10 +226,17 @@ impl App {
             *extra = limit.check(caller.token(), peer, &head.headers)?;
         }
         if self.in_flight() > self.config.limits.requests_max {
+            refused("requests");
             let refusal = Refusal::new(ProblemType::Overloaded, "too many requests in flight");
             return Err(refusal.retry_after(Duration::from_secs(1)));
         }
         let call = Call::new(self, head, arrived, caller)?;
+        if let Err(refusal) = overload::admit(&call, &target, *route) {
+            if body::ends_connection(body) {
+                Box::pin(body::discard(&head.headers, body, call.deadline)).await;
+            }
+            return Err(refusal);
+        }
         let change = audit::Change::begin(head, caller);
         let result = dispatch(&call, target, body).await;
         if let Some(change) = change {
@@ -204,8 +268,20 @@ impl App {
             self.metrics.map_epoch.set(self.forwarder.watch().map().epoch() as f64);
             self.metrics.nodes_connected.set(self.forwarder.pool().connected() as f64);
         }
+        let free =
+            self.free_connections.get().map_or(self.capacity.connections, |free| free.available_permits());
+        for (limit, ratio) in [
+            ("requests", self.in_flight() as f64 / self.config.limits.requests_max as f64),
+            ("connections", 1.0 - free as f64 / self.capacity.connections as f64),
+            ("bodies", self.bodies.used_ratio()),
+            ("answers", self.answers.used_ratio()),
+        ] {
+            metrics::gauge!("borough_router_limit_used_ratio", "limit" => limit).set(ratio);
+        }
+        self.admission.publish();
+        self.forwarder.pool().publish();
         let mut response = plain("");
-        *response.body_mut() = Body::from(self.metrics.render());
+        *response.body_mut() = Body::from(recorder::render(&self.forwarder.watch().map()));
         response
     }
 }
@@ -300,6 +376,14 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             get_only(call.head)?;
             Box::pin(admin::cluster(call)).await
         }
+        Target::HotKeys => {
+            get_only(call.head)?;
+            Box::pin(diagnostics::hot_keys(call)).await
+        }
+        Target::Diagnostics => {
+            get_only(call.head)?;
+            Box::pin(diagnostics::diagnostics(call)).await
+        }
         Target::AdminCollections => {
             get_only(call.head)?;
             Box::pin(admin::list(call)).await
@@ -393,6 +477,8 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         Target::Add { .. } => Route::Add,
         Target::Count { .. } => Route::Count,
         Target::Cluster
+        | Target::HotKeys
+        | Target::Diagnostics
         | Target::AdminCollections
         | Target::AdminCollection { .. }
         | Target::Indexes { .. }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use borough_proto::exchange::admission;
 use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
 use borough_proto::http_api::{Grant, valid_collection_name};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_MAX, DOCUMENT_BYTES_MAX, TOKENS_MAX};
@@ -53,6 +54,10 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<50>))]
     pub attempt_timeout: Duration,
+    /// Requests that take this long are logged; 0s turns that off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub log_slow_after: Duration,
     /// At shutdown: how long `/readyz` fails before new connections are refused, so that load balancers notice. `None` is
     /// written `auto`: 5 s, or 1 s on a loopback address, which no other machine's load balancer can reach.
     #[serde(with = "duration_or_auto")]
@@ -132,6 +137,13 @@ pub struct LimitsConfig {
     /// Requests in flight; more are refused with 503.
     #[garde(range(min = 1))]
     pub requests_max: usize,
+    /// Queueing delay above which a share of new requests is refused with 503; 0s turns admission control off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub queue_delay_max: Duration,
+    /// A queue of up to this many requests is never treated as overload.
+    #[garde(range(min = 8))]
+    pub queue_length_min: usize,
     /// Connections; requests on more are refused with 503, but for probes and `/metrics`.
     #[garde(range(min = 1))]
     pub connections_max: usize,
@@ -172,6 +184,7 @@ impl Default for Config {
             cpu_affinity: String::new(),
             request_timeout: Duration::from_secs(10),
             attempt_timeout: Duration::from_secs(2),
+            log_slow_after: Duration::from_secs(1),
             drain_delay: None,
             drain_timeout: Duration::from_secs(20),
             auth: AuthConfig::default(),
@@ -188,6 +201,8 @@ impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             requests_max: 16_384,
+            queue_delay_max: admission::QUEUE_DELAY_MAX,
+            queue_length_min: admission::QUEUE_LENGTH_MIN,
             connections_max: 16_384,
             connection_idle_max: Duration::from_secs(620),
             connection_stall_max: Duration::from_secs(300),

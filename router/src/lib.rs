@@ -21,11 +21,14 @@ mod http;
 mod listener;
 mod metrics;
 mod openapi;
+mod overload;
 mod patience;
 mod rate;
 mod reload;
+mod request_log;
 mod security;
 mod serve;
+mod shared_reads;
 #[cfg(test)]
 mod tests;
 

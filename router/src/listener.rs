@@ -69,6 +69,11 @@ impl BoundedListener {
         }
     }
 
+    /// One permit for each connection that may still be opened.
+    pub fn places(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.places)
+    }
+
     /// The next connection and the address of its other end.
     pub async fn accept(&mut self) -> (Connection, SocketAddr) {
         // The semaphores are never closed.

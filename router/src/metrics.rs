@@ -1,19 +1,17 @@
-//! What the router counts, and its Prometheus page.
+//! What the router counts.
 //!
 //! Handles are made once for each (route, status), so a request costs two atomic operations.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use borough_proto::metrics::recorder;
 use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 use crate::auth::Reason;
 
-/// Upper bounds of the latency histogram, in seconds.
-const BUCKETS: &[f64] =
-    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const REFUSALS: &str = "borough_router_refusals_total";
 const REQUESTS: &str = "borough_router_requests_total";
 const SECONDS: &str = "borough_router_request_duration_seconds";
 const DENIED: &str = "borough_router_auth_refusals_total";
@@ -27,7 +25,7 @@ macro_rules! routes {
         impl Route {
             const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            fn name(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
         }
@@ -56,28 +54,29 @@ pub struct Metrics {
     pub nodes_connected: Gauge,
 }
 
-/// The process's recorder: installed by the first router in it, shared by all.
-fn handle() -> Option<&'static PrometheusHandle> {
-    static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
-    let install = || {
-        let builder =
-            PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("seconds".to_owned()), BUCKETS);
-        let recorder = builder.ok()?.build_recorder();
-        let handle = recorder.handle();
-        metrics::set_global_recorder(recorder).ok()?;
-        Some(handle)
-    };
-    HANDLE.get_or_init(install).as_ref()
+impl Route {
+    /// Whether admission control measures and sheds its requests. A route that waits by design must not count.
+    pub fn is_data(self) -> bool {
+        !matches!(self, Self::Admin | Self::Other)
+    }
+}
+
+/// Counts a request that was refused for load.
+pub fn refused(reason: &'static str) {
+    counter!(REFUSALS, "reason" => reason).increment(1);
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        handle();
+        recorder::install();
         // Prometheus's `rate()` misses the first event of a series that does not start at 0.
         for route in Route::ALL {
             for status in ["200", "429", "500", "503", "504"] {
                 counter!(REQUESTS, "route" => route.name(), "status" => status).increment(0);
             }
+        }
+        for reason in ["share", "requests", "connections", "bodies", "answers", "rate", "node"] {
+            counter!(REFUSALS, "reason" => reason).increment(0);
         }
         let per_route = |route: &Route| PerRoute {
             seconds: histogram!(SECONDS, "route" => route.name()),
@@ -110,18 +109,6 @@ impl Metrics {
             counter.increment(1);
         }
     }
-
-    /// The Prometheus page.
-    pub fn render(&self) -> String {
-        handle().map(PrometheusHandle::render).unwrap_or_default()
-    }
-
-    /// Folds what histograms have gathered; to be called every few seconds, or they grow.
-    pub fn upkeep(&self) {
-        if let Some(handle) = handle() {
-            handle.run_upkeep();
-        }
-    }
 }
 
 #[cfg(test)]
@@ -133,8 +120,7 @@ mod tests {
         let metrics = Metrics::default();
         metrics.request(Route::Transact, StatusCode::OK, Duration::from_millis(3));
         metrics.request(Route::Transact, StatusCode::OK, Duration::from_millis(3));
-        metrics.upkeep();
-        let page = metrics.render();
+        let page = recorder::render(&borough_proto::ClusterMap::default());
         assert!(page.contains("requests_total{route=\"list\",status=\"500\"} 0"), "{page}");
         assert!(
             page.contains("borough_router_requests_total{route=\"transact\",status=\"200\"} 2"),

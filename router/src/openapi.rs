@@ -78,7 +78,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         collections::batch_get, collections::batch_write, collections::transact,
         collections::count_documents, collections::run_transaction, documents::add_to_document, documents::add_to_item,
         indexes::list_indexes, indexes::get_index, indexes::put_index, indexes::delete_index,
-        admin::cluster_status, admin::list_collections,
+        admin::cluster_status, admin::hot_keys, admin::diagnostics, admin::list_collections,
         admin::get_collection, admin::put_collection, admin::delete_collection,
         admin::rebalance, admin::list_operations, admin::get_operation,
         admin::pause_operation, admin::resume_operation, admin::cancel_operation,

@@ -81,6 +81,7 @@ impl ClientLimit {
             }
             Err(not_until) => {
                 let pause = not_until.wait_time_from(self.clock.now());
+                crate::metrics::refused("rate");
                 let detail = format!("rate limit of {} requests per second exceeded", self.config.per_second);
                 let mut refusal = Refusal::new(ProblemType::TooManyRequests, detail).retry_after(pause);
                 refusal.headers_mut().extend(self.headers(0, pause));

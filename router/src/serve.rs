@@ -15,9 +15,10 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::mux::Limits;
-use borough_proto::exchange::pool::PoolSettings;
+use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::listen::Listener;
+use borough_proto::metrics::recorder;
 use borough_proto::tls::Credentials;
 use http::header::HOST;
 use http::uri::Authority;
@@ -40,7 +41,7 @@ use crate::rate::ClientLimit;
 use crate::reload::{self, SettingsSource};
 use crate::security::Security;
 
-/// How often metrics are folded and idle clients forgotten.
+/// How often idle clients are forgotten.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Why a router stopped, or did not start.
@@ -101,6 +102,7 @@ pub async fn run_with_handle(
     shutdown: CancellationToken,
     on_bound: impl FnOnce(SocketAddr, Handle),
 ) -> Result<(), RunError> {
+    recorder::install();
     let security = Security::load(&config).map_err(RunError::Security)?;
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
@@ -108,6 +110,7 @@ pub async fn run_with_handle(
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let forwarder = Forwarder::start(config.nodes.clone(), settings(&config, &security), &tasks, &stop);
     let app = Arc::new(App::new(config, forwarder, security));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(recorder::upkeep()));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
     info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
@@ -128,12 +131,16 @@ fn settings(config: &Config, security: &Security) -> ForwardSettings {
         queued_bytes_max: config.limits.queued_bytes_per_node_max,
         ..Limits::default()
     };
-    ForwardSettings { pool: PoolSettings { channel: security.channel, mux }, attempt: config.attempt_timeout }
+    ForwardSettings {
+        pool: PoolSettings { channel: security.channel, mux, caller: Caller::Router },
+        attempt: config.attempt_timeout,
+    }
 }
 
 async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Result<(), RunError> {
     let limits = &app.config.limits;
     let listener = BoundedListener::new(tcp, app.capacity, limits.connection_stall_max);
+    let _ = app.free_connections.set(listener.places());
     let accepting = CancellationToken::new();
     let idle_max = limits.connection_idle_max;
     let entry = Entry { app: Arc::clone(app), routes: service(app) };
@@ -223,7 +230,7 @@ async fn completed<F: Future<Output = Response>>(
     if let Some(cors) = cors {
         cors.write(response.headers_mut());
     }
-    response.headers_mut().insert(REQUEST_ID, id);
+    response.headers_mut().entry(REQUEST_ID).or_insert(id);
     put_common(response.headers_mut());
     response
 }
@@ -260,7 +267,6 @@ async fn upkeep(app: Arc<App>, stop: CancellationToken) {
     let _stop_on_panic = stop.clone().drop_guard();
     let mut ticks = tokio::time::interval(UPKEEP_EVERY);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        app.metrics.upkeep();
         app.security.refused.forget_old();
         if let Some(limit) = &*app.limit.load()
             && limit.forget_idle()

@@ -291,7 +291,9 @@ impl wire::data_server::Data for Node {
                     };
                     let Some(result) = result else { return };
                     let reply = wire::DataReply { call, result: Some(result), node: 1, epoch, index };
-                    let _ = sender.send(Ok(wire::DataReplies { replies: vec![reply] })).await;
+                    let _ = sender
+                        .send(Ok(wire::DataReplies { replies: vec![reply], ..Default::default() }))
+                        .await;
                 }
             }
         });

@@ -239,3 +239,16 @@ async fn a_silent_router_leaves_time_for_another() {
     assert!(!unanswered.is_empty(), "nobody asked the silent router");
     assert!(unanswered.is_subset(&answered), "resent under the same key: {unanswered:?}, {answered:?}");
 }
+
+#[tokio::test]
+async fn retries_of_an_overloaded_router_stay_within_the_budget() {
+    let refusal = |_| problem_with(ProblemType::Overloaded, Outcome::NotApplied, &[("retry-after", "0")]);
+    let router = Scripted::start((0..2000).map(refusal)).await;
+    let client = Client::builder().router(router.url()).deadline(Duration::from_secs(2)).build().unwrap();
+    let (users, started) = (client.collection::<User>("users"), Instant::now());
+    let results = futures::future::join_all((0..100).map(|_| users.get("1").into_future())).await;
+    assert!(results.iter().all(Result::is_err));
+    // The calls, the reserve, a tenth of the calls, and ten per second.
+    let allowed = 100 + 100 + 10 + 10 * (started.elapsed().as_secs() + 1);
+    assert!(router.seen().len() as u64 <= allowed, "{} requests", router.seen().len());
+}

@@ -1,4 +1,4 @@
-//! Periodic maintenance: expiry, log compaction, disk space, storage checks and gauges.
+//! Periodic maintenance: expiry, log compaction, disk space and storage checks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use crate::state::SweepLimits;
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
 
-/// Expires documents in the shards this node leads, checks the disk and the Raft groups, and updates gauges.
+/// Expires documents in the shards this node leads, and checks the disk and the Raft groups.
 ///
 /// # Errors
 /// Why the node must end: a group that stopped by itself cannot be trusted to go on.
@@ -37,7 +37,9 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             sweep(led, &node.map.get(), SweepLimits::new(node.config.limits.idempotency_bytes_max)).await;
         }
         node.groups.learn_latency();
-        gauges(&node);
+        node.disk_trend
+            .lock()
+            .note(tokio::time::Instant::now(), node.disk_free_bytes.load(Ordering::Relaxed));
     }
 }
 
@@ -117,22 +119,4 @@ pub(super) fn check_disk(node: &Node) {
             tracing::info!(free, "disk has free space again: accepting writes");
         }
     }
-}
-
-fn gauges(node: &Node) {
-    metrics::gauge!("borough_cache_bytes").set(node.cache.bytes() as f64);
-    metrics::gauge!("borough_cache_entries").set(node.cache.entries() as f64);
-    metrics::counter!("borough_cache_hits_total").absolute(node.cache.hits());
-    metrics::counter!("borough_cache_misses_total").absolute(node.cache.misses());
-    metrics::gauge!("borough_log_disk_bytes").set(node.wal.disk_bytes() as f64);
-    metrics::gauge!("borough_disk_free_bytes").set(node.disk_free_bytes.load(Ordering::Relaxed) as f64);
-    let disk_full = node.disk_full.load(Ordering::Relaxed);
-    metrics::gauge!("borough_disk_full").set(f64::from(u8::from(disk_full)));
-    metrics::gauge!("borough_proposed_bytes").set(node.proposed_bytes.load(Ordering::Relaxed) as f64);
-    let groups = node.groups.all();
-    metrics::gauge!("borough_replicas").set(groups.len() as f64);
-    metrics::gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());
-    let leads_meta = node.meta().is_some_and(|meta| meta.is_leader());
-    metrics::gauge!("borough_meta_leader").set(f64::from(u8::from(leads_meta)));
-    metrics::gauge!("borough_leaders").set(groups.iter().filter(|group| group.is_leader()).count() as f64);
 }

@@ -83,6 +83,10 @@ fn note_unreachable(
     let silent = peers.filter(|peer| !survey.found.contains_key(peer));
     *silent_since =
         silent.map(|peer| (peer, silent_since.get(&peer).copied().unwrap_or_else(Instant::now))).collect();
+    for peer in map.nodes().iter().filter(|peer| peer.id != node.node_id().get()) {
+        let silence = silent_since.get(&NodeId(peer.id)).map_or(Duration::ZERO, Instant::elapsed);
+        metrics::gauge!("borough_peer_silence_seconds", "peer" => peer.id.to_string()).set(silence);
+    }
     let overdue = silent_since.iter().filter(|(_, since)| since.elapsed() >= node.config.raft.suspect_after);
     let now: BTreeMap<NodeId, String> =
         overdue.filter_map(|(&peer, _)| Some((peer, map.node(peer)?.addr.clone()))).collect();

@@ -60,6 +60,12 @@ pub fn mark_outdated(dir: &DataDir, lineage: &Lineage) -> Result<(), DataDirErro
     write(dir, &Stored { runs: lineage.to_string(), lost_writes: true })
 }
 
+/// Whether [`mark_outdated`] was called for the directory at `path`.
+pub fn is_marked_outdated(path: &std::path::Path) -> bool {
+    let bytes = std::fs::read(path.join(FILE)).unwrap_or_default();
+    serde_json::from_slice::<Stored>(&bytes).is_ok_and(|stored| stored.lost_writes)
+}
+
 fn write(dir: &DataDir, stored: &Stored) -> Result<(), DataDirError> {
     dir.write(FILE, &serde_json::to_vec(stored).map_err(|error| dir.error(error.to_string()))?)
 }

@@ -28,6 +28,7 @@ use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
 use crate::store::{BufferedEngine, Engine, open_engine};
+use crate::traffic::Traffic;
 use crate::wal::{Options, Wal};
 
 const LOG_DIR: &str = "log";
@@ -70,10 +71,9 @@ pub(crate) async fn build(
         Some(engine) => engine,
         None => recover_engine(&dir, &config, &wal).await?,
     };
-    let engine: Arc<dyn Engine> =
-        Arc::new(BufferedEngine::new(engine, config.limits.engine_buffer_bytes_max));
+    let engine = Arc::new(BufferedEngine::new(engine, config.limits.engine_buffer_bytes_max));
     if let Some(opened) = environment.on_engine {
-        opened(Arc::clone(&engine));
+        opened(Arc::clone(&engine) as _);
     }
     let node = assemble(config, channel, tls, Opened { dir, identity, lineage, registry, wal, engine })?;
     node.map.offer(Arc::clone(&stored));
@@ -92,7 +92,7 @@ struct Opened {
     lineage: Lineage,
     registry: Registry,
     wal: Wal,
-    engine: Arc<dyn Engine>,
+    engine: Arc<BufferedEngine>,
 }
 
 fn assemble(
@@ -107,7 +107,8 @@ fn assemble(
     let identity = Arc::new(identity.map_or_else(OnceLock::new, OnceLock::from));
     let addresses = Arc::new(Addresses::new(map.clone(), Arc::clone(&identity), lineage.clone()));
     let peers = Peers::new(Arc::clone(&addresses) as _, channel, tasks.clone(), stop.clone());
-    let groups = Groups::new(&config, wal.clone(), engine, Arc::clone(&peers)).map_err(RunError::Config)?;
+    let groups = Groups::new(&config, wal.clone(), Arc::clone(&engine) as _, Arc::clone(&peers))
+        .map_err(RunError::Config)?;
     Ok(Arc::new(Node {
         cache: Arc::new(Cache::new(config.cache_bytes)),
         catalog: CatalogMachine::new(map.clone()),
@@ -115,6 +116,8 @@ fn assemble(
             Observed::new(config.raft.suspect_after, config.raft.down_after)
                 .with_disk_free_bytes_min(config.limits.disk_free_bytes_min),
         ),
+        traffic: Arc::new(Traffic::new(&config.limits)),
+        engine,
         requests: Semaphore::new(config.limits.requests_max),
         config,
         tls,
@@ -139,6 +142,7 @@ fn assemble(
         behind: Mutex::default(),
         disk_full: AtomicBool::new(false),
         disk_free_bytes: AtomicU64::new(0),
+        disk_trend: Mutex::default(),
         proposed_bytes: AtomicU64::new(0),
         meta_term: AtomicU64::new(0),
         newer_map: tokio::sync::watch::Sender::new(None),

@@ -11,8 +11,8 @@ use borough_proto::wire::access_server::AccessServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
+use borough_proto::wire::traffic_server::TrafficServer;
 use futures::Stream;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::transport::server::Connected;
@@ -28,22 +28,25 @@ use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
 use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
+use crate::rpc::traffic::TrafficService;
 
 pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
 /// The recorder of the process; a second node in it shares the first one's.
-fn metrics() -> PrometheusHandle {
-    let metrics = PrometheusBuilder::new().build_recorder();
-    let handle = metrics.handle();
-    let _ = ::metrics::set_global_recorder(metrics);
+pub(super) fn install_metrics() {
+    borough_proto::metrics::recorder::install();
     // A counter that first appears with its first event hides that event from `rate()`.
-    for name in ["borough_swept_documents_total", "borough_idempotency_evicted_total"] {
+    for name in [
+        "borough_elections_total",
+        "borough_cache_warmed_total",
+        "borough_swept_documents_total",
+        "borough_idempotency_evicted_total",
+    ] {
         ::metrics::counter!(name).increment(0);
     }
     for way in ["log", "snapshot"] {
         ::metrics::counter!(crate::raft::snapshot::MOVED_BYTES, "way" => way).increment(0);
     }
-    handle
 }
 
 struct AdminListener(Listener);
@@ -82,8 +85,9 @@ pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
         Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
     node.dir.keep_runtime(&runtime)?;
     tracing::info!(%addr, admin = %admin_addr, "listening");
-    let admin = axum::serve(AdminListener(admin_listener), admin::routes(Arc::clone(node), metrics()))
+    let admin = axum::serve(AdminListener(admin_listener), admin::routes(Arc::clone(node)))
         .with_graceful_shutdown(node.stop.clone().cancelled_owned());
+    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_proto::metrics::recorder::upkeep()));
     node.tasks.spawn(async move {
         if let Err(error) = admin.await {
             tracing::error!(%error, "the admin server failed");
@@ -116,6 +120,8 @@ where
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let map = node.map.clone();
+    let traffic = TrafficServer::new(TrafficService::new(Arc::clone(node)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -129,6 +135,7 @@ where
         .add_service(data)
         .add_service(raft)
         .add_service(cluster)
+        .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());
     async { served.await.map_err(|error| RunError::Failed(format!("serve: {error}"))) }
 }

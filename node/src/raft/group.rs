@@ -1,7 +1,7 @@
 //! One Raft group's replica on this node: proposing, reading, membership, and messages from peers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId};
@@ -38,6 +38,8 @@ pub struct Group {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub state: Arc<ReplicaState>,
+    /// Called with the target node of each leadership transfer.
+    pub before_transfer: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     raft: GroupRaft,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
@@ -98,6 +100,7 @@ impl Group {
             group: state.group,
             replica: state.id,
             state,
+            before_transfer: OnceLock::new(),
             raft,
             peers,
             confirmer,
@@ -221,6 +224,7 @@ impl Group {
             return;
         }
         tracing::info!(group = %self.group, "no heartbeat from a leader; starting an election");
+        metrics::counter!("borough_elections_total").increment(1);
         if let Err(error) = self.raft.trigger().elect(true).await {
             tracing::debug!(group = %self.group, %error, "failed to start an election");
         }

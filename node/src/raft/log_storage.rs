@@ -13,6 +13,7 @@ use openraft::{EntryPayload, LogState, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::state_machine::ReplicaState;
+use super::timeline::Stage;
 use super::types::{Entry, LogId, TypeConfig, Vote, encode_payload, entry, log_id, parts};
 use crate::wal::{Done, GroupLog, Record, VoteRecord, WalError};
 
@@ -148,8 +149,14 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 Record { index, term, payload: encode_payload(&entry.payload) }
             })
             .collect();
-        self.log
-            .append(records, Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))));
+        let timed = self.state.timeline.begin(Stage::Flush, records.iter().map(|record| record.index));
+        self.log.append(
+            records,
+            Box::new(move |result| {
+                drop(timed);
+                callback.io_completed(result.map_err(io::Error::other));
+            }),
+        );
         Ok(())
     }
 

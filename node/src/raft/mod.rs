@@ -21,6 +21,7 @@ pub mod snapshot;
 pub mod state_machine;
 #[cfg(test)]
 pub mod tests;
+pub mod timeline;
 pub mod types;
 
 pub use content_hash::ContentHashError;

@@ -15,6 +15,7 @@ use borough_proto::exchange::mux::{CallError, Limits, Mux, Protocol, Requests};
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::raft_client::RaftClient;
+use borough_proto::wire::traffic_client::TrafficClient;
 use borough_proto::{NodeId, wire};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -144,6 +145,15 @@ impl Peers {
     pub fn client(&self, node: NodeId) -> Result<ClusterClient<FencedChannel>, PeerError> {
         let channel = self.shared_channel(&self.address(node)?)?;
         Ok(cluster_client(self.book.headers(node).on(channel)))
+    }
+
+    /// [`Self::client`] for the `Traffic` service.
+    ///
+    /// # Errors
+    /// [`PeerError`] when the node has no usable address.
+    pub fn traffic_client(&self, node: NodeId) -> Result<TrafficClient<FencedChannel>, PeerError> {
+        let channel = self.shared_channel(&self.address(node)?)?;
+        Ok(TrafficClient::new(self.book.headers(node).on(channel)))
     }
 
     /// A client for whichever process listens at `addr`.

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::drains::Drains;
+use super::timeline::{Stage, Timeline};
 use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
     log_id_to_wire, proposal_message,
@@ -126,6 +127,7 @@ pub struct ReplicaState {
     pub staged_bytes: AtomicU64,
     /// As leader: no quorum answers, so it sends nothing that would keep the others from electing.
     pub deaf: watch::Sender<bool>,
+    pub timeline: Timeline,
 }
 
 /// A replica's space and which generation it is.
@@ -186,6 +188,7 @@ impl ReplicaState {
             next_generation: AtomicU64::new(generation + 1),
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
+            timeline: Timeline::default(),
         }))
     }
 
@@ -335,8 +338,10 @@ impl ReplicaState {
         let encoded = membership_after.as_mut().unwrap_or(&mut *position).encoded_at(&last);
         let record = (Bytes::from_static(APPLIED_KEY), encoded);
         self.applying.store(last.index, Ordering::Release);
+        let timed = self.timeline.begin(Stage::Apply, commands.iter().map(|(index, _)| *index));
         let replies =
             self.machine.apply(&self.space.load().space, &commands, record).map_err(io::Error::other)?;
+        drop(timed);
         position.applied = Some(last);
         if let Some(next) = membership_after {
             let voters = next.voters();

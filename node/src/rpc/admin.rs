@@ -8,9 +8,8 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use metrics_exporter_prometheus::PrometheusHandle;
 
-use super::replicas;
+use super::{gauges, replicas};
 use crate::health;
 use crate::node::Node;
 
@@ -21,17 +20,16 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct Admin {
     node: Arc<Node>,
-    metrics: PrometheusHandle,
     started: Instant,
 }
 
 /// `/livez` never depends on others; `/readyz` is true once the node can serve and has caught up.
-pub fn routes(node: Arc<Node>, metrics: PrometheusHandle) -> Router {
+pub fn routes(node: Arc<Node>) -> Router {
     Router::new()
         .route("/livez", get(|| async { "live\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(render))
-        .with_state(Admin { node: Arc::clone(&node), metrics, started: Instant::now() })
+        .with_state(Admin { node: Arc::clone(&node), started: Instant::now() })
         .merge(replicas::routes(node))
 }
 
@@ -59,7 +57,8 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
     (status, format!("{reason}\n{warnings}"))
 }
 
-async fn render(State(admin): State<Admin>) -> String {
-    admin.metrics.run_upkeep();
-    admin.metrics.render()
+async fn render(State(admin): State<Admin>) -> Result<String, StatusCode> {
+    crate::blocking::spawn(move || gauges::page(&admin.node))
+        .await
+        .map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }

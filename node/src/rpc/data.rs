@@ -34,10 +34,12 @@ mod relay;
 #[cfg(test)]
 mod tests;
 mod together;
+mod track;
 mod write;
 
 use relay::Relay;
 use together::{Left, Together};
+use track::Tracked;
 use write::{serve_steps, serve_write};
 
 /// Answers waiting to be packed, for one stream.
@@ -79,15 +81,15 @@ impl wire::data_server::Data for DataService {
         let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
         let tasks = node.tasks.clone();
         tasks.spawn(receive(node, Arc::clone(&self.relay), request.into_inner(), sender));
-        Ok(Response::new(Box::pin(packed(receiver))))
+        let traffic = Arc::clone(&self.node.traffic);
+        let message = move |replies| Ok(wire::DataReplies { replies, shed_percent: traffic.shed_percent() });
+        Ok(Response::new(Box::pin(packed(receiver).map(message))))
     }
 }
 
 /// Packs the answers that are ready, at most so many and so many bytes to a message: one that is larger than a
 /// message may be would end the stream for all.
-fn packed(
-    receiver: mpsc::Receiver<wire::DataReply>,
-) -> impl Stream<Item = Result<wire::DataReplies, Status>> {
+fn packed(receiver: mpsc::Receiver<wire::DataReply>) -> impl Stream<Item = Vec<wire::DataReply>> {
     futures::stream::unfold(
         (receiver, None),
         |(mut receiver, held): (mpsc::Receiver<wire::DataReply>, _)| async move {
@@ -105,11 +107,11 @@ fn packed(
                 let Ok(next) = receiver.try_recv() else { break };
                 bytes += next.encoded_len();
                 if bytes > REPLIES_PACKED_BYTES_MAX {
-                    return Some((Ok(wire::DataReplies { replies }), (receiver, Some(next))));
+                    return Some((replies, (receiver, Some(next))));
                 }
                 replies.push(next);
             }
-            Some((Ok(wire::DataReplies { replies }), (receiver, None)))
+            Some((replies, (receiver, None)))
         },
     )
 }
@@ -132,9 +134,10 @@ async fn receive(
         let Ok(place) = Arc::clone(&messages).acquire_owned().await else { return };
         let (batch_node, replies, carried) = (Arc::clone(&node), replies.clone(), Arc::clone(&carried));
         let relay = Arc::clone(&relay);
+        let tracked = Tracked::new(&node, &message.requests);
         // One task for a message, not for a request: what came together is answered together.
         node.tasks.spawn(async move {
-            answer_all(&batch_node, &relay, message.requests, &replies, &carried).await;
+            answer_all(&batch_node, &relay, message.requests, &replies, &carried, tracked).await;
             drop(place);
         });
     }
@@ -150,6 +153,7 @@ async fn answer_all(
     requests: Vec<wire::DataRequest>,
     replies: &mpsc::Sender<wire::DataReply>,
     carried: &reorder::Stream,
+    mut tracked: Tracked,
 ) {
     let mut together = Together::new(node);
     let mut alone = FuturesUnordered::new();
@@ -182,6 +186,7 @@ async fn answer_all(
         if ready.is_empty() {
             return;
         }
+        tracked.answered(ready.iter().map(|(reply, _)| reply));
         let full = ready.len() >= READY_MAX;
         // When the caller went away: what is left still runs, its writes were accepted.
         if let Ok(room) = replies.reserve_many(ready.len()).await {

@@ -6,5 +6,7 @@ pub mod authorize;
 pub mod cluster;
 pub mod data;
 pub mod fence;
+mod gauges;
 pub mod raft;
 mod replicas;
+pub mod traffic;

@@ -443,7 +443,10 @@ impl Shared {
         if defect::has(Defect::AnswerBeforeSync) {
             return Ok(());
         }
-        (self.options.sync)(&segment.file).map_err(WalError::io("flush log segment", &segment.path))
+        let started = std::time::Instant::now();
+        let synced = (self.options.sync)(&segment.file);
+        metrics::histogram!("borough_log_flush_duration_seconds").record(started.elapsed());
+        synced.map_err(WalError::io("flush log segment", &segment.path))
     }
 
     fn count(&self, counter: impl FnOnce(&super::log::Counters) -> &AtomicU64, more: u64) {

@@ -21,6 +21,7 @@ use crate::wire::{self, data_reply, data_request};
 use crate::{format, idempotency};
 
 mod many;
+mod overload;
 #[cfg(test)]
 mod tests;
 
@@ -116,6 +117,8 @@ pub struct Forwarder {
     pub(super) pool: Pool,
     sessions: Sessions,
     pub(super) attempt: Duration,
+    pub(super) retries: overload::Extra,
+    hedges: overload::Extra,
 }
 
 impl Forwarder {
@@ -128,9 +131,11 @@ impl Forwarder {
     ) -> Arc<Self> {
         let this = Arc::new(Self {
             watch: MapWatch::new(seeds, settings.pool.channel),
-            pool: Pool::new(settings.pool, tracker.clone(), stop.clone()),
+            pool: Pool::new(settings.pool, tracker.clone(), stop.clone()).for_attempts_of(settings.attempt),
             sessions: Sessions::default(),
             attempt: settings.attempt,
+            retries: overload::Extra::retries(settings.pool.caller),
+            hedges: overload::Extra::hedges(settings.pool.caller),
         });
         let (watching, stop) = (Arc::clone(&this), stop.clone());
         tracker.spawn(async move {

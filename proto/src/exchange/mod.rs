@@ -4,6 +4,7 @@
 //! [`watch`] keeps the cluster map current, [`forward`] sends a request to the right node until it has
 //! an answer or the caller's deadline passes. It knows no HTTP and no JSON.
 
+pub mod admission;
 pub mod backoff;
 pub mod channel;
 mod data;
@@ -15,6 +16,7 @@ pub mod reader;
 mod route;
 mod sequence;
 pub mod topology;
+pub mod trace;
 mod tries;
 pub mod turn;
 pub mod watch;

@@ -138,6 +138,8 @@ struct State<P: Protocol> {
     driver: Option<Waker>,
     /// Calls that were sent, not answered and not given up.
     out: usize,
+    /// Calls made since the last reply, or still waiting then. Unlike `out`, it includes abandoned calls.
+    unanswered: usize,
     /// Since when nothing was heard although something is due: of calls that are out, or were and were given up since.
     silent_since: Option<Instant>,
     phase: Phase,
@@ -176,6 +178,7 @@ impl<P: Protocol> Mux<P> {
             sender: None,
             driver: None,
             out: 0,
+            unanswered: 0,
             silent_since: None,
             phase: Phase::Open,
         };
@@ -224,6 +227,22 @@ impl<P: Protocol> Mux<P> {
     /// Calls waiting for an answer.
     pub fn in_flight(&self) -> usize {
         self.shared.state.lock().calls.len()
+    }
+
+    /// Like [`Self::in_flight`], but calls abandoned during a silence still count, so a silent peer never looks idle.
+    pub fn backlog(&self) -> usize {
+        let state = self.shared.state.lock();
+        state.calls.len().max(state.unanswered)
+    }
+
+    /// How long a reply has been due without any arriving.
+    pub fn silence(&self) -> Duration {
+        self.shared.state.lock().silent_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Fails the calls in flight and keeps the stream.
+    pub fn abandon_calls(&self) {
+        self.shared.fail(Phase::Open, |_sent| true);
     }
 
     /// Refuses new calls, lets those in flight be answered, then ends the stream.
@@ -276,7 +295,7 @@ impl<P: Protocol> Shared<P> {
         let queue = {
             let mut guard = self.state.lock();
             let state = &mut *guard;
-            if state.phase != Phase::Ended {
+            if state.phase != Phase::Ended && phase != Phase::Open {
                 state.phase = phase;
             }
             wakers.extend([state.sender.take(), state.driver.take()]);
@@ -381,11 +400,13 @@ impl<P: Protocol> State<P> {
         P::set_call(&mut request, call);
         self.queue.push_back(Queued { call, bytes, request });
         self.queued_bytes += bytes;
+        self.unanswered += 1;
         call
     }
 
     /// The other side gave a sign: silence begins anew, if anything is awaited.
     fn heard(&mut self) {
+        self.unanswered = self.out;
         self.silent_since = (self.out > 0).then(Instant::now);
     }
 

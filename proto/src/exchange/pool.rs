@@ -2,6 +2,7 @@
 //!
 //! A breaker for each node keeps a dead one from costing time: after a failed connect its calls are refused at once
 //! while a probe in the background, after a pause that grows, finds out whether it is back.
+//! For routers and clients it also opens when a connected node falls silent; see `health`.
 
 use std::collections::HashMap;
 use std::future::{Future as _, poll_fn};
@@ -12,22 +13,28 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::transport::Channel;
 use tonic::{Response, Status};
 use tracing::{debug, info, warn};
 
 use super::DataProtocol;
 use super::backoff::Backoff;
 use super::channel::{ChannelSettings, data_client};
-use super::fence::Headers;
+use super::fence::{FencedChannel, Headers};
 use super::mux::{Answers, CallError, Ended, Limits, Mux};
+use super::trace::Span;
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
-use crate::wire;
+use crate::wire::{self, traffic_client::TrafficClient};
+
+mod health;
+
+pub(crate) use health::{Health, fault_of};
 
 /// How a node that cannot be reached is probed.
 const PROBES: Backoff = Backoff { first: Duration::from_millis(50), max: Duration::from_secs(1) };
@@ -35,17 +42,33 @@ const PROBES: Backoff = Backoff { first: Duration::from_millis(50), max: Duratio
 const LIVED_MIN: Duration = Duration::from_millis(500);
 /// Minimum time between warnings that requests to a node are relayed.
 const RELAY_WARNING_EVERY: Duration = Duration::from_secs(30);
+/// The shortest silence after which a node is probed.
+const SILENCE_MIN: Duration = Duration::from_millis(500);
+
+/// Who makes the calls. Routers and clients get a retry budget, hedged reads and the breaker for silent nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Caller {
+    /// No overload control: the call finishes work that was already admitted.
+    #[default]
+    Node,
+    Client,
+    /// Also exports `borough_router_*` metrics.
+    Router,
+}
 
 /// Settings of the pool's connections.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PoolSettings {
     pub channel: ChannelSettings,
     pub mux: Limits,
+    pub caller: Caller,
 }
 
 /// Streams to the nodes of the map.
 pub struct Pool {
     settings: PoolSettings,
+    silence: Duration,
     peers: ArcSwap<HashMap<NodeId, Arc<Peer>>>,
     tracker: TaskTracker,
     stop: CancellationToken,
@@ -55,6 +78,7 @@ pub struct Pool {
 pub struct Calls {
     streams: Vec<Answers<DataProtocol>>,
     refused: Vec<(usize, CallError)>,
+    spans: Vec<(usize, Span)>,
 }
 
 impl Calls {
@@ -86,7 +110,10 @@ impl Calls {
         let mut next = 0;
         while let Some(stream) = self.streams.get_mut(next) {
             match stream.poll_next(cx) {
-                Poll::Ready(Some(ended)) => return Poll::Ready(Some(ended)),
+                Poll::Ready(Some(ended)) => {
+                    self.spans.retain(|(name, _)| *name != ended.0);
+                    return Poll::Ready(Some(ended));
+                }
                 Poll::Ready(None) => drop(self.streams.swap_remove(next)),
                 Poll::Pending => next += 1,
             }
@@ -99,6 +126,8 @@ impl Calls {
 struct Peer {
     addr: String,
     settings: PoolSettings,
+    silence: Duration,
+    health: Health,
     /// Names the node, so that another process at its address refuses the stream.
     headers: ArcSwap<Headers>,
     /// Set while calls may use it.
@@ -119,12 +148,45 @@ struct PeerState {
     /// The node has left the map, or its address.
     retired: bool,
     relay_warned_at: Option<Instant>,
+    /// For unary calls, which must not queue behind the stream's data.
+    unary: Option<Channel>,
 }
 
 impl Pool {
     /// An empty pool. Its connections are tasks of `tracker` and end with `stop`.
     pub fn new(settings: PoolSettings, tracker: TaskTracker, stop: CancellationToken) -> Self {
-        Self { settings, peers: ArcSwap::default(), tracker, stop }
+        Self { settings, silence: SILENCE_MIN, peers: ArcSwap::default(), tracker, stop }
+    }
+
+    /// Makes the breaker for silent nodes open after half of `attempt`, the timeout of a call.
+    pub(super) fn for_attempts_of(self, attempt: Duration) -> Self {
+        Self { silence: SILENCE_MIN.max(attempt / 4), ..self }
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        self.settings.caller
+    }
+
+    pub(super) fn health<T>(&self, node: NodeId, read: impl FnOnce(&Health) -> T) -> Option<T> {
+        self.peers.load().get(&node).map(|peer| read(&peer.health))
+    }
+
+    /// Sets the gauges of the breakers. An open one is probed, so that it closes on an idle router too.
+    pub fn publish(&self) {
+        for (id, peer) in self.peers.load().iter() {
+            let open = (peer.health.is_silent() || peer.state.lock().failures > 0) && peer.mux().is_err();
+            metrics::gauge!("borough_router_node_breaker_open", "node" => id.get().to_string())
+                .set(u8::from(open));
+        }
+    }
+
+    /// A client of the `Traffic` service of `node`.
+    pub fn traffic_client(&self, node: NodeId) -> Option<TrafficClient<FencedChannel>> {
+        let peers = self.peers.load();
+        let peer = peers.get(&node)?;
+        let mut state = peer.state.lock();
+        state.unary = state.unary.take().or_else(|| peer.settings.channel.lazy(&peer.addr).ok());
+        Some(TrafficClient::new(Headers::clone(&peer.headers.load()).on(state.unary.clone()?)))
     }
 
     /// Takes up the nodes of `map` and lets go of others; their calls in flight are still answered.
@@ -134,7 +196,7 @@ impl Pool {
         let peers = members.map(|node| {
             let id = NodeId(node.id);
             let kept = old.get(&id).filter(|peer| peer.addr == node.addr).cloned();
-            (id, kept.unwrap_or_else(|| self.peer(&node.addr)))
+            (id, kept.unwrap_or_else(|| self.peer(id, &node.addr)))
         });
         let peers: HashMap<NodeId, Arc<Peer>> = peers.collect();
         peers.iter().for_each(|(&id, peer)| peer.headers.store(Arc::new(Headers::to_node(map, id))));
@@ -147,10 +209,12 @@ impl Pool {
         }
     }
 
-    fn peer(&self, addr: &str) -> Arc<Peer> {
+    fn peer(&self, id: NodeId, addr: &str) -> Arc<Peer> {
         Arc::new(Peer {
             addr: addr.to_owned(),
             settings: self.settings,
+            silence: self.silence,
+            health: Health::new(id, self.settings.caller),
             headers: ArcSwap::default(),
             current: ArcSwapOption::empty(),
             state: Mutex::default(),
@@ -166,7 +230,7 @@ impl Pool {
     pub async fn call(
         &self,
         node: NodeId,
-        request: wire::DataRequest,
+        mut request: wire::DataRequest,
         deadline: Instant,
     ) -> Result<wire::DataReply, CallError> {
         let mux = {
@@ -174,20 +238,30 @@ impl Pool {
             let Some(peer) = peers.get(&node) else { return Err(CallError::NotSent) };
             peer.mux()?
         };
-        mux.call(request, deadline).await
+        let (span, started) = (Span::of_call(node.get(), &mut request), Instant::now());
+        let result = mux.call(request, deadline).await;
+        if result.is_ok() {
+            self.health(node, |health| health.seconds.record(started.elapsed()));
+        }
+        if let Some(mut span) = span {
+            span.0.error = fault_of(&result).map(str::to_owned);
+        }
+        result
     }
 
     /// Sends requests to several nodes at once, each with a name for its answer.
     pub fn call_many(&self, requests: Vec<(NodeId, usize, wire::DataRequest)>) -> Calls {
         let peers = self.peers.load();
         let mut by_node: Vec<(NodeId, Vec<(usize, wire::DataRequest)>)> = Vec::new();
-        for (node, name, request) in requests {
+        let mut spans = Vec::new();
+        for (node, name, mut request) in requests {
+            spans.extend(Span::of_call(node.get(), &mut request).map(|span| (name, span)));
             match by_node.iter_mut().find(|(known, _)| *known == node) {
                 Some((_, requests)) => requests.push((name, request)),
                 None => by_node.push((node, vec![(name, request)])),
             }
         }
-        let mut calls = Calls { streams: Vec::with_capacity(by_node.len()), refused: Vec::new() };
+        let mut calls = Calls { streams: Vec::with_capacity(by_node.len()), refused: Vec::new(), spans };
         for (node, requests) in by_node {
             match peers.get(&node).ok_or(CallError::NotSent).and_then(Peer::mux) {
                 Ok(mux) => calls.streams.push(mux.call_many(requests)),
@@ -200,7 +274,7 @@ impl Pool {
     /// Calls that wait for an answer of `node`; `None` when it cannot be called now. Asking opens its stream.
     pub fn in_flight(&self, node: NodeId) -> Option<usize> {
         let peers = self.peers.load();
-        peers.get(&node)?.mux().ok().map(|mux| mux.in_flight())
+        peers.get(&node)?.mux().ok().map(|mux| mux.backlog())
     }
 
     /// The first position in `addrs`, from `start` on and wrapping around, that is not known to be unreachable.
@@ -214,7 +288,7 @@ impl Pool {
     /// Whether the last connection attempt to the node at `addr` failed. Starts the next probe if one is due.
     fn is_unreachable(&self, addr: &str) -> bool {
         self.peers.load().values().filter(|peer| peer.addr == addr).any(|peer| {
-            let failed = peer.state.lock().failures > 0;
+            let failed = peer.state.lock().failures > 0 || peer.health.is_silent();
             failed && peer.mux().is_err()
         })
     }
@@ -252,6 +326,7 @@ impl Pool {
 impl Peer {
     fn mux(self: &Arc<Self>) -> Result<Arc<Mux<DataProtocol>>, CallError> {
         match self.current.load_full() {
+            Some(_) if self.health.is_silent() => Err(CallError::NotSent),
             Some(mux) => Ok(mux),
             None => self.open(),
         }
@@ -290,7 +365,8 @@ impl Peer {
             let replies =
                 opened.unwrap_or_else(|_| Err(Status::unavailable("timed out opening the stream")))?;
             peer.opened();
-            Ok(Response::into_inner(replies))
+            Ok(Response::into_inner(replies)
+                .inspect_ok(move |message| peer.health.heard(message.shed_percent)))
         });
         let peer = Arc::clone(self);
         // A panic counts as a broken stream, or the node would never be reconnected.
@@ -298,6 +374,13 @@ impl Peer {
         self.tracker.spawn(async move {
             let started = Instant::now();
             let stop = peer.stop.clone();
+            let run = async {
+                tokio::select! {
+                    biased;
+                    ended = run => ended,
+                    () = peer.watch_silence(), if peer.settings.caller != Caller::Node => Ok(Ended::Closed),
+                }
+            };
             let ended = match stop.run_until_cancelled(run).await {
                 Some(Ok(ended)) => ended,
                 Some(Err(_)) => Ended::Broken(Status::internal("its task panicked")),
@@ -306,6 +389,16 @@ impl Peer {
             peer.ended(&ended, started.elapsed());
         });
         Ok(Arc::new(mux))
+    }
+
+    /// Never returns.
+    async fn watch_silence(&self) {
+        loop {
+            tokio::time::sleep(self.silence / 2).await;
+            if let Some(mux) = self.current.load_full() {
+                self.health.check_silence(&mux, &self.addr, self.silence).await;
+            }
+        }
     }
 
     /// Lets the calls in flight be answered and takes no more.
@@ -323,6 +416,7 @@ impl Peer {
         if state.failures > 0 {
             info!(addr = self.addr, "node is reachable again");
         }
+        self.health.heard(0);
         state.failures = 0;
         state.probe_at = None;
         self.current.store(Some(mux));
@@ -330,7 +424,7 @@ impl Peer {
 
     fn ended(&self, ended: &Ended, lived: Duration) {
         let mut state = self.state.lock();
-        let opened = self.current.swap(None).is_some();
+        let opened = self.current.swap(None).is_some() && !self.health.is_silent();
         state.opening = None;
         match ended {
             Ended::Closed => {}

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::channel::ChannelSettings;
 use super::forward::{ForwardSettings, Forwarder};
 use super::mux::Limits;
-use super::pool::PoolSettings;
+use super::pool::{Caller, PoolSettings};
 use crate::key;
 use crate::wire::{self, data_reply};
 
@@ -78,6 +78,16 @@ impl Cluster {
         nodes: u64,
         script: impl FnMut(u64, &wire::DataRequest) -> Act + Send + 'static,
     ) -> Self {
+        Self::called_by(Caller::Node, attempt, nodes, script).await
+    }
+
+    /// [`Self::with_attempt`], with the overload control of `caller`.
+    pub(super) async fn called_by(
+        caller: Caller,
+        attempt: Duration,
+        nodes: u64,
+        script: impl FnMut(u64, &wire::DataRequest) -> Act + Send + 'static,
+    ) -> Self {
         let (tasks, stop, seen) = (TaskTracker::new(), CancellationToken::new(), Arc::default());
         let (map, watched) = (watch::Sender::new(wire::ClusterMap::default()), Arc::default());
         let cut_off = Arc::default();
@@ -101,7 +111,7 @@ impl Cluster {
             keepalive_timeout: PATIENCE,
             ..ChannelSettings::default()
         };
-        let pool = PoolSettings { channel, mux: Limits { stall: PATIENCE, ..Limits::default() } };
+        let pool = PoolSettings { channel, mux: Limits { stall: PATIENCE, ..Limits::default() }, caller };
         let settings = ForwardSettings { pool, attempt };
         let forwarder = Forwarder::start(addrs, settings, &tasks, &stop);
         assert!(forwarder.watch().reached(1, Instant::now() + Duration::from_secs(10)).await, "no map");
@@ -163,7 +173,9 @@ impl wire::data_server::Data for Node {
                         Act::Silence => continue,
                     };
                     let reply = wire::DataReply { call: request.call, result, node, epoch: 4, index: 77 };
-                    let _ = sender.send(Ok(wire::DataReplies { replies: vec![reply] })).await;
+                    let _ = sender
+                        .send(Ok(wire::DataReplies { replies: vec![reply], ..Default::default() }))
+                        .await;
                 }
             }
         });

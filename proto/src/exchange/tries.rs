@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::backoff::Backoff;
 use super::forward::{Answer, ForwardError, Forwarder, Why};
 use super::mux::CallError;
+use super::pool::fault_of;
 use super::route::Route;
 use crate::error::{Outcome, Retry};
 use crate::id::{NodeId, ShardId};
@@ -81,6 +82,13 @@ impl<'a> Tries<'a> {
         }
     }
 
+    /// Fresh attempts of the same read on any replica but `node`.
+    pub(super) fn avoiding(&self, node: NodeId) -> Self {
+        let mut other = Self::new(self.forwarder, self.shard, true, self.deadline);
+        other.route.fail(node);
+        other
+    }
+
     /// Sends what `op` makes until a node answers with something other than a fault.
     ///
     /// What seldom happens is boxed: a batch moves as many of these futures as it meets shards.
@@ -128,7 +136,12 @@ impl<'a> Tries<'a> {
             timeout_ms,
             op: Some(op()),
             unreachable,
+            trace: bytes::Bytes::new(),
         };
+        match self.attempts {
+            0 => self.forwarder.retries.budget.deposit(),
+            _ => self.forwarder.retries.sent.increment(1),
+        }
         self.attempts += 1;
         Ok(Some(Attempt { node, request, until: now + patience }))
     }
@@ -139,6 +152,9 @@ impl<'a> Tries<'a> {
         node: NodeId,
         answer: Result<wire::DataReply, CallError>,
     ) -> Result<Option<wire::DataReply>, ForwardError> {
+        if let Some(fault) = fault_of(&answer) {
+            self.forwarder.pool.health(node, |health| health.count_fault(fault));
+        }
         let node = match &answer {
             Ok(reply) if !self.unreachable.is_empty() => self.origin(node, reply),
             Ok(_) | Err(_) => node,
@@ -211,7 +227,8 @@ impl<'a> Tries<'a> {
             }
             Retry::After(pause) if code == FaultCode::Busy => {
                 self.refusals += 1;
-                if self.refusals >= REFUSALS_MAX && !self.tainted {
+                // Only these retries need budget. Those of a failover add no load to a working node.
+                if !self.tainted && (self.refusals >= REFUSALS_MAX || !self.forwarder.retries.allows()) {
                     let mut error = self.error(Why::Overloaded, &fault.detail);
                     error.retry_after = Some(pause.max(RETRY_AFTER));
                     return Err(error);
@@ -357,6 +374,12 @@ impl<'a> Tries<'a> {
 
     pub(super) fn answer<T>(&self, body: T, node: u64, epoch: u64, index: u64) -> Answer<T> {
         let node = NodeId(node);
+        if self.attempts > 1 {
+            self.forwarder.retries.won.increment(1);
+        }
+        if self.refusals > 0 {
+            self.forwarder.retries.budget.refund();
+        }
         if !self.route.anyone() && node.get() != 0 {
             self.forwarder.watch.topology().set_leader(self.shard, node);
         }

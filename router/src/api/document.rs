@@ -5,11 +5,13 @@ use std::sync::Arc;
 use axum::response::Response;
 use borough_proto::document::present;
 use borough_proto::error::ProblemType;
+use borough_proto::http_api::headers::REFRESH;
 use borough_proto::wire::{self, CollectionInfo};
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 
 use super::call::{Call, shard_of};
 use super::list::OF_PARTITION;
+use super::refresh;
 use super::settle::{Named, not_found};
 use crate::http::answer::{empty, hold, json, put_cache_status, put_etag, put_expires};
 use crate::http::headers::Conditions;
@@ -17,7 +19,7 @@ use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 
-const PARAMS: &[Param] = &[Param::View];
+const PARAMS: &[Param] = &[Param::View, Param::RefreshAhead];
 
 /// 200, 304, 404, or 412 when `If-Match` fails. No JSON is parsed on the way.
 ///
@@ -35,13 +37,24 @@ pub async fn get(
     let conditions = Conditions::read(&call.head.headers)?;
     let shard = shard_of(&*call.map().await?, id)?;
     let key = wire::DocumentKey { collection: info.id, id: id.to_owned(), sort: sort.map(str::to_owned) };
-    let read = wire::Read { keys: vec![key], freshness: call.freshness(shard) };
-    let mut answer = call.app.forwarder.read(shard, read, call.deadline).await?;
+    let freshness = call.freshness(shard);
+    let hot = if freshness.is_none() { call.app.shared_reads.count(&key, call.arrived) } else { None };
+    let read = |key| call.app.forwarder.read(shard, wire::Read { keys: vec![key], freshness }, call.deadline);
+    let mut answer = match hot {
+        Some(hot) => Box::pin(hot.read(call.deadline, || read(key.clone()))).await?,
+        None => read(key).await?,
+    };
     let mut trace = call.trace();
     trace.note(&answer);
     let item = answer.body.items.pop().unwrap_or_default();
     let named = Named { collection: &info.name, id, sort, create: false };
+    let due = query.refresh_ahead_ms.and_then(|ms| refresh::due(info.id, item.document.as_ref()?, ms));
     let mut shown = show(&call.app.answers, item.document, &query, &conditions, named);
+    if let (Some(fingerprint), Ok(response)) = (due, &mut shown)
+        && Box::pin(refresh::claim(call, &answer, fingerprint)).await
+    {
+        response.headers_mut().insert(REFRESH, HeaderValue::from_static("1"));
+    }
     let headers = match &mut shown {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),

@@ -32,6 +32,8 @@ pub fn authorize(caller: Caller<'_>, target: &Target<'_>, method: &Method) -> Re
             .may(Right::Read, None, Ids::InBody)
             .or_else(|_| caller.may(Right::Write, None, Ids::InBody)),
         Target::Cluster
+        | Target::HotKeys
+        | Target::Diagnostics
         | Target::Indexes { .. }
         | Target::Index { .. }
         | Target::AdminCollections

@@ -158,6 +158,7 @@ pub fn hold(room: &Arc<Room>, answer: Bytes) -> Result<Bytes, Refusal> {
 }
 
 fn no_room() -> Refusal {
+    crate::metrics::refused("answers");
     let detail = "too much response data in flight (limits.answer-bytes-max)";
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
 }

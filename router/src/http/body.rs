@@ -42,6 +42,16 @@ async fn drain(body: &mut Body, deadline: Instant) {
     }
 }
 
+/// Drops the body of a refused request, so that its connection can be reused.
+pub async fn discard(headers: &HeaderMap, body: &mut Body, deadline: Instant) {
+    // Who asks before sending is told before: reading would say "go on".
+    let asks =
+        headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+    if !asks {
+        drain(body, deadline).await;
+    }
+}
+
 /// Whether what has not been read of `body` ends its connection. A few bytes, which came with the head, are passed over by hyper.
 pub fn ends_connection(body: &Body) -> bool {
     !body.is_end_stream() && body.size_hint().upper().is_none_or(|left| left > PASSED_OVER_MAX)
@@ -52,6 +62,7 @@ fn too_large(bytes_max: usize) -> Refusal {
 }
 
 fn no_room() -> Refusal {
+    crate::metrics::refused("bodies");
     let detail = "too much request data in flight (limits.body-bytes-max)";
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
 }
@@ -75,12 +86,7 @@ pub async fn read(
         Some(_) | None => None,
     };
     if let Some(refusal) = refusal {
-        // Who asks before sending is told before: reading would say "go on".
-        let asks =
-            headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        if !asks {
-            drain(body, deadline).await;
-        }
+        discard(headers, body, deadline).await;
         return Err(refusal);
     }
     let incomplete = |why: &str| Refusal::new(ProblemType::BadRequest, format!("the body {why}"));

@@ -68,6 +68,8 @@ pub enum Target<'a> {
         index: Cow<'a, str>,
     },
     Cluster,
+    HotKeys,
+    Diagnostics,
     AdminCollections,
     AdminCollection {
         name: Cow<'a, str>,
@@ -141,6 +143,8 @@ impl<'a> Target<'a> {
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
+            "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
+            "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),
             "/admin/v1/collections" => return Ok(Self::AdminCollections),
             "/admin/v1/tokens" => return Ok(Self::Tokens),
             "/admin/v1/whoami" => return Ok(Self::Whoami),

@@ -11,6 +11,7 @@ use super::refusal::Refusal;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Param {
     Ttl,
+    RefreshAhead,
     View,
     Source,
     Keys,
@@ -30,6 +31,7 @@ impl Param {
     pub fn name(self) -> &'static str {
         match self {
             Self::Ttl => "ttl",
+            Self::RefreshAhead => "refreshAhead",
             Self::View => "view",
             Self::Source => "source",
             Self::PageSize => "pageSize",
@@ -51,6 +53,8 @@ impl Param {
 pub struct Query {
     /// Time to live, in milliseconds.
     pub ttl_ms: Option<u64>,
+    /// How long before its expiry a document should be refreshed, in milliseconds.
+    pub refresh_ahead_ms: Option<u64>,
     /// Documents exactly as they were imported, without `id` and `sort` added.
     pub stored: bool,
     /// The cluster status comes from this router instead of the meta leader.
@@ -77,6 +81,7 @@ impl Default for Query {
     fn default() -> Self {
         Self {
             ttl_ms: None,
+            refresh_ahead_ms: None,
             stored: false,
             from_router: false,
             keys: false,
@@ -147,6 +152,11 @@ impl Query {
             Param::Ttl => {
                 let parsed = parse_ttl(&value);
                 self.ttl_ms = Some(parsed.map_err(|error| Refusal::from(error).field("ttl"))?);
+            }
+            Param::RefreshAhead => {
+                let detail =
+                    || format!("refreshAhead must be seconds above 0, such as \"10s\", not {value:?}");
+                self.refresh_ahead_ms = Some(parse_ttl(&value).map_err(|_| bad("refreshAhead", detail()))?);
             }
             Param::View => {
                 if value != "stored" {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::DocumentError;
-use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::exchange::ForwardError;
 use borough_proto::http_api::{TtlError, headers as names};
 use borough_proto::index::Invalid;
@@ -104,6 +104,10 @@ impl Refusal {
         self.0.problem.status
     }
 
+    pub fn problem(&self) -> &Problem {
+        &self.0.problem
+    }
+
     /// The problem alone, for the items of a batch.
     pub fn into_problem(self) -> FullProblem {
         self.0.problem
@@ -140,6 +144,9 @@ impl From<Invalid> for Refusal {
 impl From<ForwardError> for Refusal {
     fn from(error: ForwardError) -> Self {
         let unknown = error.outcome == Outcome::Unknown;
+        if error.why == borough_proto::exchange::Why::Overloaded && !unknown {
+            crate::metrics::refused("node");
+        }
         let mut refusal = Self::new(error.kind(), error.detail).outcome(error.outcome);
         refusal
             .headers_mut()

@@ -20,6 +20,11 @@ impl Room {
         Self { bytes_max, small_max, taken: AtomicUsize::new(0) }
     }
 
+    /// The fraction in use.
+    pub fn used_ratio(&self) -> f64 {
+        self.taken.load(Ordering::Relaxed) as f64 / self.bytes_max as f64
+    }
+
     /// Whether a request that holds nothing yet would find room for `bytes`.
     pub fn has(&self, bytes: u64) -> bool {
         let left = || self.bytes_max.saturating_sub(self.taken.load(Ordering::Relaxed));

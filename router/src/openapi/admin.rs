@@ -2,6 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
+use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::http_api::{
     ClusterStatus, Collection, CollectionList, CollectionOptions, OperationList, OperationStatus,
     RebalancePlan,
@@ -14,6 +15,16 @@ use super::problems::{BodyProblems, CallProblems, Problem};
 #[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
     responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]
 fn cluster_status() {}
+
+/// List the most used keys
+#[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),
+    responses((status = 200, description = "Up to 64 keys, the busiest first.", body = HotKeys), CallProblems))]
+fn hot_keys() {}
+
+/// Get the clocks, disks and certificates that `borough doctor` checks
+#[utoipa::path(get, path = "/admin/v1/diagnostics", operation_id = "diagnostics", tag = "admin", params(Timeout),
+    responses((status = 200, description = "What this router and each node report.", body = Diagnostics), CallProblems))]
+fn diagnostics() {}
 
 /// List collections
 #[utoipa::path(get, path = "/admin/v1/collections", operation_id = "listCollections", tag = "admin", params(Timeout),

@@ -10,7 +10,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::parameters::{
     Conditions, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy, Paging,
-    Session, SortRange, Timeout, Ttl, View,
+    RefreshAhead, Session, SortRange, Timeout, Ttl, View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
@@ -39,7 +39,7 @@ fn create_document() {}
 
 /// Read a document; in a sorted collection list the partition of `id`
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, View, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
+    params(InCollection, OfId, Conditions, View, RefreshAhead, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
     responses((status = 200, description = "The document, or a page of the partition.", body = DocumentOrPage),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}
@@ -69,7 +69,7 @@ fn delete_document() {}
 
 /// Read an item of a sorted collection
 #[utoipa::path(get, path = "/v1/{collection}/{id}/{sort}", operation_id = "getItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, View, Freshness, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, View, RefreshAhead, Freshness, Session, Timeout),
     responses((status = 200, description = "The item.", body = Document),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_item() {}

@@ -10,6 +10,7 @@ const ALL: &[(&str, &str)] = &[
     ("ETag", "The document's version. It never repeats for a key."),
     ("Borough-Session", "Session token. Send it with later reads to see at least this state."),
     ("Borough-Expires", "When the document expires (RFC 3339)."),
+    ("Borough-Refresh", "With `refreshAhead`: `1` if this reader should renew the document."),
     ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
     ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
     ("Cache-Control", "Always `private, no-cache`: revalidate before reusing a response."),
@@ -83,7 +84,7 @@ fn describe(operation: &mut Operation) {
             add(response, &["ETag", "Borough-Expires"]);
         }
         match id.as_str() {
-            "getDocument" | "getItem" => add(response, &["Cache-Status"]),
+            "getDocument" | "getItem" => add(response, &["Cache-Status", "Borough-Refresh"]),
             "createDocument" => add(response, &["Location", "Content-Location"]),
             "putDocument" | "patchDocument" | "putItem" | "patchItem" | "addToDocument" | "addToItem" => {
                 add(response, &["Content-Location"])

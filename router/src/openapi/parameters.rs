@@ -87,6 +87,14 @@ pub struct NewTtl {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
+pub struct RefreshAhead {
+    /// Seconds, such as `10s`. Once the document expires within this time, one reader gets `Borough-Refresh: 1`.
+    #[param(rename = "refreshAhead", required = false)]
+    refresh_ahead: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct View {
     /// `stored`: documents exactly as they were sent, without `id` and `sort` added.
     #[param(value_type = Shown, inline, required = false)]

@@ -277,7 +277,7 @@ impl wire::data_server::Data for FakeNode {
         self.tasks.spawn(async move {
             while let Ok(Some(message)) = stream.message().await {
                 let replies = message.requests.into_iter().map(|request| this.answer(request)).collect();
-                if sender.send(Ok(wire::DataReplies { replies })).await.is_err() {
+                if sender.send(Ok(wire::DataReplies { replies, ..Default::default() })).await.is_err() {
                     return;
                 }
             }

@@ -14,8 +14,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::exchange::admission::sheds;
 use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::exchange::pool::PoolSettings;
+use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
 use borough_proto::idempotency::{CLAIM, position_of};
 use borough_proto::problem::FullProblem;
@@ -34,6 +35,8 @@ use crate::request::encode;
 
 /// How long a call waits for the map to name a collection that was perhaps made just now.
 const NEW_COLLECTION: Duration = Duration::from_secs(1);
+/// The first pause of a call that admission control holds back.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 
 /// The nodes. The forwarder starts with the first call, within the caller's runtime.
 pub(crate) struct Direct {
@@ -85,7 +88,8 @@ impl Direct {
     fn forwarder(&self) -> &Forwarder {
         let start = || {
             let stop = CancellationToken::new();
-            let pool = PoolSettings { channel: self.channel, ..PoolSettings::default() };
+            let pool =
+                PoolSettings { channel: self.channel, caller: Caller::Client, ..PoolSettings::default() };
             let settings = ForwardSettings { pool, ..ForwardSettings::default() };
             let forwarder = Forwarder::start(self.seeds.clone(), settings, &TaskTracker::new(), &stop);
             if let Some(tls) = self.tls.clone() {
@@ -98,16 +102,30 @@ impl Direct {
 
     /// Sets out once there is a map.
     async fn way<'a>(&'a self, call: &'a Call) -> Result<Way<'a>> {
+        self.way_to(call, None).await
+    }
+
+    /// [`Self::way`], which also holds the call back while the nodes of `id` are overloaded.
+    async fn way_to<'a>(&'a self, call: &'a Call, id: Option<&str>) -> Result<Way<'a>> {
         let (forwarder, until) = (self.forwarder(), Instant::now() + call.deadline);
         if !forwarder.watch().reached(1, until).await {
             let detail = format!("timed out waiting for the cluster map from {}", self.seeds.join(", "));
             return Err(Error::refused(&call.operation, ProblemType::Unavailable, detail));
         }
+        let mut pause = OVERLOAD_PAUSE;
+        while sheds(forwarder.shed_percent(id, call.max_stale.is_some())) {
+            if Instant::now() + pause * 2 >= until {
+                let detail = "overloaded: requests wait longer than limits.queue-delay-max on a node";
+                return Err(Error::refused(&call.operation, ProblemType::Overloaded, detail));
+            }
+            tokio::time::sleep(pause.mul_f32(rand::random_range(0.5..1.0))).await;
+            pause *= 2;
+        }
         Ok(Way { call, forwarder, map: forwarder.watch().map(), until })
     }
 
     pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
-        let mut way = self.way(call).await?;
+        let mut way = self.way_to(call, Some(&key.id)).await?;
         let collection = way.collection(&key.collection, key.sort.is_some()).await?;
         let shard = way.shard(&key.id)?;
         let keys =
@@ -128,7 +146,7 @@ impl Direct {
         rule: &WriteRule,
     ) -> Result<RawWritten> {
         let position = position_of(&[&key.collection, &key.id, key.sort.as_deref().unwrap_or_default()]);
-        self.way(call).await?.put(position, key, action, rule).await
+        self.way_to(call, Some(&key.id)).await?.put(position, key, action, rule).await
     }
 
     pub async fn create(

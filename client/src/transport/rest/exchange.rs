@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use borough_proto::budget::Budget;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits;
@@ -34,6 +35,8 @@ const WRONG_SERVER_ATTEMPTS: usize = 3;
 pub(crate) struct Rest {
     pub http: Pool,
     pub endpoints: Endpoints,
+    /// Limits retries after a refusal for load. Other retries are free, so failover is unaffected.
+    pub retries: Budget,
     /// `Authorization`, marked sensitive.
     pub authorization: Option<HeaderValue>,
 }
@@ -100,6 +103,7 @@ impl Rest {
         let mut unknown = false;
         let mut wrong_servers = 0;
         let mut last = None;
+        self.retries.deposit();
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -107,7 +111,11 @@ impl Rest {
             }
             attempts += 1;
             untried = untried.saturating_sub(1);
-            let mut error = match self.attempt(call, out, left).await {
+            let result = self.attempt(call, out, left).await;
+            if last.as_ref().is_some_and(is_overload) && !result.as_ref().is_err_and(is_overload) {
+                self.retries.refund();
+            }
+            let mut error = match result {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -132,9 +140,24 @@ impl Rest {
                 return Err(error);
             }
             tracing::debug!(operation = %call.operation, attempts, ?pause, %error, "retrying");
-            last = Some(error);
             tokio::time::sleep(pause).await;
+            if is_overload(&error) && !self.wait_for_budget(until).await {
+                return Err(error);
+            }
+            last = Some(error);
         }
+    }
+
+    /// Pays for a retry. Waiting adds no load, so an empty budget fails a call only at its deadline.
+    async fn wait_for_budget(&self, deadline: Instant) -> bool {
+        while !self.retries.withdraw(std::time::Instant::now()) {
+            let next = Instant::now() + PAUSE_MIN * rand::random_range(1..=10);
+            if next + ATTEMPT_MIN >= deadline {
+                return false;
+            }
+            tokio::time::sleep_until(next).await;
+        }
+        true
     }
 
     /// Sends it once, to the router whose turn it is.
@@ -202,6 +225,10 @@ impl Rest {
         }
         request.body(out.body.clone().unwrap_or_default()).map_err(|error| invalid(&error))
     }
+}
+
+fn is_overload(error: &Error) -> bool {
+    error.problem().is_some_and(|problem| problem.kind == ProblemType::Overloaded.urn())
 }
 
 fn is_wrong_server(error: &Error) -> bool {

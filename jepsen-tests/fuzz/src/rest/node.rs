@@ -168,7 +168,7 @@ impl wire::data_server::Data for Node {
         let node = self.clone();
         let answers = request.into_inner().map(move |message| {
             let replies = message?.requests.into_iter().map(|request| node.answer(request)).collect();
-            Ok(wire::DataReplies { replies })
+            Ok(wire::DataReplies { replies, ..Default::default() })
         });
         Ok(Response::new(Box::pin(answers)))
     }

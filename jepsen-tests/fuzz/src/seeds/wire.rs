@@ -214,7 +214,7 @@ pub fn seeds() -> Vec<Seed> {
         epoch: 3,
         timeout_ms: 50,
         op: Some(wire::data_request::Op::Scan(scan)),
-        unreachable: Vec::new(),
+        ..Default::default()
     };
     let fault = wire::Fault::not_leader(Some(borough_proto::NodeId(3)));
     let reply = wire::DataReply {
@@ -228,7 +228,10 @@ pub fn seeds() -> Vec<Seed> {
         ("raft-frames", message("RaftFrames", &frames())),
         ("snapshot-chunk", message("SnapshotChunk", &chunk)),
         ("data-requests", message("DataRequests", &wire::DataRequests { requests: vec![request] })),
-        ("data-replies", message("DataReplies", &wire::DataReplies { replies: vec![reply] })),
+        (
+            "data-replies",
+            message("DataReplies", &wire::DataReplies { replies: vec![reply], ..Default::default() }),
+        ),
         ("cluster-map", message("ClusterMap", &map())),
         (
             "report",

@@ -112,6 +112,12 @@ impl Group {
     /// # Errors
     /// A text when the group is stopped.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), String> {
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        if let (Some(notify), Some(target)) =
+            (self.before_transfer.get(), members.membership().get_node(&to.get()))
+        {
+            notify(target.node);
+        }
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|error| error.to_string())
     }
 

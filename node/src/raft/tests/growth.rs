@@ -196,7 +196,7 @@ impl Caller {
                 epoch: 0,
                 timeout_ms: 10_000,
                 op: Some(data_request::Op::Scan(scan)),
-                unreachable: Vec::new(),
+                ..Default::default()
             };
             let mut answer = None;
             until("the node answers", async || {

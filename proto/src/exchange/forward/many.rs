@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Answer, ForwardError, Forwarder, anyone};
 use crate::exchange::mux::CallError;
+use crate::exchange::pool::Caller;
 use crate::exchange::tries::Tries;
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
@@ -54,6 +55,12 @@ impl Forwarder {
     /// [`ForwardError`], outcome always `NotApplied`.
     pub async fn read(&self, shard: ShardId, read: wire::Read, deadline: Instant) -> Ended {
         let mut tries = Tries::new(self, shard, anyone(read.freshness.as_ref()), deadline);
+        if anyone(read.freshness.as_ref())
+            && self.pool.caller() != Caller::Node
+            && let Some(reply) = Box::pin(self.hedged(&mut tries, &read)).await?
+        {
+            return answer(&mut tries, read.keys.len(), reply);
+        }
         let reply = tries.send(|| data_request::Op::Read(read.clone())).await?;
         answer(&mut tries, read.keys.len(), reply)
     }

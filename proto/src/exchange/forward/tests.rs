@@ -9,6 +9,7 @@ use crate::error::Outcome;
 use crate::exchange::scripted::{Act, Cluster};
 use crate::wire::{Fault, FaultCode, data_reply, data_request};
 
+mod overload;
 mod relay;
 
 const SHARD: ShardId = ShardId(0);

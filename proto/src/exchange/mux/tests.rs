@@ -58,7 +58,9 @@ impl wire::data_server::Data for Echo {
                 if broken {
                     break;
                 }
-                if !replies.is_empty() && sender.send(Ok(wire::DataReplies { replies })).await.is_err() {
+                if !replies.is_empty()
+                    && sender.send(Ok(wire::DataReplies { replies, ..Default::default() })).await.is_err()
+                {
                     break;
                 }
             }

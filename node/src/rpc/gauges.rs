@@ -1,0 +1,92 @@
+//! The node's `/metrics` page. Gauges are computed when it is requested.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use borough_proto::metrics::recorder;
+use borough_proto::wire::MoveStep;
+use metrics::{counter, gauge};
+
+use crate::node::Node;
+use crate::placement::catalog::operations::is_open;
+use crate::placement::status;
+use crate::store::Engine as _;
+use crate::{clock, health};
+
+/// Blocks while it measures the engine's files.
+pub fn page(node: &Node) -> String {
+    cluster(node);
+    replicas(node);
+    storage(node);
+    limits(node);
+    node.traffic.admission.publish();
+    recorder::render(&node.map.get())
+}
+
+/// Only the meta leader knows the cluster's state. The other nodes report zeros.
+fn cluster(node: &Node) {
+    let leads = health::leads_meta(node);
+    gauge!("borough_meta_leader").set(u8::from(leads));
+    let catalog = node.catalog.catalog();
+    let status = if leads { status::document(&catalog, &node.observed.lock()) } else { Default::default() };
+    for label in ["healthy", "moving", "under_replicated", "unavailable"] {
+        let state = label.replace('_', "");
+        let count = status.shards.iter().filter(|shard| shard.state.eq_ignore_ascii_case(&state)).count();
+        gauge!("borough_cluster_shards", "state" => label).set(count as f64);
+    }
+    for state in ["up", "suspect", "down", "draining"] {
+        let count = status.nodes.iter().filter(|node| node.state == state).count();
+        gauge!("borough_cluster_nodes", "state" => state).set(count as f64);
+    }
+    for (state, step) in [("waiting", MoveStep::Pending), ("copying", MoveStep::Copying)] {
+        let open = catalog.operations.iter().filter(|operation| leads && is_open(operation));
+        let count = open.flat_map(|operation| &operation.moves).filter(|item| item.step() == step).count();
+        gauge!("borough_cluster_moves", "state" => state).set(count as f64);
+    }
+    for kind in ["rebalance", "drain", "repair"] {
+        let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
+        let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);
+        gauge!("borough_cluster_operation_age_seconds", "kind" => kind).set(age_ms as f64 / 1e3);
+    }
+}
+
+fn replicas(node: &Node) {
+    let groups = node.groups.all();
+    gauge!("borough_replicas").set(groups.len() as f64);
+    gauge!("borough_leaders").set(groups.iter().filter(|group| group.is_leader()).count() as f64);
+    let behind = node.behind.lock().len();
+    gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
+    gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());
+    let shards = node.shards.load();
+    let led = shards.values().filter(|shard| shard.group.is_leader()).map(|shard| shard.machine.header());
+    let (documents, bytes) =
+        led.fold((0, 0), |sum, header| (sum.0 + header.documents, sum.1 + header.document_bytes));
+    gauge!("borough_documents").set(documents as f64);
+    gauge!("borough_document_bytes").set(bytes as f64);
+}
+
+fn storage(node: &Node) {
+    gauge!("borough_cache_bytes").set(node.cache.bytes() as f64);
+    gauge!("borough_cache_entries").set(node.cache.entries() as f64);
+    counter!("borough_cache_hits_total").absolute(node.cache.hits());
+    counter!("borough_cache_misses_total").absolute(node.cache.misses());
+    counter!("borough_log_written_bytes_total").absolute(node.wal.stats().bytes_written);
+    gauge!("borough_log_disk_bytes").set(node.wal.disk_bytes() as f64);
+    gauge!("borough_disk_free_bytes").set(node.disk_free_bytes.load(Relaxed) as f64);
+    gauge!("borough_disk_full").set(u8::from(node.disk_full.load(Relaxed)));
+    if let Ok(bytes) = node.engine.disk_bytes() {
+        gauge!("borough_engine_disk_bytes").set(bytes as f64);
+    }
+}
+
+fn limits(node: &Node) {
+    let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
+    gauge!("borough_proposed_bytes").set(proposed as f64);
+    let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
+    for (limit, used, max) in [
+        ("requests", requests as u64, limits.requests_max as u64),
+        ("proposed_bytes", proposed, limits.proposed_bytes_max),
+        ("engine_buffer", node.engine.held_bytes(), limits.engine_buffer_bytes_max),
+    ] {
+        gauge!("borough_limit_used_ratio", "limit" => limit).set(used as f64 / max as f64);
+    }
+}

@@ -1,0 +1,86 @@
+//! The gRPC service for diagnostics, hot keys, refresh claims and cache warming.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::UNIX_EPOCH;
+
+use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::metrics::recorder;
+use borough_proto::{NodeId, ShardId, wire};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use crate::blocking;
+use crate::node::Node;
+use crate::traffic::warm;
+
+/// Shards whose keys are loaded at once. The others wait for as long as their senders do.
+const WARMING_MAX: usize = 4;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Serves `borough.v1.Traffic`.
+pub struct TrafficService {
+    node: Arc<Node>,
+    warming: Arc<Semaphore>,
+}
+
+impl TrafficService {
+    pub fn new(node: Arc<Node>) -> Self {
+        Self { node, warming: Arc::new(Semaphore::new(WARMING_MAX)) }
+    }
+}
+
+fn internal(error: impl ToString) -> Status {
+    Status::internal(error.to_string())
+}
+
+#[tonic::async_trait]
+impl wire::traffic_server::Traffic for TrafficService {
+    async fn diagnose(&self, _: Request<wire::DiagnoseRequest>) -> Reply<wire::DiagnoseReply> {
+        let node = &self.node;
+        let mut report = NodeDiagnostics::default();
+        report.id = node.node_id().get();
+        report.engine = format!("{:?}", node.config.engine).to_lowercase();
+        report.engine_cache_bytes = node.config.engine_cache_bytes;
+        report.disk_full = node.disk_full.load(Ordering::Relaxed);
+        report.disk_full_in_seconds =
+            node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
+        report.tls = recorder::exposure();
+        let clock_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        Ok(Response::new(wire::DiagnoseReply {
+            json: serde_json::to_string(&report).map_err(internal)?,
+            clock_ms,
+        }))
+    }
+
+    async fn hot_keys(&self, _: Request<wire::HotKeysRequest>) -> Reply<wire::HotKeysReply> {
+        let (traffic, now) = (Arc::clone(&self.node.traffic), Instant::now());
+        let keys = blocking::spawn(move || traffic.hot_keys.hottest(now)).await.map_err(internal)?;
+        Ok(Response::new(wire::HotKeysReply { keys }))
+    }
+
+    async fn claim_refresh(&self, request: Request<wire::RefreshClaim>) -> Reply<wire::RefreshClaimReply> {
+        let (node, claim) = (&self.node, request.into_inner());
+        let leader = node.shard(ShardId(claim.shard)).and_then(|shard| shard.group.leader_node());
+        let granted = leader == Some(node.node_id()) && node.traffic.claim_refresh(claim.fingerprint);
+        Ok(Response::new(wire::RefreshClaimReply { granted, leader_node: leader.map_or(0, NodeId::get) }))
+    }
+
+    async fn warm(&self, request: Request<wire::WarmRequest>) -> Reply<wire::WarmReply> {
+        let (node, request) = (Arc::clone(&self.node), request.into_inner());
+        let turn = Arc::clone(&self.warming).acquire_owned().await.map_err(internal)?;
+        let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Status::not_found("no such replica"))?;
+        // One shard must not evict the others' documents.
+        let bytes_max = node.config.cache_bytes / node.shards.load().len().max(1) as u64;
+        self.node.tasks.spawn(blocking::spawn(move || {
+            let proceed = |bytes| bytes < bytes_max && !node.stop.is_cancelled();
+            if let Err(error) = warm::load(&node.cache, &shard.group, &request.keys, proceed) {
+                tracing::warn!(shard = request.shard, %error, "failed to warm the cache");
+            }
+            drop(turn);
+        }));
+        Ok(Response::new(wire::WarmReply {}))
+    }
+}

@@ -1,0 +1,86 @@
+//! What a node remembers about recent requests, in memory only: load, hot keys and refresh claims.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use borough_proto::exchange::admission::{Admission, Delayed};
+use borough_proto::exchange::trace::OPERATIONS;
+use metrics::{Counter, Histogram, counter, histogram};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::config::LimitsConfig;
+
+mod hot_keys;
+pub mod warm;
+
+pub use hot_keys::HotKeys;
+
+const REFRESH_CLAIMS_MAX: usize = 65_536;
+
+/// The `result` label of a data request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    Ok,
+    Redirected,
+    Busy,
+    Late,
+    Failed,
+}
+
+impl Ending {
+    const NAMES: [&str; 5] = ["ok", "redirected", "busy", "late", "failed"];
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES.get(self as usize).unwrap_or(&"")
+    }
+}
+
+pub struct Traffic {
+    pub admission: Admission,
+    /// Requests received and not yet answered.
+    pub in_flight: AtomicUsize,
+    pub hot_keys: HotKeys,
+    refresh_claims: Mutex<quick_cache::unsync::Cache<u64, ()>>,
+    /// Latency, and counts by [`Ending`], for each of [`OPERATIONS`].
+    metrics: [(Histogram, [Counter; 5]); OPERATIONS.len()],
+}
+
+impl Traffic {
+    pub fn new(limits: &LimitsConfig) -> Self {
+        Self {
+            admission: Admission::new(limits.queue_delay_max, limits.queue_length_min, Delayed::Some),
+            in_flight: 0.into(),
+            hot_keys: HotKeys::default(),
+            refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
+            metrics: OPERATIONS.map(|kind| {
+                let count = |result| counter!("borough_requests_total", "kind" => kind, "result" => result);
+                (histogram!("borough_request_duration_seconds", "kind" => kind), Ending::NAMES.map(count))
+            }),
+        }
+    }
+
+    /// The percentage of new requests that callers should refuse.
+    pub fn shed_percent(&self) -> u32 {
+        self.admission.shed_percent(self.in_flight.load(Ordering::Relaxed), Instant::now)
+    }
+
+    /// Counts an answered request. `kind` is a position in [`OPERATIONS`].
+    pub fn count(&self, kind: usize, ending: Ending, seconds: f64) {
+        if let Some((latency, counts)) = self.metrics.get(kind)
+            && let Some(count) = counts.get(ending as usize)
+        {
+            latency.record(seconds);
+            count.increment(1);
+        }
+    }
+
+    /// Whether this is the first claim to refresh a version of a document.
+    pub fn claim_refresh(&self, fingerprint: u64) -> bool {
+        let mut claims = self.refresh_claims.lock();
+        let first = claims.get(&fingerprint).is_none();
+        if first {
+            claims.insert(fingerprint, ());
+        }
+        first
+    }
+}

@@ -1,0 +1,95 @@
+//! JSON types of `GET /admin/v1/hot-keys` and `GET /admin/v1/diagnostics`.
+
+use serde::{Deserialize, Serialize};
+
+/// The most keys that a node or router reports as hot.
+pub const HOT_KEYS_MAX: usize = 64;
+
+/// The most used keys of the last 10 to 20 seconds.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HotKeys {
+    /// The busiest first.
+    pub items: Vec<HotKey>,
+    /// Nodes that did not respond or run an older version.
+    pub unreachable: Vec<u64>,
+}
+
+/// A key and its request rates, estimated from a sample.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HotKey {
+    pub collection: String,
+    pub id: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub sort: Option<String>,
+    pub shard: u32,
+    /// The nodes that received the requests.
+    pub nodes: Vec<u64>,
+    pub reads_per_second: f64,
+    pub writes_per_second: f64,
+}
+
+/// What `borough doctor` checks besides the cluster status.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Diagnostics {
+    pub router_version: String,
+    /// The state of the router that responded.
+    pub router_tls: Exposure,
+    pub nodes: Vec<NodeDiagnostics>,
+    /// Nodes that did not respond or run an older version.
+    pub unreachable: Vec<u64>,
+}
+
+/// What one node reports about itself.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct NodeDiagnostics {
+    pub id: u64,
+    /// Its system clock minus the router's.
+    pub clock_offset_ms: i64,
+    /// The largest possible error of `clockOffsetMs`.
+    pub clock_error_ms: i64,
+    /// `sled` or `fjall`.
+    pub engine: String,
+    pub engine_cache_bytes: u64,
+    /// Whether it rejects writes for lack of space.
+    pub disk_full: bool,
+    /// When it will, at the rate of the last hours; `null` if free space is not shrinking.
+    pub disk_full_in_seconds: Option<u64>,
+    pub tls: Exposure,
+}
+
+/// A process's TLS state.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Exposure {
+    /// Whether other machines can reach it without TLS.
+    pub exposed: bool,
+    pub certificates: Vec<Certificate>,
+}
+
+/// A certificate in use.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Certificate {
+    /// `cluster` or `rest`.
+    #[serde(rename = "use")]
+    pub purpose: String,
+    /// Milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+}

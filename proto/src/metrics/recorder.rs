@@ -1,0 +1,111 @@
+//! The process's Prometheus recorder and its `/metrics` page.
+
+use std::fmt::Write as _;
+use std::sync::OnceLock;
+use std::time::{Duration, UNIX_EPOCH};
+
+use metrics::gauge;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
+use nix::sys::time::TimeValLike as _;
+
+use super::{ALL, Kind};
+use crate::diagnostics::{Certificate, Exposure};
+use crate::{ClusterMap, NodeId, wire};
+
+/// Upper bounds of all histograms, in seconds.
+const BUCKETS: &[f64] =
+    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const CPU: &str = "process_cpu_seconds_total";
+
+static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+
+/// Installs the recorder unless there is one. Metric handles created before this call record nothing.
+pub fn install() {
+    HANDLE.get_or_init(|| {
+        let recorder = PrometheusBuilder::new().set_buckets(BUCKETS).ok()?.build_recorder();
+        let handle = recorder.handle();
+        metrics::set_global_recorder(recorder).ok()?;
+        for metric in ALL {
+            match metric.kind {
+                Kind::Counter => metrics::describe_counter!(metric.name, metric.help),
+                Kind::Gauge => metrics::describe_gauge!(metric.name, metric.help),
+                Kind::Histogram => metrics::describe_histogram!(metric.name, metric.help),
+            }
+        }
+        gauge!("process_start_time_seconds").set(UNIX_EPOCH.elapsed().unwrap_or_default());
+        Some(handle)
+    });
+}
+
+/// Publishes the binary's version.
+pub fn set_build(version: &'static str, commit: &'static str) {
+    install();
+    gauge!("borough_build_info", "version" => version, "commit" => commit).set(1);
+}
+
+/// Keeps folding samples into histogram buckets, so that they do not accumulate between scrapes.
+pub async fn upkeep() {
+    while let Some(Some(handle)) = HANDLE.get() {
+        // Often enough that one round is too short to delay requests.
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        handle.run_upkeep();
+    }
+}
+
+fn recorded() -> String {
+    HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default()
+}
+
+/// The `/metrics` page, without the series of nodes that have left `map`.
+pub fn render(map: &ClusterMap) -> String {
+    measure_process();
+    let is_member = |id| map.node(NodeId(id)).is_some_and(|node| node.state() != wire::NodeState::Removed);
+    let is_current = |line: &&str| {
+        let node = label(line, "node=\"").or_else(|| label(line, "peer=\""));
+        node.and_then(|id| id.parse().ok()).is_none_or(is_member)
+    };
+    let mut page: String = recorded().split_inclusive('\n').filter(is_current).collect();
+    // The recorder's counters hold only integers.
+    if let (Ok(usage), Some(metric)) = (getrusage(UsageWho::RUSAGE_SELF), ALL.iter().find(|m| m.name == CPU))
+    {
+        let seconds = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
+        let _ = writeln!(page, "# HELP {CPU} {}\n# TYPE {CPU} counter\n{CPU} {seconds}", metric.help);
+    }
+    page
+}
+
+fn label<'a>(line: &'a str, opening: &str) -> Option<&'a str> {
+    line.split_once(opening)?.1.split('"').next()
+}
+
+fn measure_process() {
+    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        gauge!("process_max_fds").set(limit as f64);
+    }
+    // Since Linux 6.2 the directory's size is the count, which saves listing thousands of connections.
+    let size = std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|&count| count > 0);
+    if let Some(count) = size.or_else(|| Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)) {
+        gauge!("process_open_fds").set(count as f64);
+    }
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    if let Some(Ok(kib)) = resident.map(|text| text.trim().parse::<f64>()) {
+        gauge!("process_resident_memory_bytes").set(kib * 1024.0);
+    }
+}
+
+/// The process's TLS state, read from its gauges so that `borough doctor` and the alerts agree.
+pub fn exposure() -> Exposure {
+    let mut exposure = Exposure::default();
+    for (series, value) in recorded().lines().filter_map(|line| line.rsplit_once(' ')) {
+        let Ok(value) = value.parse::<f64>() else { continue };
+        if series == "borough_exposed" {
+            exposure.exposed = value > 0.0;
+        } else if series.starts_with("borough_tls_certificate_expiry_timestamp_seconds") {
+            let purpose = label(series, "use=\"").unwrap_or_default().to_owned();
+            exposure.certificates.push(Certificate { purpose, expires_ms: (value * 1e3) as u64 });
+        }
+    }
+    exposure
+}

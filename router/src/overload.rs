@@ -1,0 +1,51 @@
+//! Admission control: refuses a share of new requests while this router or their node has a standing queue.
+
+use std::time::Duration;
+
+use borough_proto::ShardId;
+use borough_proto::error::ProblemType;
+use borough_proto::exchange::admission::sheds;
+
+use crate::api::call::Call;
+use crate::http::path::Target;
+use crate::http::refusal::Refusal;
+use crate::metrics::{self, Route};
+
+/// Decides on a request before its body is read.
+///
+/// # Errors
+/// 503 if it is shed.
+pub fn admit(call: &Call<'_>, target: &Target<'_>, route: Route) -> Result<(), Refusal> {
+    let (app, in_flight) = (call.app, call.app.in_flight());
+    let limits = &app.config.limits;
+    // A router with few requests is not the cause of a node's queue.
+    if in_flight <= limits.queue_length_min / 8 || !route.is_data() {
+        return Ok(());
+    }
+    let id = match target {
+        Target::Document { id, .. }
+        | Target::Item { id, .. }
+        | Target::Transact { id }
+        | Target::Add { id, .. } => Some(&**id),
+        _ => None,
+    };
+    let mut of_node = app.forwarder.shed_percent(id, false);
+    if of_node > 0 && route == Route::Get && id.is_some_and(|id| may_be_stale(call, id)) {
+        of_node = app.forwarder.shed_percent(id, true);
+    }
+    // Both measure the same queue when a node is the bottleneck, so the percentages do not add up.
+    if !sheds(of_node.max(app.admission.shed_percent(in_flight, || call.arrived))) {
+        return Ok(());
+    }
+    metrics::refused("share");
+    let place = if of_node > 0 { "on a node" } else { "in the router" };
+    let detail = format!("overloaded: requests wait longer than limits.queue-delay-max {place}");
+    // The jitter keeps refused clients from returning together.
+    let pause = Duration::from_secs(rand::random_range(1..=3));
+    Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(pause))
+}
+
+fn may_be_stale(call: &Call<'_>, id: &str) -> bool {
+    let map = call.app.forwarder.watch().map();
+    map.shard_of_id(id).is_some_and(|shard| call.freshness(ShardId(shard.id)).is_some())
+}

@@ -1,0 +1,103 @@
+//! Logs slow and failed requests, and starts the spans of sampled ones. Both name the route and never the
+//! path, because ids can be personal data.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use axum::response::Response;
+use borough_proto::error::Problem;
+use borough_proto::exchange::trace::{self, Context, Span, SpanKind};
+use borough_proto::http_api::headers;
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use http::request::Parts;
+
+use crate::api::call::REQUEST_ID;
+use crate::app::request_id;
+use crate::http::path::Target;
+use crate::metrics::Route;
+
+const LINES_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).unwrap();
+
+pub struct RequestLog {
+    slow_after: Duration,
+    limiter: DefaultDirectRateLimiter,
+}
+
+impl RequestLog {
+    /// A zero `slow_after` logs only failures.
+    pub fn new(slow_after: Duration) -> Self {
+        let slow_after = if slow_after.is_zero() { Duration::MAX } else { slow_after };
+        Self { slow_after, limiter: RateLimiter::direct(Quota::per_second(LINES_PER_SECOND)) }
+    }
+
+    /// Whether a finished request gets a log line.
+    pub fn wants(&self, route: Route, problem: Option<&Problem>, took: Duration) -> bool {
+        let failed = problem.is_some_and(|problem| problem.status >= 500);
+        (failed || took >= self.slow_after) && route != Route::Other && self.limiter.check().is_ok()
+    }
+}
+
+/// Writes the line for a request, and gives the response the request id that the line names.
+pub fn write(
+    head: &Parts,
+    route: Route,
+    problem: Option<&Problem>,
+    took: Duration,
+    span: Option<&Span>,
+    response: &mut Response,
+) {
+    response.headers_mut().insert(REQUEST_ID, request_id(&head.headers));
+    let header = |name| response.headers().get(name)?.to_str().ok();
+    let context = span.map(|span| span.0.context).or_else(|| parent(head));
+    let outcome = problem.and_then(|problem| serde_json::to_value(problem.outcome).ok());
+    tracing::warn!(
+        request_id = header(headers::REQUEST_ID),
+        trace_id = context.map(|context| format!("{:032x}", context.trace_id)),
+        route = route.name(),
+        status = response.status().as_u16(),
+        ms = took.as_millis() as u64,
+        node = header(headers::NODE),
+        shard = header(headers::SHARD),
+        problem = problem.and_then(|problem| problem.kind.rsplit(':').next()),
+        outcome = outcome.as_ref().and_then(|outcome| outcome.as_str()),
+        "{}",
+        if response.status().is_server_error() { "request failed" } else { "slow request" }
+    );
+}
+
+fn parent(head: &Parts) -> Option<Context> {
+    Context::parse(head.headers.get("traceparent")?.to_str().ok()?)
+}
+
+/// The span of a sampled data request, and the collection in its path.
+pub fn start_span(head: &Parts) -> Option<(Span, Option<String>)> {
+    if !trace::is_enabled() {
+        return None;
+    }
+    let path = head.uri.path().strip_prefix("/v1")?;
+    let parent = parent(head).or_else(Context::sample).filter(|parent| parent.sampled)?;
+    let (route, collection) = match Target::of(&head.method, head.uri.path()).ok()? {
+        Target::Document { collection, .. } => ("/v1/{collection}/{id}".to_owned(), Some(collection)),
+        Target::Item { collection, .. } => ("/v1/{collection}/{id}/{sort}".to_owned(), Some(collection)),
+        Target::Add { collection, sort, .. } => {
+            (format!("/v1/{{collection}}/{{id}}{}:add", sort.map_or("", |_| "/{sort}")), Some(collection))
+        }
+        Target::Transact { .. } => ("/v1/partitions/{id}:transact".to_owned(), None),
+        // The other routes are a collection, a custom method, or both.
+        _ => {
+            let (name, method) = path.split_at(path.rfind(':').unwrap_or(path.len()));
+            let name = name.split('/').nth(1);
+            (format!("/v1{}{method}", name.map_or("", |_| "/{collection}")), name.map(Into::into))
+        }
+    };
+    let mut span = parent.child(&format!("{} {route}", head.method), SpanKind::Server)?;
+    span.set("http.request.method", head.method.as_str());
+    span.set("http.route", route);
+    Some((span, collection.map(Into::into)))
+}
+
+pub fn end_span(mut span: Span, response: &Response) {
+    let status = response.status();
+    span.set("http.response.status_code", status.as_u16());
+    span.0.error = status.is_server_error().then(|| status.as_str().to_owned());
+}
