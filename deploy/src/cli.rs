@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 mod bench;
 mod data;
+mod diagnose;
 mod generate;
 mod security;
 mod service;
@@ -16,6 +17,7 @@ pub use borough_proto::secret::Secret;
 pub use data::{
     CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, WriteArgs,
 };
+pub use diagnose::{DoctorArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
@@ -99,6 +101,11 @@ pub enum Command {
     /// Require tokens, or check yours
     #[command(subcommand, after_help = "Example:\n  borough auth status")]
     Auth(AuthCommand),
+    /// Find problems in the cluster and on this machine
+    ///
+    /// Changes nothing. Each finding says what is wrong and how to fix it. Exits with 1 if there is an error;
+    /// warnings do not count.
+    Doctor(DoctorArgs),
     /// Create, inspect and delete collections
     #[command(subcommand, after_help = "Example:\n  borough collection create posts --sort-key")]
     Collection(CollectionCommand),
@@ -153,6 +160,8 @@ pub enum ClusterCommand {
     ///
     /// Exits with 1 if replicas differ or could not be compared.
     Check(CheckArgs),
+    /// Show the most used keys
+    Hot(HotArgs),
     /// Spread replicas and leaders evenly over the nodes
     Rebalance(RebalanceArgs),
     /// Pause an operation. Moves in progress finish; no new ones start

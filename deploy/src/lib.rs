@@ -16,11 +16,13 @@ pub mod cli;
 mod cluster;
 mod collections;
 mod dev;
+mod doctor;
 mod documents;
 pub mod exit;
 mod export;
 mod generate;
 mod hints;
+mod hot_keys;
 mod import;
 pub mod local_cluster;
 mod logging;
@@ -36,6 +38,7 @@ pub mod settings;
 mod shutdown;
 mod status;
 mod systemd;
+mod telemetry;
 mod terminal;
 #[cfg(test)]
 mod testing;
@@ -109,13 +112,16 @@ fn plan(command: Command) -> Result<Plan, Failure> {
             let config = service::node_config(&args)?;
             let (threads, batch) = (config.threads, config.batch_scheduling);
             let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
-            Ok(Plan { threads, batch, processors, work: service::node(config).boxed_local() })
+            let work = telemetry::run("borough-node", Box::pin(service::node(config))).boxed_local();
+            Ok(Plan { threads, batch, processors, work })
         }
         Command::Router(args) => {
             let (config, source) = reload::router_settings(args)?;
             let (threads, batch) = (config.threads, config.batch_scheduling);
             let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
-            Ok(Plan { threads, batch, processors, work: service::router(config, source).boxed_local() })
+            let work =
+                telemetry::run("borough-router", Box::pin(service::router(config, source))).boxed_local();
+            Ok(Plan { threads, batch, processors, work })
         }
         Command::Bench(args) => {
             Ok(Plan { threads: args.threads, ..Plan::new(bench::run(args).boxed_local()) })
@@ -125,9 +131,11 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Token(command) => failing(tokens::token(command)),
         Command::Auth(command) => failing(tokens::auth(command)),
         Command::Cluster(ClusterCommand::Secure(target)) => failing(tokens::secure(target)),
+        Command::Doctor(args) => failing(doctor::run(args)),
         Command::Cluster(ClusterCommand::Init(args)) => failing(cluster::init(args)),
         Command::Cluster(ClusterCommand::Status(args)) => failing(status::run(args)),
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),
+        Command::Cluster(ClusterCommand::Hot(args)) => failing(hot_keys::run(args)),
         Command::Cluster(ClusterCommand::Rebalance(args)) => failing(operations::rebalance(args)),
         Command::Cluster(ClusterCommand::Pause(args)) => failing(operations::pause(args)),
         Command::Cluster(ClusterCommand::Resume(args)) => failing(operations::resume(args)),

@@ -5,7 +5,7 @@ use nix::sys::resource::{getrlimit, rlim_t, setrlimit};
 use tracing::warn;
 
 /// Enough for the storage engine (fjall keeps up to 900 files open), the log and connections.
-const NODE_FILES_MIN: rlim_t = 2048;
+pub const NODE_FILES_MIN: rlim_t = 2048;
 /// macOS reports an unlimited hard limit but may reject a soft limit above this.
 const FALLBACK: rlim_t = 10_240;
 

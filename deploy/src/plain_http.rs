@@ -1,33 +1,53 @@
-//! Plain HTTP GET requests, for the admin pages of nodes.
+//! HTTP requests outside the REST API: admin pages, health checks and trace collectors.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use borough_proto::limits::ANSWER_BYTES_MAX;
 use bytes::Bytes;
-use http::Uri;
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http::Request;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::TokioExecutor;
 
 /// A connection pool.
 #[derive(Debug, Clone)]
-pub struct Http(Client<HttpConnector, Empty<Bytes>>);
+pub struct Http<C = HttpConnector>(Client<C, Full<Bytes>>);
+
+/// Connects to both `http://` and `https://` URLs.
+pub type Tls = HttpsConnector<HttpConnector>;
 
 impl Http {
     pub fn new() -> Self {
         Self(Client::builder(TokioExecutor::new()).build_http())
     }
+}
 
+impl Http<Tls> {
+    /// Trusts the certificates in the file `ca`, or else the system's.
+    pub fn with_tls(ca: Option<&Path>) -> Result<Self> {
+        let config = borough_client::tls_config(ca).map_err(|error| anyhow!(error))?;
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        Ok(Self(Client::builder(TokioExecutor::new()).build(Tls::from((tcp, config)))))
+    }
+}
+
+impl<C: Connect + Clone + Send + Sync + 'static> Http<C> {
     /// Returns the body of a 2xx response. Errors name the URL.
     pub async fn get(&self, url: &str, limit: Duration) -> Result<Bytes> {
-        let body = tokio::time::timeout(limit, self.fetch(url)).await;
+        let body =
+            tokio::time::timeout(limit, async { self.send(Request::get(url).body(Bytes::new())?).await })
+                .await;
         body.unwrap_or_else(|_| bail!("no response within {limit:?}")).with_context(|| format!("GET {url}"))
     }
 
-    async fn fetch(&self, url: &str) -> Result<Bytes> {
-        let (head, body) = self.0.get(url.parse::<Uri>()?).await?.into_parts();
+    /// Returns the body of a 2xx response, without a time limit.
+    pub async fn send(&self, request: Request<Bytes>) -> Result<Bytes> {
+        let (head, body) = self.0.request(request.map(Full::new)).await?.into_parts();
         let body =
             Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?.to_bytes();
         if !head.status.is_success() {

@@ -155,13 +155,13 @@ impl App {
         let took = arrived.elapsed();
         let problem = answer.as_ref().err().map(Refusal::problem);
         let logged = self.log.wants(route, problem, took).then(|| problem.cloned());
-        let mut response = answer.unwrap_or_else(Refusal::into_response);
+        let response = answer.unwrap_or_else(Refusal::into_response);
         self.metrics.request(route, response.status(), took);
         if route.is_data() && response.status() < StatusCode::TOO_MANY_REQUESTS {
             self.admission.served(1, took, arrived + took);
         }
         if let Some(problem) = logged {
-            request_log::write(head, route, problem.as_ref(), took, span.as_ref(), &mut response);
+            request_log::write(head, route, problem.as_ref(), took, span.as_ref(), &response);
         }
         if let Some(span) = span {
             request_log::end_span(span, &response);

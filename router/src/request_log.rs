@@ -11,8 +11,6 @@ use borough_proto::http_api::headers;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::request::Parts;
 
-use crate::api::call::REQUEST_ID;
-use crate::app::request_id;
 use crate::http::path::Target;
 use crate::metrics::Route;
 
@@ -37,21 +35,20 @@ impl RequestLog {
     }
 }
 
-/// Writes the line for a request, and gives the response the request id that the line names.
+/// Writes the line for a request.
 pub fn write(
     head: &Parts,
     route: Route,
     problem: Option<&Problem>,
     took: Duration,
     span: Option<&Span>,
-    response: &mut Response,
+    response: &Response,
 ) {
-    response.headers_mut().insert(REQUEST_ID, request_id(&head.headers));
     let header = |name| response.headers().get(name)?.to_str().ok();
     let context = span.map(|span| span.0.context).or_else(|| parent(head));
     let outcome = problem.and_then(|problem| serde_json::to_value(problem.outcome).ok());
     tracing::warn!(
-        request_id = header(headers::REQUEST_ID),
+        request_id = head.headers.get(headers::REQUEST_ID).and_then(|id| id.to_str().ok()),
         trace_id = context.map(|context| format!("{:032x}", context.trace_id)),
         route = route.name(),
         status = response.status().as_u16(),

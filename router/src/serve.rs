@@ -230,7 +230,7 @@ async fn completed<F: Future<Output = Response>>(
     if let Some(cors) = cors {
         cors.write(response.headers_mut());
     }
-    response.headers_mut().entry(REQUEST_ID).or_insert(id);
+    response.headers_mut().insert(REQUEST_ID, id);
     put_common(response.headers_mut());
     response
 }
