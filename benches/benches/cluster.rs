@@ -8,6 +8,8 @@
 mod direct;
 #[path = "cluster/large.rs"]
 mod large;
+#[path = "cluster/overload.rs"]
+mod overload;
 #[path = "cluster/usage.rs"]
 mod usage;
 
@@ -65,6 +67,10 @@ enum Command {
         #[arg(long, default_value_t = 300)]
         value_bytes: usize,
     },
+    /// Throughput, memory and recovery at a multiple of the peak load (open loop).
+    Overload(overload::Args),
+    /// Read latency right after a node is paused.
+    Pause,
     /// Count elections while a closed-loop load saturates all CPUs. None are expected.
     Steady {
         #[arg(long, default_value_t = 3600.0)]
@@ -182,6 +188,8 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 cost(&cluster, load).await?;
             }
+            Command::Overload(args) => overload::run(&cluster, args).await?,
+            Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {
                 let load = Options {
                     seconds: *seconds,

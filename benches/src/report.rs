@@ -84,6 +84,9 @@ pub struct Latency {
     pub p99_us: u64,
     pub p999_us: u64,
     pub max_us: u64,
+    /// Requests answered within a second.
+    #[serde(skip)]
+    pub within_a_second: u64,
 }
 
 impl Latency {
@@ -99,6 +102,7 @@ impl Latency {
             p99_us: at(0.99),
             p999_us: at(0.999),
             max_us: histogram.max(),
+            within_a_second: histogram.count_between(0, 1_000_000),
         }
     }
 }

@@ -1,0 +1,165 @@
+# Each alert stays pending for its `for` time and then fires. A healthy cluster fires none.
+rule_files: [alerts.yaml]
+evaluation_interval: 30s
+tests:
+  - name: ShardsUnavailable (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_shards{state="unavailable"}', values: '2x200'}
+    alert_rule_test: [{eval_time: 0s, alertname: ShardsUnavailable, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ShardsUnavailable", severity="page", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: NoMetaLeader (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_meta_leader', values: '0x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: NoMetaLeader, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NoMetaLeader", severity="page", alertstate="firing"})
+        eval_time: 120s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: Errors (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_router_requests_total{status="200"}', values: '0+30000x200'}
+      - {series: 'borough_router_requests_total{status="504"}', values: '0+1500x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: Errors, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="Errors", severity="page", alertstate="firing"})
+        eval_time: 360s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: NodeDown (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_nodes{state="down"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: NodeDown, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NodeDown", severity="warning", alertstate="firing"})
+        eval_time: 120s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: UnderReplicated (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_shards{state="under_replicated"}', values: '8x200'}
+    alert_rule_test: [{eval_time: 870s, alertname: UnderReplicated, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="UnderReplicated", severity="warning", alertstate="firing"})
+        eval_time: 960s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: DiskFull (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_disk_full', values: '1x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: DiskFull, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DiskFull", severity="warning", alertstate="firing"})
+        eval_time: 120s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: DiskFillsUp (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_disk_free_bytes', values: '1000000-1000x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: DiskFillsUp, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DiskFillsUp", severity="warning", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: Overloaded (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_admitted_ratio', values: '0.5x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: Overloaded, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
+        eval_time: 360s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: SlowLog (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="0.1"}', values: '0+900x200'}
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="1"}', values: '0+1000x200'}
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="+Inf"}', values: '0+1000x200'}
+    alert_rule_test: [{eval_time: 570s, alertname: SlowLog, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="SlowLog", severity="warning", alertstate="firing"})
+        eval_time: 660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: OperationStuck (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_operation_age_seconds', values: '21630+30x200'}
+    alert_rule_test: [{eval_time: 570s, alertname: OperationStuck, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="OperationStuck", severity="warning", alertstate="firing"})
+        eval_time: 660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: CertificateExpires (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1200000x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: CertificateExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="CertificateExpires", severity="warning", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: CertificateExpires (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '170000x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: CertificateExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="CertificateExpires", severity="page", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: Exposed (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_exposed', values: '1x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: Exposed, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="Exposed", severity="warning", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: ClockWrong (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_clock_offset_seconds', values: '-60x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: ClockWrong, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ClockWrong", severity="warning", alertstate="firing"})
+        eval_time: 360s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: no node can be scraped
+    interval: 30s
+    external_labels: {borough_docs: 'https://example.com/docs'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: NoMetaLeader
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: The cluster has no meta leader and cannot repair itself
+              runbook_url: https://example.com/docs/operating.md#lost-quorum
+  - name: healthy, with values near the thresholds
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_shards{state="unavailable"}', values: '0x200'}
+      - {series: 'borough_meta_leader', values: '1x200'}
+      - {series: 'borough_router_requests_total{status="200"}', values: '0+30000x200'}
+      - {series: 'borough_router_requests_total{status="504"}', values: '0+150x200'}
+      - {series: 'borough_cluster_nodes{state="down"}', values: '0x200'}
+      - {series: 'borough_cluster_shards{state="under_replicated"}', values: '0x180 8x20'}
+      - {series: 'borough_disk_full', values: '0x200'}
+      - {series: 'borough_disk_free_bytes', values: '1000000-100x200'}
+      - {series: 'borough_admitted_ratio', values: '0.95x200'}
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="0.1"}', values: '0+995x200'}
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="1"}', values: '0+1000x200'}
+      - {series: 'borough_log_flush_duration_seconds_bucket{le="+Inf"}', values: '0+1000x200'}
+      - {series: 'borough_cluster_operation_age_seconds', values: '0+30x200'}
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1300000x200'}
+      - {series: 'borough_exposed', values: '0x200'}
+      - {series: 'borough_clock_offset_seconds', values: '1x200'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[100m])', eval_time: 100m, exp_samples: []}

@@ -1,0 +1,106 @@
+# Prometheus alert rules for one Borough cluster. Test them with `promtool test rules alerts.test.yaml`.
+# Set the external label borough_docs to the URL of your copy of docs/ to make runbook_url a link.
+groups:
+  - name: borough
+    rules:
+      - alert: ShardsUnavailable
+        expr: max(borough_cluster_shards{state="unavailable"}) > 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: Some shards have no quorum, and their requests fail
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#lost-quorum'
+      - alert: NoMetaLeader
+        expr: sum(borough_meta_leader) < 1 or absent(borough_meta_leader)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The cluster has no meta leader and cannot repair itself
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#lost-quorum'
+      - alert: Errors
+        expr: |
+          sum(rate(borough_router_requests_total{status=~"500|504"}[5m])) > 1
+          and sum(rate(borough_router_requests_total{status=~"500|504"}[5m]))
+            > 0.01 * sum(rate(borough_router_requests_total[5m]))
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: More than 1% of requests fail or time out
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#errors-and-timeouts'
+      - alert: NodeDown
+        expr: max(borough_cluster_nodes{state="down"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node is down
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-failed-node'
+      - alert: UnderReplicated
+        expr: max(borough_cluster_shards{state="under_replicated"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some shards lack a replica and are not being repaired
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-failed-node'
+      - alert: DiskFull
+        expr: borough_disk_full == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node rejects writes for lack of disk space
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-full-disk'
+      - alert: DiskFillsUp
+        expr: predict_linear(borough_disk_free_bytes[6h], 86400) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A node's disk will be full within a day
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-full-disk'
+      - alert: Overloaded
+        expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests are being shed because of overload
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#overload'
+      - alert: SlowLog
+        expr: histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 1% of a node's fsyncs take over 100 ms
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-slow-disk'
+      - alert: OperationStuck
+        expr: max without (instance, pod) (borough_cluster_operation_age_seconds) > 21600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: An operation has been running for more than six hours
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-stuck-operation'
+      - alert: CertificateExpires
+        expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within 14 days
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+      - alert: CertificateExpires
+        expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 2 * 24 * 3600
+        for: 1h
+        labels: {severity: page}
+        annotations:
+          summary: A certificate expires within two days
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+      - alert: Exposed
+        expr: borough_exposed == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Other machines can reach a process without TLS
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+      - alert: ClockWrong
+        expr: abs(borough_clock_offset_seconds) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node's system clock has jumped
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-wrong-clock'

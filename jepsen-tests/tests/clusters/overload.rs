@@ -1,0 +1,242 @@
+//! Overload control on real processes: shedding, hot keys, early refresh, warm caches and paused nodes.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::error::{Outcome, ProblemType};
+use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::http::Http;
+use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::process::run_plain;
+use jepsen_tests::wait::until;
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use crate::monitoring::{env, metric, restart_router};
+
+const WRITERS: usize = 200;
+const BODY_BYTES: usize = 32 << 10;
+const SHORT_QUEUE: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_LENGTH_MIN", "16");
+const NO_ADMISSION: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_DELAY_MAX", "0s");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overloaded_node_has_excess_requests_refused() -> Result<()> {
+    shed(SHORT_QUEUE, &[SHORT_QUEUE, NO_ADMISSION], "on a node").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overloaded_router_refuses_excess_requests() -> Result<()> {
+    shed(NO_ADMISSION, &[SHORT_QUEUE], "in the router").await
+}
+
+/// A slow disk keeps the node the bottleneck on any machine.
+async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) -> Result<()> {
+    let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
+    let env = env(&[node_env, ("BOROUGH_LOG__CACHE_BYTES", "1048576")]);
+    let mut cluster =
+        Cluster::start(Options { nodes: 1, shards: 1, env, preload, ..Options::default() }).await?;
+    restart_router(&mut cluster, router_env).await?;
+    let (http, node) = (cluster.http(), cluster.nodes.first().context("no node")?);
+    node.shim()?.set(Word::SyncDelayMs, 200)?;
+    let light = || try_join_all((0..6).map(|n| http.post("/v1/users", &json!({"n": n})).expect(201)));
+    for _ in 0..4 {
+        light().await.context("light traffic on a slow node")?;
+    }
+    let flood = Flood::default();
+    let memory = async || {
+        let of = |addr| metric(addr, "process_resident_memory_bytes");
+        anyhow::Ok(of(&node.admin).await? + of(&cluster.router.addr).await?)
+    };
+    let watch = async {
+        flood.next_refusals(1000).await?;
+        let (before, started) = (memory().await?, Instant::now());
+        let Latencies { served, refused } = flood.next_refusals(3000).await?;
+        let total = |latencies: &[Duration]| latencies.iter().sum::<Duration>().as_secs_f64();
+        let queued = total(&served) / started.elapsed().as_secs_f64();
+        ensure!(queued < WRITERS as f64 * 0.75, "{queued:.0} requests were in flight on average");
+        let mean = |latencies: &[Duration]| total(latencies) / latencies.len() as f64;
+        ensure!(mean(&refused) < mean(&served), "refusals waited in the queue");
+        let (growth, offered) =
+            (memory().await? - before, ((served.len() + refused.len()) * BODY_BYTES) as f64);
+        ensure!(growth < offered / 2.0, "memory grew by {growth} bytes while {offered} were offered");
+        cluster.status().await.context("admin calls are exempt")?;
+        flood.stop.store(true, Relaxed);
+        Ok(())
+    };
+    let writers = try_join_all((0..WRITERS).map(|writer| flood.write(&http, writer, place)));
+    let (acknowledged, ()) = tokio::try_join!(writers, watch)?;
+    light().await.context("right after the overload")?;
+    for (writer, last) in acknowledged.into_iter().enumerate() {
+        let stored = http.document(&format!("/v1/users/{writer}")).await?;
+        check_eq!(
+            stored.and_then(|document| document.get("n")?.as_u64()),
+            last,
+            "refused writes are not applied"
+        );
+    }
+    ensure!(metric(&cluster.router.addr, "borough_router_refusals_total{reason=\"share\"}").await? >= 4000.0);
+    Ok(())
+}
+
+#[derive(Default)]
+struct Latencies {
+    served: Vec<Duration>,
+    refused: Vec<Duration>,
+}
+
+#[derive(Default)]
+struct Flood {
+    stop: AtomicBool,
+    latencies: Mutex<Latencies>,
+}
+
+impl Flood {
+    /// Writes one document again and again, ignoring `Retry-After`. Returns the last acknowledged number.
+    async fn write(&self, http: &Http, writer: usize, place: &str) -> Result<Option<u64>> {
+        let (path, fill, mut acknowledged) = (format!("/v1/users/{writer}"), "x".repeat(BODY_BYTES), None);
+        for n in (0..).take_while(|_| !self.stop.load(Relaxed)) {
+            let (body, sent) = (format!(r#"{{"n":{n},"fill":"{fill}"}}"#), Instant::now());
+            let put = http.call(reqwest::Method::PUT, &path).header("borough-timeout-ms", "60000");
+            let answer = put.body("application/json", body).send().await?;
+            if answer.status < 300 {
+                acknowledged = Some(n);
+                self.latencies.lock().ok().context("poisoned")?.served.push(sent.elapsed());
+                continue;
+            }
+            self.latencies.lock().ok().context("poisoned")?.refused.push(sent.elapsed());
+            let problem = answer.refused_as(&[ProblemType::Overloaded])?;
+            ensure!(problem.outcome == Outcome::NotApplied && problem.detail.ends_with(place), "{answer}");
+            ensure!(["1", "2", "3"].contains(&answer.need("retry-after")?), "{answer}");
+            tokio::time::sleep(Duration::from_millis(150)).await;
+        }
+        Ok(acknowledged)
+    }
+
+    /// Waits for `count` more refusals, and returns what happened meanwhile.
+    async fn next_refusals(&self, count: usize) -> Result<Latencies> {
+        until(HEAL_LIMIT, "refusals", || async {
+            let mut seen = self.latencies.lock().ok().context("poisoned")?;
+            let (served, refused) = (seen.served.len(), seen.refused.len());
+            ensure!(refused >= count && served > 0, "{served} served, {refused} refused");
+            Ok(std::mem::take(&mut *seen))
+        })
+        .await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn popular_documents_stay_fast() -> Result<()> {
+    let mut cluster = Cluster::start(Options { shards: 1, routers: 2, ..Options::default() }).await?;
+    cluster.http().put("/v1/users/hot", &json!({})).expect(201).await?;
+    let mut cases = Cases::new();
+    cases.run("a hot key is reported and stays linearizable", hot_key(&cluster)).await;
+    cases.run("the next leader's cache is warm", warm_cache(&mut cluster)).await;
+    cases.run("one of 1,000 readers refreshes", one_refresher(&cluster)).await;
+    cases.run("reads and writes avoid a paused node", paused_node(&mut cluster)).await;
+    cases.finish()
+}
+
+async fn read_often(http: &Http, path: &str, count: usize) -> Result<()> {
+    let read = |_| async { http.get(path).expect(200).await.map(drop) };
+    stream::iter(0..count).map(Ok).try_for_each_concurrent(32, read).await
+}
+
+async fn hot_key(cluster: &Cluster) -> Result<()> {
+    let http = cluster.http();
+    let read_own_writes = async {
+        for n in 0..30 {
+            let written = http.put("/v1/users/hot", &json!({"n": n})).expect(200).await?;
+            check_eq!(http.get("/v1/users/hot").expect(200).await?.etag()?, written.etag()?);
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(read_often(&http, "/v1/users/hot", 3000), read_own_writes)?;
+    until(HEAL_LIMIT, "the key to be sampled", || async {
+        read_often(&http, "/v1/users/hot", 50).await?;
+        let hot = http.get("/admin/v1/hot-keys").expect(200).await?.json()?;
+        check_eq!(hot.pointer("/items/0/id"), Some(&json!("hot")));
+        ensure!(hot.pointer("/items/0/readsPerSecond").and_then(|rate| rate.as_f64()) > Some(0.0), "{hot}");
+        let table = String::from_utf8(run_plain(&["cluster", "hot", "--router", http.base()]).await?.stdout)?;
+        ensure!(table.lines().any(|row| row.contains("users") && row.contains(" hot ")), "{table}");
+        Ok(())
+    })
+    .await
+}
+
+async fn leader(http: &Http) -> Result<u64> {
+    Ok(http.get("/v1/users/hot").expect(200).await?.need("borough-node")?.parse()?)
+}
+
+async fn warm_cache(cluster: &mut Cluster) -> Result<()> {
+    let http = cluster.http();
+    http.put("/v1/users/warm", &json!({})).expect(201).await?;
+    // One at a time, so that none is shared and some are sampled.
+    for _ in 0..300 {
+        http.get("/v1/users/warm").expect(200).await?;
+    }
+    let old = leader(&http).await?;
+    cluster.node_mut(old)?.terminate().await?;
+    let admin = cluster.node_mut(leader(&http).await?)?.admin.clone();
+    until(HEAL_LIMIT, "both documents to be cached", || async {
+        ensure!(metric(&admin, "borough_cache_entries").await? >= 2.0);
+        Ok(())
+    })
+    .await?;
+    check_eq!(http.get("/v1/users/warm").expect(200).await?.need("cache-status")?, "borough; hit");
+    cluster.node_mut(old)?.launch().await?;
+    cluster.wait_whole(HEAL_LIMIT).await.map(drop)
+}
+
+async fn one_refresher(cluster: &Cluster) -> Result<()> {
+    let http = cluster.http();
+    let refreshers = async |query: &str, readers: usize| {
+        let path = format!("/v1/users/{query}");
+        let routers: Vec<_> = cluster.routers().collect();
+        let reads = routers.iter().cycle().take(readers).map(|router| router.http.get(&path).expect(200));
+        let answers: Vec<_> = stream::iter(reads).buffer_unordered(32).try_collect().await?;
+        anyhow::Ok(answers.iter().filter(|answer| answer.header("borough-refresh") == Some("1")).count())
+    };
+    for (status, readers) in [(201, 1000), (200, 10)] {
+        http.put("/v1/users/report?ttl=600s", &json!({})).expect(status).await?;
+        for query in ["report", "report?refreshAhead=10s", "hot?refreshAhead=900s"] {
+            check_eq!(refreshers(query, 2).await?, 0, "{query}");
+        }
+        check_eq!(refreshers("report?refreshAhead=900s", readers).await?, 1);
+    }
+    let problem = http.get("/v1/users/report?refreshAhead=soon").refused(ProblemType::BadParameter).await?;
+    check_eq!(problem.field.as_deref(), Some("refreshAhead"));
+    Ok(())
+}
+
+async fn paused_node(cluster: &mut Cluster) -> Result<()> {
+    let (http, router) = (cluster.http(), cluster.router.addr.clone());
+    let paused = leader(&http).await?;
+    let breaker = format!("borough_router_node_breaker_open{{node=\"{paused}\"}}");
+    let hedges = || metric(&router, "borough_router_hedges_total{result=\"won\"}");
+    let before = hedges().await?;
+    cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
+    for _ in 0..60 {
+        http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+    }
+    ensure!(hedges().await? > before, "no read was hedged");
+    // More than the retry budget holds.
+    let write =
+        |n| http.post("/v1/users", &json!({"n": n})).header("borough-timeout-ms", "60000").expect(201);
+    try_join_all((0..200).map(write)).await?;
+    for (open, signal) in [(1.0, Signal::SIGSTOP), (0.0, Signal::SIGCONT)] {
+        cluster.node_mut(paused)?.signal(signal)?;
+        until(HEAL_LIMIT, "the breaker", || async {
+            http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+            check_eq!(metric(&router, &breaker).await?, open);
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
