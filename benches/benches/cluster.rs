@@ -1,7 +1,7 @@
 //! A cluster of real processes on this machine, measured from outside: what it costs to be idle, what a request costs, what
 //! requests notice of a node that joins, what the client crate gains by going straight to the nodes, and a million documents. Needs the `borough` binary of the same profile: `cargo build --release -p borough` first.
 //!
-//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct` or `large`, with `--engine sled` or `fjall`.
+//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
 #[path = "cluster/direct.rs"]
@@ -10,6 +10,8 @@ mod direct;
 mod large;
 #[path = "cluster/overload.rs"]
 mod overload;
+#[path = "cluster/transactions.rs"]
+mod transactions;
 #[path = "cluster/usage.rs"]
 mod usage;
 
@@ -111,6 +113,10 @@ enum Command {
         #[arg(long, default_value_t = 64)]
         connections: usize,
     },
+    /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
+    Transactions(transactions::CostArgs),
+    /// Time to index existing documents, and the latency of a steady load meanwhile.
+    IndexBuild(transactions::BuildArgs),
     /// Latency of a steady load before a node joins and while replicas move to it, open loop.
     Join {
         /// Requests a second, half of them GET, half PUT.
@@ -223,6 +229,8 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 large::run(&mut cluster, &binary(args)?, load, *cache_bytes).await?;
             }
+            Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
+            Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,
             Command::Join { rate, connections, keys, value_bytes } => {
                 let load = Options {
                     seconds: SLICE,

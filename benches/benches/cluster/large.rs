@@ -79,12 +79,12 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
 }
 
 /// Writes a file of the documents and has `borough import` read it; the documents' bytes.
-async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<u64> {
+pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<u64> {
     let path = cluster.data_dir().join("documents.ndjson");
     let mut file = BufWriter::new(File::create(&path).context("make the file to import")?);
     let mut bytes = 0;
     for number in 0..load.keys {
-        let head = format!(r#"{{"id":"load-{number}","text":""#);
+        let head = format!(r#"{{"id":"load-{number}","n":{number},"text":""#);
         let rest = load.value_bytes.saturating_sub(head.len() + 2);
         // Hardly two are alike, so nothing is won by compressing them.
         let mut text = String::with_capacity(rest);
