@@ -346,7 +346,9 @@ fn prepare_node(
     let on = links.map(|links| (links, end));
     let name = format!("node-{number}");
     let shim = shim(dir, &name, options.preload.as_ref())?;
-    Node::prepare(dir, &name, seeds, &options.env_of(number), on, shim)
+    let mut node = Node::prepare(dir, &name, seeds, &options.env_of(number), on, shim)?;
+    node.use_binary(options.binary.clone())?;
+    Ok(node)
 }
 
 /// For the process of this name, if anything is preloaded.
@@ -360,7 +362,9 @@ fn prepare_router(dir: &Path, number: usize, seeds: &[String], options: &Options
     let name = if number == 1 { "router".to_owned() } else { format!("router-{number}") };
     let end = End::Router(u8::try_from(number).context("too many routers")?);
     let shim = shim(dir, &name, options.preload.as_ref())?;
-    Router::prepare(dir, &name, seeds, options.links.then_some(end), shim)
+    let mut router = Router::prepare(dir, &name, seeds, options.links.then_some(end), shim)?;
+    router.use_binary(options.binary.clone())?;
+    Ok(router)
 }
 
 impl Drop for Cluster {

@@ -33,6 +33,7 @@ macro_rules! deref {
 }
 
 pub mod binary;
+pub mod breakpoint;
 pub mod callers;
 pub mod cases;
 pub mod checker;
@@ -40,6 +41,7 @@ pub mod cluster;
 pub mod failover;
 pub mod history;
 pub mod http;
+pub mod indexes;
 pub mod lister;
 pub mod load;
 pub mod looker;

@@ -197,7 +197,7 @@ impl Nemesis {
             }
             Self::NewAddresses => "one node, then a majority, then all restart on new ports",
             Self::RouterLinks => "routers cannot reach a leader; writes must resume within 5 s",
-            Self::Upgrade => "a rolling restart with another build, and back later (--other-binary)",
+            Self::Upgrade => "a rolling upgrade from --other-binary, and a rollback later",
             Self::Mix => {
                 "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
                  new-addresses and router-links; ring and bridge need five nodes, disk faults need Linux"
@@ -351,7 +351,7 @@ impl Nemesis {
             Self::PowerLossAll => 100..2500,
             Self::BitFlip => 300..2500,
             Self::ClockJump | Self::ClockDrift => 3000..9000,
-            // From when all is of the other build.
+            // From the end of the upgrade.
             Self::Upgrade => 2000..6000,
             // These take as long as they take.
             Self::Membership

@@ -19,8 +19,8 @@ use crate::record::{
     Call, Found, Kind, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of,
     write_edn,
 };
-use crate::replicas;
 use crate::workload::{Site, Workload};
+use crate::{indexes, replicas};
 
 mod clock;
 mod judge;
@@ -117,11 +117,13 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
         Cluster::start(options(plan, dir)).await.context("start the cluster").map_err(harness)?;
     let recorder = Recorder::of_workload(plan.workload.name(), &dir.join("history.jsonl"));
     let recorder = recorder.context("create the history").map_err(harness)?;
-    let site =
-        Site::prepare(plan.workload, &cluster, plan.through, recorder.clone(), plan.callers, plan.seed);
-    let site = site.await.context("prepare the workload").map_err(harness)?;
-    let director = Director::new(recorder.clone(), plan.other_binary());
-    let lived = live(plan, &mut cluster, &site, &director).await;
+    let mut sites = Vec::new();
+    for part in plan.workload.parts() {
+        let site = Site::prepare(part, &cluster, plan.through, recorder.clone(), plan.callers, plan.seed);
+        sites.push(site.await.context("prepare the workload").map_err(harness)?);
+    }
+    let director = Director::new(recorder.clone(), plan.other_binary(), plan.interrupts_transactions());
+    let lived = live(plan, &mut cluster, &sites, &director).await;
     is_broken_on_purpose(plan, dir).map_err(harness)?;
     seen.faults = director.injected();
     seen.missed = director.failures();
@@ -157,7 +159,7 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
     if let Some(told) = any(|verdict| matches!(verdict, checker::Verdict::Invalid(_))) {
         return Err(Failure::Violation(anyhow::anyhow!("{told}")));
     }
-    let faults = site.faults();
+    let faults: Vec<String> = sites.iter().flat_map(|site| site.faults()).collect();
     if !faults.is_empty() {
         return Err(Failure::Violation(anyhow::anyhow!(
             "responses violate the API contract: {}",
@@ -170,7 +172,24 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
     if let Some(told) = any(|verdict| matches!(verdict, checker::Verdict::Unknown(_))) {
         return Err(Failure::Harness(anyhow::anyhow!("{told}")));
     }
+    if plan.workload.spans_shards() {
+        seen.judged.push(recoveries(plan, dir).map_err(harness)?);
+    }
     enough(plan, &calls, &director).map_err(harness)
+}
+
+/// Checks that killing leaders left transactions to recover. Reads the logs, because a restart resets the metric.
+fn recoveries(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
+    let mut count = 0;
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "err") {
+            count += String::from_utf8_lossy(&std::fs::read(path)?).matches("recovered transactions").count();
+        }
+    }
+    let required = plan.interrupts_transactions() && plan.nemeses.contains(&Nemesis::KillLeader);
+    ensure!(count > 0 || !required, "no kill hit a transaction in flight");
+    Ok(format!("transaction recoveries: {count}"))
 }
 
 /// Compares the replicas. It reads all there is, so damage that was done to a node may be found, and end it, only now.
@@ -220,7 +239,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // A node that refuses its damaged directory is replaced within the run.
         env.push(("BOROUGH_RAFT__DOWN_AFTER".to_owned(), "8s".to_owned()));
     }
-    let journal = plan.nemeses.iter().any(|nemesis| nemesis.needs_journal() || *nemesis == Nemesis::Mix);
+    let journal = plan.needs_journal();
     Options {
         nodes: plan.nodes,
         shards: plan.shards,
@@ -231,6 +250,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         preload: plan.preload().map(|library| Preload { library: library.to_owned(), journal }),
         callers: plan.nemeses.iter().any(|nemesis| nemesis.needs_callers()).then_some(plan.seed),
         dir: Some(dir.to_owned()),
+        binary: plan.other_binary().filter(|_| plan.nemeses.contains(&Nemesis::Upgrade)),
         ..Options::default()
     }
 }
@@ -239,13 +259,13 @@ fn options(plan: &Plan, dir: &Path) -> Options {
 async fn live(
     plan: &Plan,
     cluster: &mut Cluster,
-    site: &Arc<Site>,
+    sites: &[Arc<Site>],
     director: &Director,
 ) -> Result<(), Failure> {
-    let prober = Prober::start(cluster, site.recorder.clone()).await.context("start the epoch prober");
+    let prober = Prober::start(cluster, director.recorder.clone()).await.context("start the epoch prober");
     let prober = prober.map_err(Failure::Harness)?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    for number in 0..plan.callers {
+    for (number, site) in (0..plan.callers).zip(sites.iter().cycle()) {
         tasks.spawn(call(Arc::clone(site), number, plan.pause(), stop.clone()));
     }
     tasks.close();
@@ -262,7 +282,13 @@ async fn live(
     // The violation first: it may be why callers wait.
     healed.map_err(Failure::Violation)?;
     ended.map_err(Failure::Harness)?;
-    site.caller(plan.callers).last_reads().await.map_err(Failure::Violation)
+    for site in sites {
+        site.caller(plan.callers).last_reads().await.map_err(Failure::Violation)?;
+    }
+    if plan.workload.spans_shards() {
+        indexes::verify(cluster).await.map_err(Failure::Violation)?;
+    }
+    Ok(())
 }
 
 async fn call(site: Arc<Site>, number: u64, pause: Duration, stop: CancellationToken) {
@@ -291,7 +317,9 @@ fn crashed(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::Result<()> {
     write_file(records, &dir.join("history.edn"))?;
     match workload {
-        Workload::Append => write_file(&tools::for_elle(records), &dir.join(ELLE))?,
+        Workload::Append | Workload::AppendAcross | Workload::Mixed => {
+            write_file(&tools::for_elle(records), &dir.join(ELLE))?
+        }
         Workload::Register => {
             let dir = dir.join(KNOSSOS);
             std::fs::create_dir(&dir).with_context(|| format!("make {}", dir.display()))?;
@@ -305,7 +333,10 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
         | Workload::Idempotent
         | Workload::Session
         | Workload::Stale
-        | Workload::Scan => {}
+        | Workload::Scan
+        | Workload::Transfer
+        | Workload::Claims
+        | Workload::Indexed => {}
     }
     Ok(())
 }

@@ -21,18 +21,25 @@ use crate::http::{Answer, Http, is_connect};
 use crate::record::{Kind, Recorder};
 
 mod append;
+mod claims;
 mod counter;
 mod document;
 mod idempotent;
+mod indexed;
+mod kind;
+mod owned;
 mod register;
+mod rest;
 mod scan;
 mod session;
 mod set;
 mod stale;
+mod transfer;
 mod ttl;
 
 use document::Clients;
 pub use document::Through;
+pub use kind::Workload;
 
 /// What callers wait for an answer: longer than the routers' own deadline, so that a router that lives tells the outcome.
 const ANSWER_LIMIT: Duration = Duration::from_secs(11);
@@ -48,20 +55,6 @@ const SENT_MAX: usize = 200;
 const BREACHES_MAX: usize = 5;
 /// For the final reads: nothing is broken any more then.
 const LAST_READ_LIMIT: Duration = Duration::from_secs(60);
-
-/// A kind of load, each for one promise.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Workload {
-    Register,
-    Ttl,
-    Set,
-    Counter,
-    Idempotent,
-    Append,
-    Session,
-    Stale,
-    Scan,
-}
 
 /// How a call ended.
 #[derive(Debug, Clone, PartialEq)]
@@ -98,7 +91,7 @@ pub struct Site {
     keys: Vec<String>,
     callers: u64,
     seed: u64,
-    /// Of `append`: the keys that are in use now.
+    /// Of `append`: the keys that are in use now. Of `indexed`: queries that temporary indexes have served.
     generation: AtomicU64,
     /// Answers that no call may have, the first of them.
     breaches: Mutex<Vec<String>>,
@@ -123,6 +116,8 @@ pub struct Caller {
     longest: usize,
     /// Of `scan`: what it has added and not removed.
     added: Vec<String>,
+    /// Its documents in `claims` and `indexed`, by slot.
+    owned: HashMap<usize, owned::Owned>,
     /// Writes under an idempotency key that were acknowledged, the last of them.
     sent: VecDeque<Sent>,
     /// The place of the key of its last call, if that was answered: of `session`, and of `register` for the faithful.
@@ -139,69 +134,6 @@ struct Sent {
     idempotency_key: String,
     /// The entity tag of the answer.
     answered: String,
-}
-
-impl Workload {
-    pub const ALL: [Self; 9] = [
-        Self::Register,
-        Self::Ttl,
-        Self::Set,
-        Self::Counter,
-        Self::Idempotent,
-        Self::Append,
-        Self::Session,
-        Self::Stale,
-        Self::Scan,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Register => "register",
-            Self::Ttl => "ttl",
-            Self::Set => "set",
-            Self::Counter => "counter",
-            Self::Idempotent => "idempotent",
-            Self::Append => "append",
-            Self::Session => "session",
-            Self::Stale => "stale",
-            Self::Scan => "scan",
-        }
-    }
-
-    /// The promise it is for.
-    pub fn about(self) -> &'static str {
-        match self {
-            Self::Register => "documents are linearizable: read, write, create, compare-and-set, delete",
-            Self::Ttl => "documents with a TTL are visible until they expire and never after",
-            Self::Set => "items added to a partition are in every later listing of it",
-            Self::Counter => "compare-and-set increments count once when retried with an idempotency key",
-            Self::Idempotent => "a write resent under its Idempotency-Key is applied once",
-            Self::Append => "transactions within a partition are strict-serializable",
-            Self::Session => "sessions get read-your-writes and monotonic reads from any replica",
-            Self::Stale => "a max-stale read is at most that stale",
-            Self::Scan => "a paginated listing neither skips nor repeats documents that exist throughout",
-        }
-    }
-
-    /// The workload of this name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|workload| workload.name() == name)
-    }
-
-    /// The function of the history that reads.
-    pub fn read_function(self) -> &'static str {
-        match self {
-            Self::Append => "txn",
-            Self::Scan => "scan",
-            Self::Register
-            | Self::Ttl
-            | Self::Set
-            | Self::Counter
-            | Self::Idempotent
-            | Self::Session
-            | Self::Stale => "read",
-        }
-    }
 }
 
 impl Site {
@@ -227,8 +159,15 @@ impl Site {
             | Workload::Append
             | Workload::Register
             | Workload::Counter
-            | Workload::Idempotent => keys(cluster, workload, 1).await?,
-            Workload::Ttl | Workload::Session | Workload::Stale => keys(cluster, workload, 2).await?,
+            | Workload::Idempotent
+            | Workload::AppendAcross
+            | Workload::Indexed => keys(cluster, workload, 1).await?,
+            Workload::Ttl | Workload::Session | Workload::Stale | Workload::Claims => {
+                keys(cluster, workload, 2).await?
+            }
+            // An audit reads all accounts, and a transaction has at most 100 operations.
+            Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
+            Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
         let mut breaches = Vec::new();
         match workload {
@@ -239,7 +178,15 @@ impl Site {
             Workload::Scan => first.create_collection(scan::COLLECTION, &json!({})).await?,
             Workload::Counter => breaches = fill(first, &keys, &json!({"count": 0})).await?,
             Workload::Idempotent => breaches = fill(first, &keys, &json!({"list": []})).await?,
-            Workload::Register | Workload::Ttl | Workload::Session | Workload::Stale => {}
+            Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
+            Workload::Claims => claims::prepare(first).await?,
+            Workload::Indexed => indexed::prepare(first).await?,
+            Workload::Register
+            | Workload::Ttl
+            | Workload::Session
+            | Workload::Stale
+            | Workload::AppendAcross
+            | Workload::Mixed => {}
         }
         let generation = AtomicU64::new(0);
         let begun = Instant::now();
@@ -273,6 +220,7 @@ impl Site {
             session: None,
             longest: 0,
             added: Vec::new(),
+            owned: HashMap::new(),
             sent: VecDeque::new(),
             answered: None,
         }
@@ -286,18 +234,10 @@ impl Site {
 
     /// All that have been in use.
     fn all_keys(&self) -> Vec<String> {
-        match self.workload {
-            Workload::Register | Workload::Ttl => {
-                (0..=self.age()).flat_map(|age| self.keys.iter().map(move |key| of_age(key, age))).collect()
-            }
-            Workload::Set
-            | Workload::Counter
-            | Workload::Idempotent
-            | Workload::Append
-            | Workload::Session
-            | Workload::Stale
-            | Workload::Scan => self.keys.clone(),
+        if !self.workload.rotates_keys() {
+            return self.keys.clone();
         }
+        (0..=self.age()).flat_map(|age| self.keys.iter().map(move |key| of_age(key, age))).collect()
     }
 
     fn breach(&self, told: String) {
@@ -347,15 +287,18 @@ impl Caller {
     /// Makes the next call.
     pub async fn step(&mut self) {
         match self.site.workload {
-            Workload::Register => register::step(self).await,
+            Workload::Register | Workload::Mixed => register::step(self).await,
             Workload::Ttl => ttl::step(self).await,
             Workload::Set => set::step(self).await,
             Workload::Counter => counter::step(self).await,
             Workload::Idempotent => idempotent::step(self).await,
-            Workload::Append => append::step(self).await,
+            Workload::Append | Workload::AppendAcross => append::step(self).await,
             Workload::Session => session::step(self).await,
             Workload::Stale => stale::step(self).await,
             Workload::Scan => scan::step(self).await,
+            Workload::Transfer => Box::pin(transfer::step(self)).await,
+            Workload::Claims => claims::step(self).await,
+            Workload::Indexed => indexed::step(self).await,
         }
     }
 
@@ -379,14 +322,17 @@ impl Caller {
 
     async fn last_read(&mut self, key: &str) -> bool {
         match self.site.workload {
-            Workload::Register | Workload::Ttl => register::read(self, key).await,
+            Workload::Register | Workload::Ttl | Workload::Mixed => register::read(self, key).await,
             Workload::Set => set::read(self, key).await,
             Workload::Counter => counter::read(self, key).await,
             Workload::Idempotent => idempotent::read(self, key).await,
-            Workload::Append => append::read(self, key).await,
+            Workload::Append | Workload::AppendAcross => append::read(self, key).await,
             Workload::Session => session::last_read(self, key).await,
             Workload::Stale => stale::read(self, key, 0).await,
             Workload::Scan => scan::scan(self).await,
+            Workload::Transfer => transfer::audit(self).await,
+            Workload::Claims => claims::last_read(self, key).await,
+            Workload::Indexed => indexed::last_read(self, key).await,
         }
     }
 
@@ -411,16 +357,7 @@ impl Caller {
 
     fn key_at(&self, at: usize) -> String {
         let key = self.site.keys.get(at).cloned().unwrap_or_default();
-        match self.site.workload {
-            Workload::Register | Workload::Ttl => of_age(&key, self.site.age()),
-            Workload::Set
-            | Workload::Counter
-            | Workload::Idempotent
-            | Workload::Append
-            | Workload::Session
-            | Workload::Stale
-            | Workload::Scan => key,
-        }
+        if self.site.workload.rotates_keys() { of_age(&key, self.site.age()) } else { key }
     }
 
     /// A number that no caller of the run has had.
@@ -487,6 +424,11 @@ impl Caller {
             self.process = self.site.recorder.process();
         }
         kind == Kind::Ok
+    }
+
+    /// [`Self::end`] for a call that returns a value.
+    fn finish(&mut self, f: &str, key: &str, input: Value, result: Result<Value, End>) -> bool {
+        self.end(f, key, input, result.map_or_else(|end| end, End::Ok))
     }
 
     /// What an answer means when `success` are the statuses of success; another router is asked next time when this one

@@ -2,7 +2,8 @@
 //!
 //! Only with the feature `crash-points`, which no build has that is not told so; else a place is nothing. A test arms a
 //! place by a file of its name in `crash-points` in the node's data directory, while the node runs. It is used up before
-//! the process ends, so that the next start goes past it. A file named `PLACE.panic` makes the task panic instead.
+//! the process ends, so that the next start goes past it. A file named `PLACE.panic` makes the task panic instead,
+//! and `PLACE.stop` stops the process with SIGSTOP.
 
 #[cfg(feature = "crash-points")]
 mod armed {
@@ -23,6 +24,9 @@ mod armed {
         if std::fs::remove_file(dir.join(place)).is_ok() {
             tracing::error!(place, "crash point");
             let _ = raise(Signal::SIGKILL);
+        }
+        if std::fs::remove_file(dir.join(format!("{place}.stop"))).is_ok() {
+            let _ = raise(Signal::SIGSTOP);
         }
         assert!(std::fs::remove_file(dir.join(format!("{place}.panic"))).is_err(), "crash point {place}");
     }

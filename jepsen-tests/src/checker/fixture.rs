@@ -1,6 +1,6 @@
 //! Handmade calls for the tests of the checkers. Times are in nanoseconds.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Report, Verdict};
 use crate::record::{Call, Kind};
@@ -26,6 +26,16 @@ pub fn wrote(process: u64, f: &str, times: (u64, u64), input: impl Into<Value>) 
 
 pub fn read(process: u64, times: (u64, u64), output: impl Into<Value>) -> Call {
     call(process, "read", times, Value::Null, output.into())
+}
+
+type Entry<'a> = Option<(&'a str, u64)>;
+
+/// An `update` that changes documents from one index entry to another.
+pub fn update(time: u64, changes: &[(Entry<'_>, Entry<'_>)]) -> Call {
+    let entry = |entry: Entry<'_>| entry.map(|(key, value)| json!({"key": key, "value": value}));
+    let changes =
+        changes.iter().map(|&(from, to)| json!({"id": "d", "before": entry(from), "after": entry(to)}));
+    wrote(0, "update", (time, time + 1), json!({"changes": changes.collect::<Value>()}))
 }
 
 impl Call {

@@ -7,22 +7,27 @@
 //! A call lies before another when it ended before the other began; calls that touch in one instant overlap.
 
 pub mod append;
+pub mod claims;
 pub mod counter;
 mod elements;
 pub mod epoch;
 pub mod equality;
 pub mod idempotent;
+pub mod indexed;
 pub mod linearizable;
 pub mod scan;
 pub mod session;
 pub mod set;
 pub mod stale;
+pub mod transfer;
 pub mod ttl;
 mod versions;
 mod zones;
 
 use std::collections::BTreeMap;
 use std::fmt;
+
+use serde_json::Value;
 
 use crate::record::{Call, Kind};
 
@@ -131,6 +136,29 @@ impl Findings {
         self.unknown(|| format!("a call does not belong to this workload: {}", describe(call)));
     }
 
+    /// The history proves nothing unless each of these functions succeeded once.
+    pub(crate) fn require(&mut self, calls: &[Call], functions: &[&str]) {
+        for f in functions {
+            if !calls.iter().any(|call| call.f == *f && call.end == Kind::Ok) {
+                self.unknown(|| format!("no acknowledged {f}"));
+            }
+        }
+    }
+
+    /// Adds the findings of another checker.
+    pub(crate) fn merge(&mut self, report: Report) {
+        self.left_out += report.left_out;
+        match report.verdict {
+            Verdict::Valid => {}
+            Verdict::Unknown(reason) => self.unknown(|| format!("{}: {reason}", report.checker)),
+            Verdict::Invalid(violations) => {
+                for Violation { name, key, detail } in violations {
+                    self.add(name, &key, || detail);
+                }
+            }
+        }
+    }
+
     /// Violations so far.
     pub(crate) fn count(&self) -> usize {
         self.violations.len() + self.left_out
@@ -170,6 +198,18 @@ pub(crate) fn by_key(calls: &[Call]) -> BTreeMap<&str, Vec<&Call>> {
         keys.entry(&call.key).or_default().push(call);
     }
     keys
+}
+
+/// One effect of `call`, as a call for a simpler checker.
+pub(crate) fn derived(call: &Call, f: &str, key: &str, input: Value) -> Call {
+    Call {
+        f: f.to_owned(),
+        key: key.to_owned(),
+        input,
+        output: Value::Null,
+        error: call.error.clone(),
+        ..*call
+    }
 }
 
 /// When an acknowledged call ended; `None` for all others.

@@ -89,6 +89,12 @@ impl Member {
         self.server.spawn()
     }
 
+    /// Selects the build for its first start.
+    pub(super) fn use_binary(&mut self, binary: Option<PathBuf>) -> anyhow::Result<()> {
+        self.binary = binary;
+        self.reset()
+    }
+
     /// Prepares for a new process.
     fn reset(&mut self) -> anyhow::Result<()> {
         ensure!(!self.running(), "{} is already running", self.name());

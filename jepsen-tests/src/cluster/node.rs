@@ -28,6 +28,15 @@ impl Node {
         Ok(node)
     }
 
+    /// The value of a series, such as `name{label="value"}`, if the node exports it.
+    ///
+    /// # Errors
+    /// When the node does not respond.
+    pub async fn metric(&self, series: &str) -> anyhow::Result<Option<f64>> {
+        let page = reqwest::get(format!("http://{}/metrics", self.admin)).await?.text().await?;
+        Ok(page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok()))
+    }
+
     /// A stopped node with an address. `on` puts it behind a proxy, and `shim` preloads the fault library.
     ///
     /// # Errors

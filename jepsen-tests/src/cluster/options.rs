@@ -22,6 +22,8 @@ pub struct Options {
     pub callers: Option<u64>,
     /// Where directories and logs are kept; else they go when the cluster is dropped.
     pub dir: Option<PathBuf>,
+    /// The build that nodes and routers start with; by default the one under test.
+    pub binary: Option<PathBuf>,
 }
 
 /// What is preloaded into nodes and routers.
@@ -54,6 +56,7 @@ impl Default for Options {
             preload: None,
             callers: None,
             dir: None,
+            binary: None,
         }
     }
 }

@@ -23,6 +23,7 @@ use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, copies, damage, membership, partitions, reorder,
     router_links,
 };
+use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
 use crate::record::{Kind, NEMESIS, Recorder};
 use crate::wait::until;
@@ -33,6 +34,9 @@ const STATUS_LIMIT: Duration = Duration::from_secs(5);
 const SUPERVISE_EVERY: Duration = Duration::from_millis(500);
 /// The same while the cluster heals.
 const LOOK_LIMIT: Duration = Duration::from_secs(5);
+/// How long to wait for a leader to coordinate a transaction, and how many leaders to try.
+const BREAKPOINT_LIMIT: Duration = Duration::from_secs(2);
+const BREAKPOINT_ATTEMPTS: u32 = 10;
 
 /// How a fault is undone.
 #[derive(Debug, Clone)]
@@ -44,7 +48,7 @@ enum Undo {
     Links,
     /// With the calls that were cut before.
     Callers(u64),
-    /// Everything goes back to the build under test.
+    /// Everything goes back to the other build.
     Build,
     /// Messages keep their order again.
     Reorder(reorder::Order),
@@ -70,17 +74,25 @@ struct Done {
 /// Makes the faults of a run.
 #[derive(Debug)]
 pub struct Director {
-    recorder: Recorder,
+    pub(crate) recorder: Recorder,
     /// For `upgrade`.
     other_binary: Option<PathBuf>,
+    /// Whether leaders are killed or paused in the middle of a transaction.
+    interrupts_transactions: bool,
     done: Mutex<Done>,
     /// Held by what goes through all nodes.
     in_turn: tokio::sync::Mutex<()>,
 }
 
 impl Director {
-    pub fn new(recorder: Recorder, other_binary: Option<PathBuf>) -> Self {
-        Self { recorder, other_binary, done: Mutex::default(), in_turn: tokio::sync::Mutex::default() }
+    pub fn new(recorder: Recorder, other_binary: Option<PathBuf>, interrupts_transactions: bool) -> Self {
+        Self {
+            recorder,
+            other_binary,
+            interrupts_transactions,
+            done: Mutex::default(),
+            in_turn: tokio::sync::Mutex::default(),
+        }
     }
 
     fn done<T>(&self, work: impl FnOnce(&mut Done) -> T) -> T {
@@ -252,7 +264,7 @@ impl Director {
             }
             Undo::Build => {
                 let _in_turn = self.in_turn.lock().await;
-                roll_back(field).await?;
+                roll_back(field, self.other_binary.as_deref().context("there is no other build")?).await?;
             }
             Undo::Reorder(order) => {
                 let overtaken = reorder::end(field, &order).await?;
@@ -373,7 +385,7 @@ impl Director {
                 killed(choose(&mut rng, &self.some_awake(field).await?, count.max(1))?)
             }
             Nemesis::KillAll => killed(self.some_awake(field).await?),
-            Nemesis::KillLeader => killed(vec![self.leader(field, &mut rng).await?]),
+            Nemesis::KillLeader => killed(vec![self.coordinator(field, &mut rng).await?.0]),
             Nemesis::KillMeta => {
                 killed(vec![until(STATUS_LIMIT, "a meta leader", || field.meta_leader()).await?])
             }
@@ -383,11 +395,11 @@ impl Director {
             }
             Nemesis::Pause => {
                 let node = choose(&mut rng, &self.some_awake(field).await?, 1)?;
-                self.pause(field, *node.first().context("no node")?)
+                self.pause(field, *node.first().context("no node")?, false)
             }
             Nemesis::PauseLeader => {
-                let leader = self.leader(field, &mut rng).await?;
-                self.pause(field, leader)
+                let (leader, stopped) = self.coordinator(field, &mut rng).await?;
+                self.pause(field, leader, stopped)
             }
             Nemesis::PartitionMajority
             | Nemesis::PartitionMinority
@@ -419,7 +431,7 @@ impl Director {
             }
             Nemesis::RollingRestart => {
                 let _in_turn = self.in_turn.lock().await;
-                let met = roll(field, &self.some_awake(field).await?, None).await?;
+                let met = roll(field, &self.some_awake(field).await?).await?;
                 Ok((None, met))
             }
             Nemesis::CopiedDirectory => Ok((None, copies::start_copies(field, event.fault, &mut rng).await?)),
@@ -430,12 +442,11 @@ impl Director {
             }
             Nemesis::Upgrade => {
                 let _in_turn = self.in_turn.lock().await;
-                let binary = self.other_binary.as_deref().context("there is no other build")?;
                 // Before it begins: what is done in part must be undone as well.
                 self.done(|done| done.open.insert(event.fault, (event.nemesis, Undo::Build)));
                 let awake = self.some_awake(field).await?;
                 let nodes = choose(&mut rng, &awake, awake.len())?;
-                let met = roll(field, &nodes, Some(binary)).await?;
+                let met = roll(field, &nodes).await?;
                 Ok((Some(Undo::Build), met))
             }
             Nemesis::DiskFull
@@ -488,10 +499,28 @@ impl Director {
         .await
     }
 
-    fn pause(&self, field: &Field<'_>, at: usize) -> anyhow::Result<(Option<Undo>, Value)> {
+    /// A leader, and whether it has stopped itself just before or after committing a transaction.
+    async fn coordinator(&self, field: &Field<'_>, rng: &mut StdRng) -> anyhow::Result<(usize, bool)> {
+        let attempts = if self.interrupts_transactions { BREAKPOINT_ATTEMPTS } else { 0 };
+        for _ in 0..attempts {
+            let at = self.leader(field, rng).await?;
+            let point = if rng.random_bool(0.5) { "prepared" } else { "committed" };
+            let breakpoint = field
+                .with(|cluster| Breakpoint::set(cluster.nodes.get(at).context("no such node")?, point))?;
+            if breakpoint.hit_during(tokio::time::sleep(BREAKPOINT_LIMIT)).await {
+                return Ok((at, true));
+            }
+        }
+        Ok((self.leader(field, rng).await?, false))
+    }
+
+    fn pause(&self, field: &Field<'_>, at: usize, stopped: bool) -> anyhow::Result<(Option<Undo>, Value)> {
         let name = field.with(|cluster| {
             let node = cluster.nodes.get(at).context("no such node")?;
-            node.signal(Signal::SIGSTOP)?;
+            // If this signal overtook its own, the node would stop again after resuming.
+            if !stopped {
+                node.signal(Signal::SIGSTOP)?;
+            }
             anyhow::Ok(node.name().to_owned())
         })?;
         self.done(|done| done.paused.insert(at));

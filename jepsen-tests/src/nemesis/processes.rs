@@ -174,7 +174,7 @@ pub async fn restart_router(field: &Field<'_>, at: usize, binary: Option<&Path>)
 ///
 /// # Errors
 /// [`ProductFailure`]; else what the cluster was not in time, as happens under other faults: the rest is restarted all the same.
-pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> anyhow::Result<Value> {
+pub async fn roll(field: &Field<'_>, nodes: &[usize]) -> anyhow::Result<Value> {
     let mut names = Vec::new();
     let mut unwell = Ok(());
     for &at in nodes {
@@ -182,7 +182,7 @@ pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> 
         if retired {
             continue;
         }
-        let restarted = restart(field, at, binary).await;
+        let restarted = restart(field, at, None).await;
         let rested = match restarted {
             Err(error) if error.is::<ProductFailure>() => return Err(error),
             Err(error) => Err(error),
@@ -193,7 +193,7 @@ pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> 
     }
     let routers = field.with(|cluster| cluster.routers().count());
     for at in 0..routers {
-        unwell = match restart_router(field, at, binary).await {
+        unwell = match restart_router(field, at, None).await {
             Err(error) if error.is::<ProductFailure>() => return Err(error),
             restarted => unwell.and(restarted),
         };
@@ -201,20 +201,20 @@ pub async fn roll(field: &Field<'_>, nodes: &[usize], binary: Option<&Path>) -> 
     unwell.map(|()| json!(names))
 }
 
-/// Restarts, one by one, what is of another build.
-pub async fn roll_back(field: &Field<'_>) -> anyhow::Result<()> {
+/// Switches each node and router that runs the build under test to `binary`.
+pub async fn roll_back(field: &Field<'_>, binary: &Path) -> anyhow::Result<()> {
     for at in 0..field.with(|cluster| cluster.nodes.len()) {
-        if field.with(|cluster| cluster.nodes.get(at).is_some_and(|node| node.binary.is_some())) {
-            restart(field, at, None).await?;
+        if field.with(|cluster| cluster.nodes.get(at).is_some_and(|node| node.binary.is_none())) {
+            restart(field, at, Some(binary)).await?;
             // Under other faults it may not be well in time; the end of the run waits for that.
             let _ = field.rest().await;
         }
     }
     for at in 0..field.with(|cluster| cluster.routers().count()) {
-        let other =
-            |cluster: &mut Cluster| cluster.routers().nth(at).is_some_and(|router| router.binary.is_some());
-        if field.with(other) {
-            restart_router(field, at, None).await?;
+        let upgraded =
+            |cluster: &mut Cluster| cluster.routers().nth(at).is_some_and(|router| router.binary.is_none());
+        if field.with(upgraded) {
+            restart_router(field, at, Some(binary)).await?;
         }
     }
     Ok(())

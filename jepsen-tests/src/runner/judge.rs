@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::checker::linearizable::Bounds;
 use crate::checker::stale::Tolerance;
 use crate::checker::{
-    Report, Verdict, append, counter, idempotent, linearizable, scan, session, set, stale, ttl,
+    Findings, Report, Verdict, append, claims, counter, idempotent, indexed, linearizable, scan, session,
+    set, stale, transfer, ttl,
 };
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
@@ -46,10 +47,25 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Set => set::check(calls),
         Workload::Counter => counter::check(calls),
         Workload::Idempotent => idempotent::check(calls),
-        Workload::Append => append::check(calls),
+        Workload::Append | Workload::AppendAcross => append::check(calls),
         Workload::Session => session::check(calls),
         Workload::Stale => stale::check(calls, tolerance),
         Workload::Scan => scan::check(calls),
+        Workload::Transfer => transfer::check(calls),
+        Workload::Claims => {
+            let tolerance_ns = u64::try_from((tolerance.fixed + strayed).as_nanos()).ok();
+            claims::check(calls, tolerance_ns.filter(|_| !wrong))
+        }
+        Workload::Indexed => indexed::check(calls),
+        Workload::Mixed => {
+            let mut findings = Findings::default();
+            for part in workload.parts() {
+                let own: Vec<_> =
+                    calls.iter().filter(|call| call.key.starts_with(part.name())).cloned().collect();
+                findings.merge(judge(part, &own, nemeses, strayed));
+            }
+            findings.report("mixed", calls)
+        }
     }
 }
 

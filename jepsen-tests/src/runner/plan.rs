@@ -120,6 +120,18 @@ impl Plan {
         self.other_binary.clone().or_else(|| binary::named(OTHER_BINARY))
     }
 
+    /// Whether nodes journal their file changes, so that a power loss can undo them.
+    pub(super) fn needs_journal(&self) -> bool {
+        self.nemeses.iter().any(|nemesis| nemesis.needs_journal() || *nemesis == Nemesis::Mix)
+    }
+
+    /// Whether leaders are killed or paused at a crash point of a transaction. A power loss could rearm the point.
+    pub(super) fn interrupts_transactions(&self) -> bool {
+        let hits_leaders =
+            self.nemeses.iter().any(|it| matches!(it, Nemesis::KillLeader | Nemesis::PauseLeader));
+        hits_leaders && self.workload.spans_shards() && !self.needs_journal()
+    }
+
     /// What there is to make faults on.
     pub fn means(&self) -> Means {
         let past_routers = self.through == Through::Direct;
@@ -190,6 +202,12 @@ impl Plan {
         let least = self.nemeses.iter().map(|nemesis| nemesis.nodes_min()).max().unwrap_or(1);
         if self.nodes < least {
             return Some(format!("{} needs at least {least} nodes", self.nemesis_names()));
+        }
+        if self.workload.spans_shards() && self.through != Through::Rest {
+            return Some(format!("{} runs only over REST", self.workload.name()));
+        }
+        if self.workload.spans_shards() && self.nemeses.contains(&Nemesis::Upgrade) {
+            return Some(format!("{} needs features that an older build lacks", self.workload.name()));
         }
         if self.through == Through::Direct && self.nemeses.contains(&Nemesis::NewAddresses) {
             return Some(

@@ -138,14 +138,14 @@ impl Report {
 pub fn table(reports: &[Report]) -> String {
     let width = reports.iter().map(|report| report.nemeses.len()).max().unwrap_or(0).max(20);
     let mut lines = vec![format!(
-        "{:<12} {:<width$} {:>8} {:>7} {:>6} {:>6} {:>6} {:>7} {:>6}  verdict",
+        "{:<13} {:<width$} {:>8} {:>7} {:>6} {:>6} {:>6} {:>7} {:>6}  verdict",
         "workload", "nemesis", "seed", "ok", "fail", "info", "faults", "probes", "epochs"
     )];
     for report in reports {
         let Counts { ok, fail, info } = report.counts;
         let Probed { asked, grown, .. } = report.probed;
         lines.push(format!(
-            "{:<12} {:<width$} {:>8} {ok:>7} {fail:>6} {info:>6} {:>6} {asked:>7} {grown:>6}  {}",
+            "{:<13} {:<width$} {:>8} {ok:>7} {fail:>6} {info:>6} {:>6} {asked:>7} {grown:>6}  {}",
             report.workload,
             report.nemeses,
             report.seed,

@@ -1,14 +1,18 @@
 //! Transactions over lists within a partition: what is read is held to its entity tag by the same `:transact` that
 //! appends, so the reads and the appends of an acknowledged transaction happened at one point.
+//!
+//! In `append-across`, each list has an id of its own, so a "partition" is a group of lists on several shards.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
 use serde_json::{Value, json};
 
 use super::document::{Op, Place, Read};
-use super::{Caller, End};
+use super::rest::{TRANSACT, rejected};
+use super::{Caller, End, Workload};
 
 pub const COLLECTION: &str = "append";
 /// Keys of a partition that are in use at once.
@@ -88,11 +92,15 @@ async fn transact(caller: &mut Caller, partition: &str, steps: &[Step]) -> bool 
 
 /// What its reads gave.
 async fn attempt(caller: &mut Caller, partition: &str, steps: &[Step]) -> Result<Vec<Value>, End> {
+    let across = caller.site.workload == Workload::AppendAcross;
+    let appends = steps.iter().any(|step| matches!(step, Step::Append(..)));
+    if across && !appends && caller.rng.random_bool(0.5) {
+        return snapshot(caller, partition, steps).await;
+    }
     let mut items: BTreeMap<String, Item> = BTreeMap::new();
     for step in steps {
         if !items.contains_key(step.key()) {
             let item = fetch(caller, partition, step.key()).await;
-            let appends = steps.iter().any(|step| matches!(step, Step::Append(..)));
             let item = item.map_err(|end| if appends { end.before_any_write() } else { end })?;
             items.insert(step.key().to_owned(), item);
         }
@@ -111,11 +119,49 @@ async fn attempt(caller: &mut Caller, partition: &str, steps: &[Step]) -> Result
     let longest = items.values().map(|item| item.list.len()).max().unwrap_or(0);
     caller.longest = caller.longest.max(longest);
     let ops: Vec<Op<'_>> = items.iter().map(|(key, item)| item.op(key)).collect();
-    caller.transact(partition, &ops).await.map(|()| reads)
+    if across {
+        commit_across(caller, partition, ops).await?;
+    } else {
+        caller.transact(partition, &ops).await?;
+    }
+    Ok(reads)
+}
+
+fn id(group: &str, key: &str) -> String {
+    format!("{group}.{key}")
+}
+
+async fn commit_across(caller: &mut Caller, group: &str, mut ops: Vec<Op<'_>>) -> Result<(), End> {
+    // Vary the coordinator.
+    ops.shuffle(&mut caller.rng);
+    let ops = ops.iter().map(|op| op.to_json(json!({"collection": "users", "id": id(group, op.sort)})));
+    let body = json!({"ops": ops.collect::<Value>()});
+    let answer = caller.send(None, &[200, 412], |http| http.post(TRANSACT, &body)).await?;
+    if answer.status == 200 { Ok(()) } else { Err(rejected(&answer, "precondition-failed")) }
+}
+
+/// Reads the lists with one read-only transaction.
+async fn snapshot(caller: &mut Caller, group: &str, steps: &[Step]) -> Result<Vec<Value>, End> {
+    let ids: BTreeMap<&str, String> = steps.iter().map(|step| (step.key(), id(group, step.key()))).collect();
+    let places: Vec<_> = ids.values().map(|id| Place::user(id)).collect();
+    let documents: BTreeMap<_, _> = ids.keys().copied().zip(caller.snapshot(&places).await?).collect();
+    let list = |step: &Step| match documents.get(step.key()) {
+        Some(Value::Null) => Ok(json!([])),
+        found => {
+            let list = found.and_then(|document| document.get("list")).cloned();
+            list.ok_or_else(|| End::Breach(format!("no list in {found:?}")))
+        }
+    };
+    steps.iter().map(list).collect()
 }
 
 async fn fetch(caller: &mut Caller, partition: &str, key: &str) -> Result<Item, End> {
-    let place = Place { collection: COLLECTION, id: partition, sort: Some(key) };
+    let id = id(partition, key);
+    let place = if caller.site.workload == Workload::AppendAcross {
+        Place::user(&id)
+    } else {
+        Place { collection: COLLECTION, id: partition, sort: Some(key) }
+    };
     let Some((document, etag)) = caller.fetch(place, Read::default()).await? else {
         return Ok(Item { list: Vec::new(), etag: None, appended: false });
     };

@@ -9,8 +9,8 @@ use super::document::{Only, Place, Read, Write};
 use super::{Caller, End, Sent, number};
 
 /// For one logical change, all attempts together.
-const GIVE_UP: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
+pub const GIVE_UP: Duration = Duration::from_secs(30);
+pub const PAUSE: Duration = Duration::from_millis(50);
 
 pub async fn step(caller: &mut Caller) {
     let key = caller.key();

@@ -294,7 +294,10 @@ impl Caller {
     /// Carries out a transaction on a partition, all of it or nothing.
     pub(super) async fn transact(&mut self, partition: &str, ops: &[Op<'_>]) -> Result<(), End> {
         let Some(door) = self.door(false) else {
-            let ops: Vec<Value> = ops.iter().map(Op::to_json).collect();
+            let ops: Vec<Value> = ops
+                .iter()
+                .map(|op| op.to_json(json!({"collection": op.collection, "sort": op.sort})))
+                .collect();
             let path = format!("/v1/partitions/{partition}:transact");
             let answer = self.http().post(&path, &json!({"ops": ops})).send().await;
             return self.judge(answer, &[200]).map(drop);
@@ -381,8 +384,8 @@ async fn page(listing: Listing<Value>, token: Option<String>) -> Result<(Vec<Val
 }
 
 impl Op<'_> {
-    fn to_json(&self) -> Value {
-        let mut op = json!({"collection": self.collection, "sort": self.sort});
+    /// Adds the action and the precondition to `op`, which names the document.
+    pub fn to_json(&self, mut op: Value) -> Value {
         let change = match &self.put {
             Some(document) => ("put", document.clone()),
             None => ("check", json!(true)),

@@ -93,12 +93,13 @@ async fn answers_that_no_call_may_have_are_breaches() {
         assert!(!caller.last_read("k").await, "{workload:?}");
         is_told(
             &caller,
-            "no value in|no count in|no list in|without an id"
+            "no value in|no count in|no list in|without an id|no keyed in"
                 .split('|')
                 .nth(match workload {
                     Workload::Counter => 1,
-                    Workload::Idempotent | Workload::Append => 2,
+                    Workload::Idempotent | Workload::Append | Workload::AppendAcross => 2,
                     Workload::Scan => 3,
+                    Workload::Transfer => 4,
                     _ => 0,
                 })
                 .unwrap(),

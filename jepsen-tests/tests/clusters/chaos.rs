@@ -143,3 +143,18 @@ fn wrong_times(history: &Path) -> anyhow::Result<Vec<(String, u64)>> {
 async fn what_has_expired_stays_away_while_clocks_jump_and_leaders_die() -> anyhow::Result<()> {
     passes(Workload::Ttl, &[Nemesis::ClockJump, Nemesis::KillLeader], 7).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfers_are_atomic_while_coordinators_die() -> anyhow::Result<()> {
+    passes(Workload::Transfer, &[Nemesis::KillLeader], 21).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unique_values_have_one_owner_while_coordinators_pause() -> anyhow::Result<()> {
+    passes(Workload::Claims, &[Nemesis::PauseLeader], 22).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_and_indexes_share_a_cluster_while_coordinators_die() -> anyhow::Result<()> {
+    passes(Workload::Mixed, &[Nemesis::KillLeader], 23).await
+}

@@ -118,4 +118,43 @@ mod long {
     async fn detects_a_return_to_an_older_map() -> anyhow::Result<()> {
         found("older-maps", Workload::Set, &[Nemesis::Membership], &["epoch went back"]).await
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_reads_that_ignore_locks() -> anyhow::Result<()> {
+        found("read-past-reservation", Workload::Transfer, &[Nemesis::LinkReorder], &["transfer: INVALID"])
+            .await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_retry_that_commits_again() -> anyhow::Result<()> {
+        found("commit-on-repeat", Workload::Transfer, &[Nemesis::LinkReorder], &["transfer: INVALID"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_forgotten_rejection() -> anyhow::Result<()> {
+        found("refuse-unrecorded", Workload::Transfer, &[Nemesis::None], &["retry with a different result"])
+            .await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_stale_index_entries() -> anyhow::Result<()> {
+        found("row-left-behind", Workload::Indexed, &[Nemesis::None], &["indexed: INVALID", "indexes differ"])
+            .await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_value_taken_from_its_owner() -> anyhow::Result<()> {
+        found(
+            "claim-without-owner-check",
+            Workload::Claims,
+            &[Nemesis::None],
+            &["claims: INVALID", "indexes differ"],
+        )
+        .await
+    }
 }

@@ -2,14 +2,24 @@
 
 use anyhow::{Context, Result};
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, Options};
 
-use super::{LIMIT, borough, expires, single_node};
+use super::{LIMIT, borough, expires};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
 async fn old_routers_and_nodes_lose_nothing_silently() -> Result<()> {
     let released = jepsen_tests::binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
-    let mut cluster = single_node().await?;
+    // The release cannot open a cluster that a newer build has created.
+    let binary = Some(released.clone());
+    let mut cluster =
+        Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, binary, ..Options::default() }).await?;
+    for server in cluster.nodes.iter_mut().chain([&mut *cluster.router]) {
+        server.terminate().await?;
+        server.binary = None;
+        server.launch().await?;
+    }
+    cluster.wait_whole(LIMIT).await?;
     let time = "2100-01-01T00:00:00.123Z";
     borough(&cluster.http(), "import a - --expires at", &format!("id,at\n1,{time}"), 0).await?;
     let backup = borough(&cluster.http(), "export a --full", "", 0).await?.out;
