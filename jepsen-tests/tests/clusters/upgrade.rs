@@ -1,0 +1,115 @@
+//! Indexes, `add` and transactions across shards are rejected until the last node of the release is upgraded.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED};
+use jepsen_tests::http::{Call, Http};
+use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::wait::until;
+use jepsen_tests::{binary, check_eq, indexes};
+use serde_json::{Value, json};
+
+const LIMIT: Duration = Duration::from_secs(90);
+const ACCOUNTS: usize = 60;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+async fn new_features_wait_for_the_last_node() -> Result<()> {
+    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let mut cluster =
+        Cluster::start(Options { shards: 4, binary: released.clone(), ..Options::default() }).await?;
+    let http = &cluster.http();
+    http.create_collection("accounts", &json!({})).await?;
+    for id in 0..ACCOUNTS {
+        http.put(&format!("/v1/accounts/{id}"), &json!({"email": format!("u{id}"), "n": 0}))
+            .expect(201)
+            .await?;
+    }
+    let before = http.document("/v1/accounts?pageSize=100").await?;
+    let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
+    let load = Load::start(http, cluster.ids_by_shard("load", 4).await?, shape);
+
+    restart(&mut cluster.router, None).await?;
+    let nodes = cluster.members(LIMIT).await?;
+    let (&last, others) = nodes.split_first().context("no nodes")?;
+    for &node in others {
+        switch(&mut cluster, &load, node, None).await?;
+    }
+    for request in new_features(http) {
+        let problem = request.send().await?.problem(409)?;
+        ensure!(problem.detail.contains(&format!("node {last} ")), "{problem:?}");
+    }
+    http.get(&indexes::path("accounts", "email")).expect(404).await?;
+    check_eq!(http.document("/v1/accounts?pageSize=100").await?, before);
+    http.get("/v1/accounts:count").expect(409).await?;
+
+    // Neither the upgrade nor a read prevents a rollback.
+    switch(&mut cluster, &load, last, None).await?;
+    expect_count(http, "", ACCOUNTS).await?;
+    switch(&mut cluster, &load, last, released.clone()).await?;
+    switch(&mut cluster, &load, last, None).await?;
+
+    use_new_features(http).await?;
+    let node = cluster.node_mut(last)?;
+    node.terminate().await?;
+    node.binary = released;
+    node.spawn()?;
+    check_eq!(node.process()?.wait_end(LIMIT).await?.code(), Some(REFUSED));
+    let log = node.process.take().context("no process")?.stderr();
+    ensure!(log.to_lowercase().contains("format"), "{log}");
+    node.binary = None;
+    node.launch().await?;
+    cluster.wait_whole(LIMIT).await?;
+    load.stop(50).await?;
+    indexes::verify(&cluster).await
+}
+
+async fn restart(server: &mut Member, binary: Option<PathBuf>) -> Result<()> {
+    ensure!(server.terminate().await?.success(), "{} did not stop cleanly", server.name());
+    server.binary = binary;
+    server.launch().await
+}
+
+/// One step of a rolling upgrade or rollback.
+async fn switch(cluster: &mut Cluster, load: &Load, node: u64, binary: Option<PathBuf>) -> Result<()> {
+    let node = cluster.node_mut(node)?;
+    restart(node, binary).await?;
+    let admin = Http::new(&format!("http://{}", node.admin))?;
+    until(LIMIT, "the node to be ready", || admin.get("/readyz").expect(200)).await?;
+    cluster.wait_whole(LIMIT).await?;
+    load.progress(5, LIMIT).await
+}
+
+fn new_features(http: &Http) -> [Call<'_>; 3] {
+    let patch = |id: usize| json!({"collection": "accounts", "id": id.to_string(), "patch": {"n": 5}});
+    [
+        http.post("/v1:transact", &json!({"ops": (0..10).map(patch).collect::<Value>()})).key("first"),
+        http.post("/v1/accounts/0:add", &json!({"add": {"n": 1}})),
+        http.put(
+            &indexes::path("accounts", "email"),
+            &json!({"fields": [{"field": "email"}], "unique": true}),
+        ),
+    ]
+}
+
+async fn use_new_features(http: &Http) -> Result<()> {
+    for (request, status) in new_features(http).into_iter().zip([200, 200, 202]) {
+        request.expect(status).await?;
+    }
+    indexes::wait_ready(http, "accounts", "email").await?;
+    indexes::create(http, "accounts", "n", &json!({"fields": [{"field": "n", "type": "number"}]})).await?;
+    let found = http.get("/v1/accounts?email=u0").expect(200).await?.json()?;
+    check_eq!(found.get("items"), Some(&json!([{"id": "0", "email": "u0", "n": 6}])));
+    http.put("/v1/accounts/new", &json!({"email": "u20"})).expect(409).await?;
+    expect_count(http, "", ACCOUNTS).await?;
+    http.delete("/v1/accounts/20").expect(204).await?;
+    expect_count(http, "", ACCOUNTS - 1).await?;
+    expect_count(http, "?filter=n%3D5", 9).await
+}
+
+async fn expect_count(http: &Http, query: &str, count: usize) -> Result<()> {
+    check_eq!(http.document(&format!("/v1/accounts:count{query}")).await?, Some(json!({"count": count})));
+    Ok(())
+}
