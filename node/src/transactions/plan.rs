@@ -124,6 +124,14 @@ impl Transaction {
         self.changes(Change::Released).any(|change| change.claim == claim.key && change.owner == claim.owner)
     }
 
+    /// Whether this transaction writes the claim's owner, which did not have the value when that write was evaluated.
+    fn may_release(&self, claim: &Claim) -> bool {
+        let writes = |op: &&wire::Op| !matches!(op.action, Some(Action::Check(_) | Action::Reindex(_)));
+        let mut changes = self.parts.values().flat_map(|part| &part.changes);
+        self.unit.ops.iter().filter(writes).any(|op| Some(key_of(op)) == claim.owner)
+            && !changes.any(|change| change.claim == claim.key && change.owner == claim.owner)
+    }
+
     /// The changes in `shard` on which this attempt's claims rely.
     fn expected(&self, shard: ShardId) -> Vec<ValueChange> {
         let relied_on = |change: &&ValueChange| match change.kind() {
@@ -147,7 +155,12 @@ impl Transaction {
         let step = |kind, claims| Some(Box::new(wire::Step { txn: Some(txn), claims, kind: Some(kind) }));
         let mut attempt = Attempt { txn, home: own, ..Attempt::default() };
         let succeeds = rehearsed.is_some();
-        self.parts.entry(self.home).or_default().changes = rehearsed.unwrap_or_default();
+        let (home, changes) = (self.parts.entry(self.home).or_default(), rehearsed.unwrap_or_default());
+        // A rehearsal ignores locks, so a refusal may rest on documents that a committed transaction had yet to change.
+        if home.changes != changes {
+            self.refusal = None;
+        }
+        home.changes = changes;
         let mut claims = if succeeds { self.claims(map) } else { BTreeMap::new() };
         if self.refusal.is_some() || (self.parts.len() == 1 && claims.is_empty()) {
             return attempt;
@@ -287,6 +300,9 @@ impl Transaction {
 
     /// The claim's owner has the value: refuses the transaction if it gives that value to another document.
     pub fn refuse_value(&mut self, claim: &Claim) {
+        if self.may_release(claim) {
+            return;
+        }
         let wanted = |change: &&ValueChange| change.claim == claim.key && change.owner != claim.owner;
         let owners: Vec<_> =
             self.changes(Change::Gained).filter(wanted).filter_map(|change| change.owner.as_ref()).collect();
