@@ -28,6 +28,7 @@ mod recovery;
 mod relay;
 mod replicas;
 mod rest_contract;
+mod security;
 mod size;
 mod transfer;
 mod unavailable;

@@ -1,0 +1,233 @@
+//! The access matrix: every operation of `/openapi.json`, sent by every kind of caller.
+
+use anyhow::{Context as _, Result, bail};
+use jepsen_tests::cluster::{Cluster, Router};
+use jepsen_tests::http::{Call, Method};
+use jepsen_tests::wait::until;
+use serde_json::{Value, json};
+
+use super::jwt::{hs256, shared_secret_issuer};
+use super::{LIMIT, Shell, bearer, one_node, router_with};
+
+const GRANTS: &str = r#"
+[[auth.jwt.grants]]
+when = { role = "member" }
+rights = ["read", "write"]
+collections = ["users", "posts"]
+own = true
+[[auth.jwt.grants]]
+when = { role = "editor" }
+rights = ["write"]
+collections = ["users", "posts"]
+[[auth.anonymous]]
+collections = ["products", "reviews"]
+"#;
+
+/// What an operation needs. `Read` and `Write` are for the id 42.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Need {
+    Nothing,
+    AnyToken,
+    Read,
+    ReadAll,
+    Write,
+    Admin,
+}
+
+use Need::{Admin, AnyToken, Nothing, Read, ReadAll, Write};
+
+/// The requests that exercise an operation, as what each needs and its body. A new operation must be added here.
+fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
+    Ok(vec![match (method, path.strip_prefix("/v1/{collection}").unwrap_or(path)) {
+        ("get", "/livez" | "/readyz" | "/metrics" | "/openapi.json" | "/docs") => (Nothing, Value::Null),
+        ("get", "/admin/v1/whoami") => (AnyToken, Value::Null),
+        _ if path.starts_with("/admin/v1/") => (Admin, Value::Null),
+        ("get", "" | ":count") => (ReadAll, Value::Null),
+        ("get", "/{id}" | "/{id}/{sort}") => (Read, Value::Null),
+        ("put" | "patch" | "delete", "/{id}" | "/{id}/{sort}") => (Write, json!({})),
+        ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
+        ("post", "") => (Write, json!({"id": 42})),
+        ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
+        ("post", ":batchWrite") => (Write, json!({"writes": [{"put": {"id": "42", "document": {}}}]})),
+        ("post", "/v1/partitions/{id}:transact") => {
+            (Write, json!({"ops": [{"collection": "{collection}", "put": {}}]}))
+        }
+        ("post", "/v1:transact") => {
+            let op =
+                |kind: &str, value| json!({"ops": [{"collection": "{collection}", "id": "42", kind: value}]});
+            return Ok(vec![(Write, op("put", json!({}))), (Read, op("get", json!(true)))]);
+        }
+        _ => bail!("{method} {path} has no rule in the access matrix"),
+    }])
+}
+
+async fn start() -> Result<(Cluster, Router, Shell)> {
+    let cluster = one_node().await?;
+    for (name, sorted) in [("posts", true), ("products", false), ("reviews", true)] {
+        cluster.http().create_collection(name, &json!({"sortKey": sorted})).await?;
+    }
+    let admin = Shell::of(&cluster.router).ok("token create ops --right admin").await?;
+    let router = router_with(&cluster, &(shared_secret_issuer(cluster.dir())? + GRANTS)).await?;
+    let shell = Shell::of(&router).with("BOROUGH_TOKEN", admin);
+    Ok((cluster, router, shell))
+}
+
+/// A name, a token, and what it allows.
+type Caller = (&'static str, Option<String>, &'static [Need]);
+
+async fn callers(admin: &Shell) -> Result<Vec<Caller>> {
+    let user = |claims| Some(hs256(&claims));
+    let token = async |flags: &str| admin.ok(&format!("token create {flags}")).await.map(Some);
+    Ok(vec![
+        ("absent", None, &[]),
+        ("malformed", Some("a b".to_owned()), &[]),
+        ("unknown", Some("bo_unknown".to_owned()), &[]),
+        ("expired", user(json!({"role": "member", "exp": 1})), &[]),
+        ("no grant", user(json!({})), &[AnyToken]),
+        ("own", user(json!({"role": "member"})), &[AnyToken, Read, Write]),
+        ("other", user(json!({"role": "member", "sub": "4"})), &[AnyToken]),
+        ("other editor", user(json!({"role": ["member", "editor"], "sub": "420"})), &[AnyToken, Write]),
+        ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll]),
+        ("writer", token("b --right write").await?, &[AnyToken, Write]),
+        ("other collection", token("c --right read,write --collection orders").await?, &[AnyToken]),
+        ("own partition", token("d --right read,write --partition 42").await?, &[AnyToken, Read, Write]),
+        ("other partition", token("e --right read,write --partition 43").await?, &[AnyToken]),
+        ("admin", token("f --right admin").await?, &[AnyToken, Admin]),
+    ])
+}
+
+/// Replaces the placeholders of `text`, which belongs to the operation at `path`.
+fn fill(text: &str, path: &str, [plain, sorted]: [&str; 2]) -> String {
+    let text = text.replace("{collection}", if path.contains("{sort}") { sorted } else { plain });
+    ["{sort}", "{name}", "{index}"]
+        .iter()
+        .fold(text.replace("{id}", "42"), |text, name| text.replace(name, "spare"))
+}
+
+#[tokio::test]
+async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> {
+    let (_cluster, router, admin) = start().await?;
+    let callers = callers(&admin).await?;
+    let public: Caller = ("anonymous", None, &[Read, ReadAll]);
+    let description = router.http.get("/openapi.json").expect(200).await?.json()?;
+    let mut rows = Vec::new();
+    for (path, item) in description["paths"].as_object().context("paths")? {
+        for method in item.as_object().context("operations")?.keys() {
+            for (need, body) in cases(method, path)? {
+                rows.extend((method == "get").then(|| (Method::HEAD, path, need, body.clone())));
+                rows.push((method.to_uppercase().parse()?, path, need, body));
+            }
+        }
+    }
+    assert!(rows.len() > 50, "{rows:?}");
+    for (method, path, need, body) in rows {
+        let private = callers.iter().map(|caller| (caller, ["users", "posts"]));
+        for ((name, token, allowed), collections) in private.chain([(&public, ["products", "reviews"])]) {
+            let mut call = router.http.call(method.clone(), &fill(path, path, collections));
+            if !body.is_null() {
+                call = call.body("application/json", fill(&body.to_string(), path, collections));
+            }
+            if let Some(token) = token {
+                call = call.header("authorization", &bearer(token));
+            }
+            let answer = call.send().await?;
+            let expected = match need == Nothing || allowed.contains(&need) {
+                // Admin requests have no body here, so some are invalid.
+                true => matches!(answer.status, ..400 | 404 | 409) || (need, answer.status) == (Admin, 400),
+                false => answer.status == if allowed.contains(&AnyToken) { 403 } else { 401 },
+            };
+            assert!(expected, "{name} needs {need:?}: {answer}");
+        }
+    }
+    Ok(())
+}
+
+/// `call`, sent by the user `sub` with these roles.
+fn by<'a>(sub: &str, roles: &[&str], call: Call<'a>) -> Call<'a> {
+    call.header("authorization", &bearer(&hs256(&json!({"sub": sub, "role": roles}))))
+}
+
+#[tokio::test]
+async fn a_user_stays_in_their_own_partition() -> Result<()> {
+    let (cluster, router, _) = start().await?;
+    let (http, own) = (&router.http, |call| by("42", &["member"], call));
+    let writes = json!({"writes": [{"put": {"id": "42", "document": {}}}, {"delete": {"id": "43"}}]});
+    let refused = own(http.post("/v1/users:batchWrite", &writes)).expect(403).await?.json()?;
+    assert_eq!(refused["field"], "writes[1].delete");
+    assert_eq!(cluster.http().document("/v1/users/42").await?, None);
+    own(http.post("/v1/users:batchGet", &json!({"ids": ["42", "43"]}))).expect(403).await?;
+    let listing = own(http.get("/v1/posts")).expect(403).await?;
+    assert!(listing.to_string().contains("GET /v1/posts/42"), "{listing}");
+    own(http.get("/v1/products")).expect(200).await?;
+    for (path, body, location) in
+        [("/v1/users", json!({}), "/v1/users/42"), ("/v1/posts", json!({"sort": "a"}), "/v1/posts/42/a")]
+    {
+        assert_eq!(own(http.post(path, &body)).expect(201).await?.need("location")?, location);
+    }
+    let ops = ["42", "43"].map(|id| json!({"collection": "users", "id": id, "delete": true}));
+    assert_eq!(own(http.post("/v1:transact", &json!({"ops": ops}))).expect(403).await?.json()?["op"], 1);
+    own(http.get("/v1/users/42")).expect(200).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn queries_and_page_tokens_show_nothing_of_other_partitions() -> Result<()> {
+    let (cluster, router, _) = start().await?;
+    let (open, own) = (cluster.http(), |path: &str| by("42", &["member"], router.http.get(path)));
+    let index = json!({"fields": [{"field": "tag", "type": "string"}], "scope": "partition"});
+    open.put("/admin/v1/collections/posts/indexes/byTag", &index).expect(202).await?;
+    let others = ["4", "41", "420", "421", "43", "44"];
+    for id in others.iter().chain(&["42"]) {
+        for sort in ["a", "b"] {
+            open.put(&format!("/v1/posts/{id}/{sort}"), &json!({"tag": "x"})).expect(201).await?;
+        }
+    }
+    let found = until(LIMIT, "the index", || own("/v1/posts/42?tag=x").expect(200)).await?.json()?;
+    assert_eq!(found["items"], json!(["a", "b"].map(|sort| json!({"id": "42", "sort": sort, "tag": "x"}))));
+    own("/v1/posts?tag=x").expect(403).await?;
+    for (id, query) in others.iter().flat_map(|id| [(id, "pageSize=1"), (id, "pageSize=1&tag=x")]) {
+        let page = open.get(&format!("/v1/posts/{id}?{query}")).expect(200).await?.json()?;
+        let token = page["nextPageToken"].as_str().context("page token")?;
+        own(&format!("/v1/posts/42?{query}&pageToken={token}")).expect(400).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replayed_idempotency_key_gives_no_more_than_the_callers_rights() -> Result<()> {
+    let (cluster, router, admin) = start().await?;
+    let http = &router.http;
+    cluster.http().put("/v1/users/42", &json!({"private": 1})).expect(201).await?;
+    let patch = || http.patch("/v1/users/42", &json!({"n": 1})).key("k");
+    let first = by("42", &["member"], patch()).expect(200).await?;
+    assert_eq!(first.json()?["private"], 1);
+    let without_read = by("42", &["editor"], patch()).expect(200).await?;
+    assert_eq!((without_read.etag()?, without_read.body.len()), (first.etag()?, 0));
+    by("42", &[], patch()).expect(403).await?;
+    by("43", &["member"], patch()).expect(403).await?;
+    let other = by("43", &["member", "editor"], patch()).expect(200).await?;
+    assert!(other.body.is_empty() && other.etag()? != first.etag()?, "{other}");
+
+    let add = http.post("/v1/users/42:add", &json!({"add": {"n": 1}}));
+    assert!(by("43", &["member", "editor"], add).expect(200).await?.body.is_empty());
+
+    // Users do not share keys, and a stored id is checked like a given one.
+    let create = || http.post("/v1/users", &json!({})).key("k");
+    by("1", &["editor"], create()).expect(201).await?;
+    by("1", &["member"], create()).expect(403).await?;
+    for sub in ["2", "3", "2"] {
+        assert_eq!(by(sub, &["member"], create()).expect(201).await?.json()?["id"], sub);
+    }
+
+    // A retry is still recognised after its token was rotated.
+    let mut etags = Vec::new();
+    for name in ["old", "new"] {
+        let token =
+            bearer(&admin.ok(&format!("token create {name} --right write --collection users")).await?);
+        etags.push(patch().header("authorization", &token).expect(200).await?.etag()?);
+        admin.ok(&format!("token revoke {name}")).await?;
+        patch().header("authorization", &token).expect(401).await?;
+    }
+    assert_eq!(etags[0], etags[1]);
+    Ok(())
+}

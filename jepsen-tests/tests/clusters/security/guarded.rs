@@ -1,0 +1,131 @@
+//! Servers that listen on all addresses: an open cluster warns, and a guarded one refuses. Callers use only loopback.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use borough::local_cluster::{Port, read_runtime};
+use jepsen_tests::process::Process;
+use jepsen_tests::wait::until;
+
+use super::{LIMIT, Shell, cluster_tls, logged, metric, rest_tls, words};
+
+fn node_line(dir: &Path, port: &Port) -> String {
+    format!(
+        "node --data-dir {}/data --listen 0.0.0.0:{} --advertise {} --admin-listen 127.0.0.1:0",
+        dir.display(),
+        port.number(),
+        port.addr()
+    )
+}
+
+/// The process and its admin address.
+async fn start_node(dir: &Path, line: &str) -> Result<(Process, String)> {
+    let node = Process::start("node", dir, &words(line), &[])?;
+    let runtime =
+        until(LIMIT, "the node", || async { read_runtime(&dir.join("data")).context(node.log_tail(10)) })
+            .await?;
+    Ok((node, runtime.admin))
+}
+
+/// The process and its URL.
+async fn start_router(dir: &Path, line: &str) -> Result<(Process, String)> {
+    let mut router = Process::start("router", dir, &words(line), &[])?;
+    let url =
+        router.line("listening: ", LIMIT).await?.replace("listening: ", "").replace("0.0.0.0", "127.0.0.1");
+    Ok((router, url))
+}
+
+#[tokio::test]
+async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Result<()> {
+    for flag in ["", "--insecure"] {
+        let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
+        let (node, admin) = start_node(dir.path(), &node_line(dir.path(), &port)).await?;
+        let shell = Shell::default().with("BOROUGH_TOKEN", "unrelated");
+        let init = shell.run(&format!("cluster init --node {} --shards 1 {flag}", port.addr())).await?;
+        assert!(init.status.success() && init.stdout.len() == 37, "only the cluster id: {init:?}");
+        assert_eq!(String::from_utf8(init.stderr)?.contains("without TLS"), flag.is_empty());
+        let (router, url) =
+            start_router(dir.path(), &format!("router --listen 0.0.0.0:0 --nodes {}", port.addr())).await?;
+        let shell = Shell::default().with("BOROUGH_ROUTER", &url);
+        for line in ["collection create posts", "put posts 1 {}", "get posts 1", "cluster status"] {
+            shell.ok(line).await?;
+        }
+        for (server, addr) in [(&node, admin.as_str()), (&router, url.trim_start_matches("http://"))] {
+            logged(server, "anybody on this network can read and change everything", 1).await?;
+            assert_eq!(metric(addr, "borough_exposed").await?, 1.0);
+        }
+        let token = shell.ok("token create ops --right admin").await?;
+        shell.with("BOROUGH_TOKEN", token).exits("cluster secure", 1, "this router would not start").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_cluster_created_with_tls_refuses_servers_without_it() -> Result<()> {
+    let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
+    let (dir, addr) = (dir.path(), port.addr());
+    let shell = Shell::with_certificates(dir).await?;
+    let with_tls = format!("{} {}", node_line(dir, &port), cluster_tls(dir, "node"));
+    let (mut node, admin) = start_node(dir, &with_tls).await?;
+    let init = format!("cluster init --node {addr} --shards 1 --if-absent");
+    Shell::default().exits(&init, 1, "--cert-dir").await?;
+    shell.with("BOROUGH_TOKEN", "short").exits(&init, 1, "at least 16").await?;
+    let created = shell.ok(&init).await?;
+    let (id, token) = created.split_once("\nadmin token: ").context("no token")?;
+    assert_eq!(shell.ok(&init).await?, id);
+    assert_eq!(metric(&admin, "borough_exposed").await?, 0.0);
+
+    let router = format!("router --listen 0.0.0.0:0 --nodes {addr} {}", cluster_tls(dir, "router"));
+    shell.exits(&router, 78, "tls.cert: must be set").await?;
+    for flags in ["--set=tls.behind-proxy=true".to_owned(), rest_tls(dir)] {
+        let (_router, url) = start_router(dir, &format!("{router} {flags}")).await?;
+        let shell = shell.with("BOROUGH_ROUTER", &url);
+        shell.exits("put users 1 {}", 1, "BOROUGH_TOKEN").await?;
+        for line in [
+            "put users 1 {}",
+            "collection create posts",
+            "collection delete posts",
+            "cluster rebalance --plan",
+        ] {
+            shell.with("BOROUGH_TOKEN", token).ok(line).await?;
+        }
+        if let Some(addr) = url.strip_prefix("https://") {
+            shell.exits(&format!("get users 1 --router http://{addr}"), 1, "this port speaks https").await?;
+        }
+    }
+    let recovered = shell.ok(&format!("token create ops --right admin --node {addr}")).await?;
+    let (_router, url) = start_router(dir, &format!("{router} {}", rest_tls(dir))).await?;
+    shell.with("BOROUGH_TOKEN", recovered).ok(&format!("token revoke admin --router {url}")).await?;
+
+    let other = Port::pick()?;
+    shell
+        .exits(&format!("{} --join {addr}", node_line(&dir.join("new"), &other)), 78, "requires TLS")
+        .await?;
+    node.terminate(LIMIT).await?;
+    shell.exits(&node_line(dir, &port), 78, "cluster-tls.cert: must be set").await?;
+    shell.exits(&format!("{with_tls} --set=cluster-tls.mode=prefer"), 78, "cluster-tls.mode").await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_secure_dev_cluster_prints_working_variables_and_stays_secure() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    for (flag, command) in [("--secure", "put users 1 {}"), ("", "get users 1")] {
+        let mut args = words(&format!("dev --port 0 --nodes 2 --shards 1 {flag} --data-dir"));
+        args.push(format!("{}/it's here", dir.path().display()));
+        let mut dev = Process::start("dev", dir.path(), &args, &[])?;
+        dev.line("ready: https://", LIMIT).await?;
+        let printed = dev.stdout();
+        let exports: Vec<_> = printed.lines().filter(|line| line.contains("export ")).collect();
+        assert_eq!(exports.len(), 4, "{printed}");
+        let script = format!("{}\n\"$0\" {command} && ! BOROUGH_TOKEN= \"$0\" {command}", exports.join("\n"));
+        let output = tokio::process::Command::new("bash")
+            .args(["-c", &script])
+            .arg(jepsen_tests::binary::path()?)
+            .output()
+            .await?;
+        assert!(output.status.success(), "{output:?}");
+        dev.terminate(LIMIT).await?;
+    }
+    Ok(())
+}
