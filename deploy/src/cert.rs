@@ -71,7 +71,7 @@ fn ca_params(key: &KeyPair, days: u32) -> Result<CertificateParams> {
 
 pub fn create_ca(files: &CertFiles, days: u32) -> Result<Vec<PathBuf>> {
     fs::create_dir_all(&files.dir).with_context(|| format!("cannot create {}", files.dir.display()))?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     write_pair(files, "ca", &ca_params(&key, days)?.self_signed(&key)?, &key)
 }
 
@@ -135,7 +135,7 @@ pub fn issue(args: &IssueArgs, role: Role, name: &str, hosts: &[String]) -> Resu
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.extended_key_usages.extend(serves.then_some(ExtendedKeyUsagePurpose::ServerAuth));
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key, args.days)?, ca_key))?;
     write_pair(&args.files, name, &certificate, &key)
 }
