@@ -12,7 +12,7 @@ use crate::http::refusal::Refusal;
 /// The wildcard covers every header but `Authorization`.
 const ALLOWED: &str = "Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, *";
 const EXPOSED: &str = "ETag, Location, Retry-After, RateLimit, X-Request-Id, Borough-Session, Borough-Expires, \
-                       Borough-Shard, Borough-Node, *";
+                       Borough-Shard, Borough-Node, Borough-Refresh, *";
 
 /// The decision for one request.
 pub struct Cors {
