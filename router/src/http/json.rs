@@ -187,7 +187,7 @@ mod tests {
         fn place<'a, T: Deserialize<'a> + fmt::Debug>(body: &'a str) -> Option<String> {
             let problem = parse::<T>(body.as_bytes()).unwrap_err().into_problem();
             assert!(!problem.detail.contains("untagged"), "{problem:?}");
-            problem.field
+            problem.field.clone()
         }
         for (body, expected) in [
             ("", None),

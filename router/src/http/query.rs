@@ -249,7 +249,7 @@ mod tests {
             start: Some("a b".to_owned()),
             end: Some("c d".to_owned()),
             reverse: true,
-            validate_only: false,
+            ..Query::default()
         };
         assert_eq!(query, expected);
         assert_eq!(Query::parse(None, &[]).unwrap(), Query::default());

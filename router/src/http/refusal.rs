@@ -193,6 +193,7 @@ impl From<TtlError> for Refusal {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::exchange::Why;
     use borough_proto::{NodeId, ShardId};
 
     use super::*;
