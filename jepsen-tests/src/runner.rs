@@ -282,11 +282,11 @@ async fn live(
     // The violation first: it may be why callers wait.
     healed.map_err(Failure::Violation)?;
     ended.map_err(Failure::Harness)?;
-    for site in sites {
-        site.caller(plan.callers).last_reads().await.map_err(Failure::Violation)?;
-    }
     if plan.workload.spans_shards() {
         indexes::verify(cluster).await.map_err(Failure::Violation)?;
+    }
+    for site in sites {
+        site.caller(plan.callers).last_reads().await.map_err(Failure::Violation)?;
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ async fn transfer(caller: &mut Caller) {
     if from == to {
         return;
     }
-    let amount = caller.rng.random_range(1..=OPENING_BALANCE / 2);
+    let amount = caller.rng.random_range(1..=OPENING_BALANCE);
     let key = caller.rng.random_bool(0.7).then(|| caller.unique());
     let counter = if key.is_some() { "keyed" } else { "plain" };
     let add = |id: &str, amount: i64| {
