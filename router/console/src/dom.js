@@ -62,6 +62,7 @@ export function patch(parent, ...children) {
 function update(old, node) {
   if (old.nodeValue !== node.nodeValue) old.nodeValue = node.nodeValue;
   if (!(old instanceof Element && node instanceof Element)) return;
+  node.ariaBusy = old.ariaBusy;
   for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   if (old instanceof HTMLElement && node instanceof HTMLElement) old.onclick = node.onclick;

@@ -40,7 +40,7 @@ function operationRow(operation) {
     [
       h("progress", { value: movesDone, max: movesTotal || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,
       operation.bytesTotal > 0 && muted(`· ${bytes(operation.bytesDone)} of ${bytes(operation.bytesTotal)}`),
-      operation.waits && div("muted wrap", operation.waits),
+      state !== "paused" && operation.waits && div("muted wrap", operation.waits),
     ],
     [time(startedMs), muted(` · ${duration((endedMs ?? Date.now()) - startedMs)}`)],
     isOpen(operation) && div("row",

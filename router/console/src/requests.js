@@ -57,7 +57,7 @@ function highlight(json) {
 /** @param {Response} response @param {string} text @param {number} ms */
 function responseCard({ status, statusText, headers }, text, ms) {
   const shown = shorten(text, SHOWN_MAX);
-  const body = headers.get("content-type")?.includes("json") ? highlight(pretty(shown)) : shown;
+  const body = shown === text && headers.get("content-type")?.includes("json") ? highlight(pretty(shown)) : shown;
   const size = `${bytes(new Blob([text]).size)}${shown === text ? "" : ", truncated"}`;
   return card("Response", [statusBadge(status, statusText), muted(`${duration(ms)} · ${size}`)],
     text && h("pre", { class: "pad", tabindex: 0 }, body),

@@ -113,6 +113,14 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.sees("A filter needs an index");
 });
 
+test("a large response is truncated", async (t) => {
+  await cluster.call("PUT", "/v1/users/large", { text: "}".repeat(300_000) });
+  const user = await visit(t, cluster, { hash: "#requests" });
+  await user.signIn();
+  await user.submit({ Path: "/v1/users/large" }, "Send");
+  await user.sees("293 KiB, truncated");
+});
+
 test("a request is remembered and its curl command does the same", async (t) => {
   const user = await visit(t, cluster, { keyboard: true });
   const [path, body] = ["/v1/users/o'neil", `{"text":${JSON.stringify(MARKUP)},"n":9007199254740993}`];
