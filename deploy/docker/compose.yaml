@@ -1,5 +1,6 @@
 # Three nodes and a router: docker compose -f deploy/docker/compose.yaml up --build
 # Then: curl http://127.0.0.1:8080/admin/v1/cluster
+# This cluster has no TLS and no tokens. compose.secure.yaml has both, with nginx and Prometheus.
 
 x-node: &node
   image: borough
@@ -37,6 +38,7 @@ services:
   init:
     <<: *node
     restart: "on-failure:5"
+    healthcheck: {disable: true}
     command: [cluster, init, --if-absent, --node, "node-1:7070"]
     depends_on: [node-1, node-2, node-3]
 

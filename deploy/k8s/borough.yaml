@@ -2,6 +2,8 @@
 #
 # Three nodes as a StatefulSet, two routers as a Deployment, and a Job that creates the cluster once.
 # Build deploy/docker/Dockerfile, push the image to your registry, and set `image` accordingly.
+#
+# This is base/ in one file. It has no TLS and no tokens; for production, use overlays/tls.
 
 apiVersion: v1
 kind: Namespace
@@ -41,7 +43,6 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7071"
     spec:
-      # Service link variables (BOROUGH_NODE_PORT=tcp://…) would be rejected as unknown settings.
       enableServiceLinks: false
       # Transferring leadership and flushing to disk take up to 20 s.
       terminationGracePeriodSeconds: 60

@@ -1,0 +1,26 @@
+# Creates the cluster once all nodes respond. Does nothing if it already exists.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: borough-init
+  namespace: borough
+spec:
+  backoffLimit: 10
+  # Jobs are immutable. Deleting the finished Job lets you apply this file again with a new image.
+  ttlSecondsAfterFinished: 300
+  template:
+    spec:
+      restartPolicy: OnFailure
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: init
+          image: borough:latest
+          args: [cluster, init, --if-absent, --node, "borough-node-0.borough-node.borough.svc:7070"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
