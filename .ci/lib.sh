@@ -23,6 +23,30 @@ need() {
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }
 
+# need_conda COMMAND:PACKAGE...: puts these conda-forge packages on the PATH. Without micromamba, install them yourself.
+need_conda() {
+  local tool prefix
+  for tool; do
+    prefix=$CARGO_TARGET_DIR/tools/${tool##*:}
+    PATH=$prefix/bin:$PATH
+    command -v "${tool%%:*}" >/dev/null || micromamba create --quiet --yes --prefix "$prefix" -c conda-forge "${tool##*:}"
+  done
+}
+
+# Needs Node.js 20.19 or later, which is newer than Debian 12's.
+need_console_tools() {
+  need_conda npm:nodejs
+  npm --prefix router/console ci --no-audit --no-fund --loglevel=error
+}
+
+need_python_tools() {
+  local venv=$CARGO_TARGET_DIR/tools/python
+  python3 -c 'import ensurepip' 2>/dev/null || need ensurepip:python3-venv
+  [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
+  PATH=$venv/bin:$PATH
+  pip install --quiet --disable-pip-version-check -r deploy/package/tests/requirements.txt
+}
+
 # jemalloc and ring are C, and libFuzzer is C++.
 need_build_tools() {
   need cc:gcc c++:g++ make:make curl:curl git:git

@@ -1,0 +1,77 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    uses: ./.github/workflows/ci.yaml
+
+  packages:
+    needs: check
+    strategy:
+      matrix:
+        include:
+          - {runner: ubuntu-24.04, page-bits: 12}
+          # jemalloc aborts on a kernel with larger pages than it was built for.
+          - {runner: ubuntu-24.04-arm, page-bits: 16}
+    runs-on: ${{ matrix.runner }}
+    # Debian 11, so that the binary runs with glibc 2.31 and later.
+    container: rust:1.95.0-bullseye
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+      GIT_COMMIT: ${{ github.sha }}
+      JEMALLOC_SYS_WITH_LG_PAGE: ${{ matrix.page-bits }}
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo build --release --locked --features otlp
+      - name: Check that the tag matches the version
+        run: test "$(target/release/borough --version)" = "borough ${GITHUB_REF_NAME#v}"
+      - run: .ci/first-command target/release/borough dev
+      - run: deploy/package/build target/release/borough dist
+      - uses: actions/upload-artifact@v5
+        with:
+          name: ${{ matrix.runner }}
+          path: dist
+
+  image:
+    needs: packages
+    strategy:
+      matrix:
+        include:
+          - {runner: ubuntu-24.04, arch: amd64}
+          - {runner: ubuntu-24.04-arm, arch: arm64}
+    runs-on: ${{ matrix.runner }}
+    permissions: {contents: read, packages: write}
+    env:
+      ARCH: ${{ matrix.arch }}
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      - run: docker buildx create --use
+      - run: >
+          docker buildx build --file deploy/docker/Dockerfile --sbom=true --push
+          --build-arg "GIT_COMMIT=$GITHUB_SHA"
+          --label "org.opencontainers.image.version=${GITHUB_REF_NAME#v}"
+          --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+          --tag "ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME-$ARCH" .
+
+  publish:
+    needs: image
+    runs-on: ubuntu-24.04
+    permissions: {contents: write, packages: write}
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/download-artifact@v6
+        with: {path: dist, merge-multiple: true}
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      - run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --generate-notes
