@@ -29,6 +29,8 @@ def blocks(page: str, heading: str) -> list[str]:
 def install(machine: Machine, heading: str) -> None:
     for file in packages().iterdir():
         machine.copy(file, f"/tmp/{file.name}")
+    # The machines reach no mirror.
+    machine.write("/etc/apt/apt.conf.d/offline", 'APT::Install-Recommends "false";\n')
     machine.shell(blocks("installation.md", heading)[0])
 
 
