@@ -29,6 +29,6 @@ COPY --from=build /borough /usr/local/bin/borough
 COPY --from=build --chown=65532:65532 /data /var/lib/borough
 WORKDIR /var/lib/borough
 EXPOSE 7070 7071 8080
-HEALTHCHECK --interval=10s --start-period=5m CMD ["/usr/local/bin/borough", "doctor", "--quick"]
+HEALTHCHECK --interval=10s --start-period=5m CMD ["/usr/local/bin/borough", "doctor", "--quick", "--fallback=127.0.0.1:7071"]
 ENTRYPOINT ["/usr/local/bin/borough"]
 CMD ["--help"]

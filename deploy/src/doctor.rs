@@ -78,7 +78,12 @@ pub async fn run(args: DoctorArgs) -> Result<()> {
     let mut report = Report::default();
     if args.quick {
         report.check("ready");
-        if let Err(error) = ready(&args.target).await {
+        let mut result = ready(&args.target).await;
+        if let (Err(first), Some(router)) = (&result, args.fallback.clone()) {
+            let second = ready(&Target { router, ..args.target.clone() }).await;
+            result = second.map_err(|second| anyhow::anyhow!("{first:#}; {second:#}"));
+        }
+        if let Err(error) = result {
             report.add(Level::Error, format!("{error:#}"), "check --router and the log of that process");
         }
     } else {

@@ -20,6 +20,9 @@ pub struct DoctorArgs {
     /// Only check /readyz of --router, which may also be a node's admin port. Needs no token
     #[arg(long, conflicts_with_all = ["data_dir", "config"])]
     pub quick: bool,
+    /// With --quick, also succeed if this URL is ready, for an image that runs either a router or a node
+    #[arg(long, requires = "quick", value_name = "URL")]
+    pub fallback: Option<String>,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
