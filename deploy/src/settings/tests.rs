@@ -230,6 +230,27 @@ fn the_example_files_show_every_setting_with_its_default() {
     example_shows_the_defaults::<borough_router::Config>(include_str!("../../config/router.toml"), "nodes");
 }
 
+#[test]
+fn the_samples_and_the_manual_match_the_generated_reference() {
+    matches_reference::<Config>();
+    matches_reference::<borough_router::Config>();
+}
+
+fn matches_reference<T: Settings>() {
+    let read =
+        |path: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    let render = |format| reference::render::<T>(format).unwrap();
+    for setting in serde_json::from_str::<Vec<serde_json::Value>>(&render(reference::Format::Json)).unwrap() {
+        assert_ne!(setting["description"], "", "add {} to descriptions.toml", setting["key"]);
+    }
+    let hint = "run deploy/config/update";
+    assert!(read(&format!("config/{}.toml", T::SERVICE)) == render(reference::Format::Toml), "{hint}");
+    assert!(
+        read("../docs/configuration.md").contains(&format!("\n{}\n", render(reference::Format::Md))),
+        "{hint}"
+    );
+}
+
 /// `set` is the one setting that has no default and is set in the file.
 fn example_shows_the_defaults<T: Settings>(text: &str, set: &str) {
     let load_text = |text: &str| {
