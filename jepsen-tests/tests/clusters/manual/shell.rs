@@ -150,7 +150,8 @@ fn matches(shown: &str, printed: &str) -> bool {
 /// The arguments of each `borough` in a command line, including one started by `cargo run`.
 pub fn borough_invocations(command: &str) -> Result<Vec<Vec<String>>> {
     let words = shlex::split(&command.replace("\\\n", " ")).with_context(|| format!("split {command}"))?;
-    let cargo = command.starts_with("cargo run ") && !command.contains(" -p ");
+    let cargo = ["cargo run ", "cargo install "].iter().any(|start| command.starts_with(start))
+        && !command.contains(" -p ");
     let program = if cargo { "--" } else { "borough" };
     let simple_commands =
         words.split(|word| word.starts_with(['|', '&', ';', '<', '>']) || word.starts_with("2>"));
