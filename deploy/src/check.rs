@@ -18,6 +18,8 @@ use crate::exit::print;
 use crate::plain_http::Http;
 use crate::terminal::{self, new_table};
 
+mod indexes;
+
 /// For a node to tell where its replicas stand.
 const LIST_LIMIT: Duration = Duration::from_secs(5);
 /// For a node to hash one replica: it reads all of it.
@@ -62,6 +64,9 @@ enum Verdict {
 /// # Errors
 /// When replicas differ, or some could not be compared.
 pub async fn check(args: CheckArgs) -> Result<()> {
+    if args.indexes {
+        return indexes::check(&args).await;
+    }
     let (found, silent) = survey(&args).await?;
     print(&table(&found))?;
     conclude(&found, &silent)

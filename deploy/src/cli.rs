@@ -8,6 +8,7 @@ mod bench;
 mod data;
 mod diagnose;
 mod generate;
+mod indexes;
 mod security;
 mod service;
 mod transfer;
@@ -19,6 +20,7 @@ pub use data::{
 };
 pub use diagnose::{DoctorArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
+pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
@@ -109,6 +111,9 @@ pub enum Command {
     /// Create, inspect and delete collections
     #[command(subcommand, after_help = "Example:\n  borough collection create posts --sort-key")]
     Collection(CollectionCommand),
+    /// Create, list and delete indexes
+    #[command(subcommand, after_help = "Example:\n  borough index list users")]
+    Index(IndexCommand),
     /// Read a document
     Get(GetArgs),
     /// Create or replace a document
@@ -117,8 +122,10 @@ pub enum Command {
     Patch(PatchArgs),
     /// Delete a document
     Delete(DeleteArgs),
-    /// List documents, one per line
+    /// List or query documents, one per line
     List(ListArgs),
+    /// Count documents exactly
+    Count(CountArgs),
     Import(ImportArgs),
     Export(ExportArgs),
     /// Measure throughput, latency and failures under load
@@ -170,7 +177,7 @@ pub enum ClusterCommand {
     /// Resume a paused operation
     #[command(after_help = "Example:\n  borough cluster resume 7")]
     Resume(OperationArgs),
-    /// Cancel an operation. Completed moves stay; moves in progress are rolled back
+    /// Cancel an operation. Completed moves stay; moves in progress are rolled back; an unfinished index is deleted
     #[command(after_help = "Example:\n  borough cluster cancel 7")]
     Cancel(OperationArgs),
     /// Move all replicas off a node. Fails immediately if the other nodes cannot take them
@@ -192,6 +199,9 @@ pub struct CheckArgs {
     /// Total time for retrying shards that the first pass could not compare
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     pub wait_seconds: u64,
+    /// Compare index rows, unique claims and counts with the documents instead
+    #[arg(long)]
+    pub indexes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -80,7 +80,8 @@ fn check_agreement(args: &CreateArgs, found: &Collection) -> Result<()> {
     Ok(())
 }
 
-fn line<T: Serialize>(value: &T) -> Result<()> {
+/// Prints a value as one line of JSON.
+pub fn line<T: Serialize>(value: &T) -> Result<()> {
     print(&format!("{}\n", serde_json::to_string(value)?))
 }
 

@@ -1,22 +1,25 @@
-//! `borough get`, `put`, `patch`, `delete`, `list`: documents, one at a time or listed.
+//! `borough get`, `put`, `patch`, `delete`, `list`, `count`: documents, one at a time or listed.
 //! Results go to stdout as JSON, exactly as the cluster gives them.
 
 use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_client::{Client, ClientBuilder, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
+use borough_proto::index::filter::Criteria;
 use futures::TryStreamExt;
 
-use crate::cli::{DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target};
+use crate::cli::{CountArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target};
 use crate::exit::print;
 use crate::export::one_line;
 use crate::text;
 
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);
+/// A count may have to walk many keys.
+const COUNT_DEADLINE: Duration = Duration::from_secs(30);
 /// Documents asked for at a time.
 const PAGE: u32 = 1000;
 
@@ -149,7 +152,11 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
 pub async fn list(args: ListArgs) -> Result<()> {
     let client = client(&args.target)?;
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut listing = listing(&client, &args.collection, args.partition.as_deref());
+    let mut listing = if args.filter.is_some() || args.order_by.is_some() {
+        matching(&client, &args)?
+    } else {
+        listing(&client, &args.collection, args.partition.as_deref())
+    };
     if args.start.is_some() || args.end.is_some() {
         let start = args.start.map_or(Bound::Unbounded, Bound::Included);
         let end = args.end.map_or(Bound::Unbounded, Bound::Excluded);
@@ -167,6 +174,32 @@ pub async fn list(args: ListArgs) -> Result<()> {
         count += 1;
     }
     Ok(())
+}
+
+fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
+    let mut query = match &args.partition {
+        None => client.raw(&args.collection).query(),
+        Some(id) => client.sorted(&args.collection).query_partition(id),
+    };
+    let filter = args.filter.as_deref().unwrap_or_default();
+    let order = Criteria::parse(filter, args.order_by.as_deref().unwrap_or_default(), &[])?.order;
+    if order.iter().any(|key| key.descending) {
+        ensure!(
+            order.iter().all(|key| key.descending),
+            "--order-by: all fields must have the same direction"
+        );
+        query = query.descending();
+    }
+    Ok(order.iter().fold(query.filter(filter), |query, key| query.order_by(&key.field)).stream())
+}
+
+/// Prints the number of matching documents.
+///
+/// # Errors
+/// When no index serves the filter, or a shard does not respond.
+pub async fn count(args: CountArgs) -> Result<()> {
+    let query = client(&args.target)?.raw(args.collection).query().deadline(COUNT_DEADLINE);
+    print_line(&query.filter(&args.filter.unwrap_or_default()).count().await?.to_string())
 }
 
 /// All documents of a collection, or of a partition of a sorted one.

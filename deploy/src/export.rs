@@ -14,7 +14,7 @@ pub mod format;
 mod output;
 mod plain;
 
-use format::Line;
+use format::{Line, NamedIndex};
 use output::Output;
 pub use plain::one_line;
 
@@ -49,7 +49,12 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;
     for collection in &collections {
-        write(Line::Collection { name: collection.name.clone(), options: format::options(collection) })?;
+        let indexes = indexes(client, &collection.name).await?;
+        write(Line::Collection {
+            name: collection.name.clone(),
+            options: format::options(collection),
+            indexes,
+        })?;
         let mut records =
             listing(client, &collection.name, args.partition.as_deref()).records().page_size(PAGE);
         while let Some(record) = records.try_next().await.map_err(explain)? {
@@ -58,6 +63,19 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
         }
     }
     write(Line::End { collections: collections.len() as u64, documents })
+}
+
+async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
+    let indexes = client.admin().indexes(collection).await.map_err(|error| match error {
+        Error::Invalid(_) if error.status() == Some(404) => {
+            anyhow::anyhow!("the router is too old for a full export: upgrade it first")
+        }
+        error => error.into(),
+    })?;
+    Ok(indexes
+        .into_iter()
+        .map(|index| NamedIndex { definition: index.definition(), name: index.name })
+        .collect())
 }
 
 /// Whether a router rejected a request because its version has no `full=true` and no `restore`.

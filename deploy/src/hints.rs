@@ -1,6 +1,6 @@
 //! Turns client errors into advice in terms of commands and flags.
 
-use borough_client::{Error, ProblemType};
+use borough_client::{Error, ProblemKind, ProblemType};
 
 const CHECK_ADDRESS: &str = "check that --router or BOROUGH_ROUTER points at a running router";
 
@@ -37,6 +37,9 @@ fn hint(error: &Error, text: &str) -> Option<&'static str> {
         Error::CollectionNotFound(_) if text.contains("/v1)") => "leave /v1 out of the router address",
         Error::CollectionNotFound(_) if !text.contains("collection create") => {
             "create it with `borough collection create NAME`"
+        }
+        Error::Invalid(refusal) if refusal.problem.kind == ProblemKind::NO_INDEX.urn() => {
+            "or run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
         }
         Error::Invalid(refusal) => match refusal.problem.status {
             404 if text.contains("not sorted") => "leave out --sort",

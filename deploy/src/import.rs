@@ -22,6 +22,7 @@ use crate::shutdown;
 
 mod collections;
 mod compare;
+mod indexes;
 mod progress;
 mod pump;
 mod read;
@@ -77,11 +78,13 @@ pub async fn run(args: ImportArgs) -> Result<()> {
     let mut result = if args.dry_run {
         stop.run_until_cancelled(preview(windows, &mut report)).await.context("interrupted").flatten()
     } else {
-        pump::run(&client, &args, windows, &mut report, stop).await
+        pump::run(&client, &args, windows, &mut report, stop.clone()).await
     };
     let resumable = result.is_err();
     if result.is_ok() {
-        result = reader.await.context("the reader thread failed")?;
+        let indexes = reader.await.context("the reader thread failed")?;
+        let restore = async { indexes::restore(&client.admin(), &args, &indexes?, &report).await };
+        result = stop.run_until_cancelled(restore).await.context("interrupted").flatten();
     }
     report.finish(result, resumable)
 }

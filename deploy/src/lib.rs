@@ -24,6 +24,7 @@ mod generate;
 mod hints;
 mod hot_keys;
 mod import;
+mod indexes;
 pub mod local_cluster;
 mod logging;
 mod open_files;
@@ -144,6 +145,8 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Undrain(args)) => failing(operations::undrain(args)),
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Collection(command) => failing(collections::run(command)),
+        Command::Index(command) => failing(indexes::run(command)),
+        Command::Count(args) => failing(documents::count(args)),
         Command::Get(args) => failing(documents::get(args)),
         Command::Put(args) => failing(documents::put(args)),
         Command::Patch(args) => failing(documents::patch(args)),

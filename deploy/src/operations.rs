@@ -21,7 +21,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(30);
 /// Without an answer for this long, watching ends; the operation goes on.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-fn admin(target: &Target) -> Result<Admin> {
+pub fn admin(target: &Target) -> Result<Admin> {
     Ok(client(target)?.admin().deadline(CALL_LIMIT))
 }
 
@@ -123,11 +123,17 @@ pub async fn remove(args: DrainArgs) -> Result<()> {
     }
 }
 
+/// What an operation's progress is counted in.
+pub fn unit(operation: &OperationStatus) -> &'static str {
+    if operation.kind == "index" { "shards" } else { "moves" }
+}
+
 /// One line about an operation.
 fn told(operation: &OperationStatus) -> Result<()> {
+    let unit = unit(operation);
     let waits = operation.waits.as_ref().map(|why| format!(", waits: {why}")).unwrap_or_default();
     print(&format!(
-        "operation {} ({}) {}: {} of {} moves, {} of {}{waits}\n",
+        "operation {} ({}) {}: {} of {} {unit}, {} of {}{waits}\n",
         operation.id,
         operation.kind,
         operation.state,
@@ -139,11 +145,11 @@ fn told(operation: &OperationStatus) -> Result<()> {
 }
 
 /// Follows an operation to its end, with a bar on a terminal and a line for each change elsewhere.
-async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
-    let id = operation.id.clone();
+pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<OperationStatus> {
+    let (id, unit) = (operation.id.clone(), unit(&operation));
     let target = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
     let template = "{wide_bar} {pos}/{len} moves, {elapsed} elapsed, {prefix}\n{wide_msg}";
-    let bar = target.with_style(ProgressStyle::with_template(template)?);
+    let bar = target.with_style(ProgressStyle::with_template(&template.replace("moves", unit))?);
     let began = Instant::now();
     let mut answered = Instant::now();
     let mut line = String::new();
@@ -157,7 +163,7 @@ async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
         let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
         bar.set_prefix(format!("{done} of {total}, {}/s", HumanBytes(rate)));
         bar.set_message(operation.waits.as_ref().map(|why| format!("waiting: {why}")).unwrap_or_default());
-        let now = format!("{} of {} moves{waits}", operation.moves_done, operation.moves_total);
+        let now = format!("{} of {} {unit}{waits}", operation.moves_done, operation.moves_total);
         if bar.is_hidden() && now != line {
             say(&format!("operation {id}: {now}"));
             line = now;
@@ -175,6 +181,13 @@ async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
         }
     }
     bar.finish_and_clear();
+    Ok(operation)
+}
+
+/// Follows an operation and prints how it ended.
+async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
+    let operation = follow(admin, started).await?;
+    let id = &operation.id;
     told(&operation)?;
     if operation.state == "done" {
         Ok(())
@@ -187,6 +200,7 @@ async fn watch(admin: &Admin, mut operation: OperationStatus) -> Result<()> {
 fn nothing(plan: &RebalancePlan, operations: &[OperationStatus], status: &ClusterStatus) -> String {
     let open = operations.iter().filter(|operation| matches!(operation.state.as_str(), "running" | "paused"));
     let open: Vec<_> = open
+        .filter(|operation| operation.kind != "index")
         .map(|operation| {
             format!(
                 "  operation {} ({}, {}): {} of {} moves\n",

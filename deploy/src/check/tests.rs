@@ -99,7 +99,7 @@ async fn check_cluster(status: ClusterStatus, wait_seconds: u64) -> Result<()> {
         .route("/admin/v1/cluster", get(move || async move { Json(status) }))
         .layer(axum::middleware::map_response(crate::testing::as_router));
     let target = Target { router: format!("http://{}", serve(router, &tasks).await), token: None, ca: None };
-    let (found, silent) = survey(&CheckArgs { target, wait_seconds }).await?;
+    let (found, silent) = survey(&CheckArgs { target, wait_seconds, indexes: false }).await?;
     conclude(&found, &silent)
 }
 

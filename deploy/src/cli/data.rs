@@ -154,6 +154,12 @@ pub struct ListArgs {
     /// List in descending order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
+    /// Comparisons joined by AND, such as 'tenant="acme" AND price<20'. Needs an index
+    #[arg(long, conflicts_with_all = ["start", "end", "reverse"])]
+    pub filter: Option<String>,
+    /// Sort by indexed fields, such as 'price desc'
+    #[arg(long, value_name = "FIELDS", conflicts_with_all = ["start", "end", "reverse"])]
+    pub order_by: Option<String>,
     /// Maximum number of documents (default: all)
     #[arg(long)]
     pub limit: Option<u64>,

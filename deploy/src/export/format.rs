@@ -1,11 +1,11 @@
 //! The full export format: a header, each collection followed by its records, and an end marker with counts.
 //!
 //! Each line is an object with one member that names its kind. Readers reject unknown kinds and fields, so later
-//! additions, such as index definitions, are never dropped silently.
+//! additions are never dropped silently.
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{Collection, CollectionOptions, Record};
+use borough_proto::http_api::{Collection, CollectionOptions, IndexDefinition, Record};
 use serde::{Deserialize, Serialize};
 
 pub const VERSION: u64 = 1;
@@ -21,12 +21,22 @@ pub enum Line {
     Collection {
         name: String,
         options: CollectionOptions,
+        /// Oldest first, because the oldest index that fits serves a query.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        indexes: Vec<NamedIndex>,
     },
     Record(Record),
     End {
         collections: u64,
         documents: u64,
     },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NamedIndex {
+    pub name: String,
+    pub definition: IndexDefinition,
 }
 
 /// The format version, if `line` is the header of any version.

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
 use crate::cli::{Format, ImportArgs};
+use crate::export::format::NamedIndex;
 
 mod columns;
 mod csv;
@@ -30,10 +31,12 @@ pub use sink::Sink;
 /// The most input that is held for one row. Escapes and wrappers can make a row larger than its document.
 const ROW_BYTES_MAX: usize = 3 * DOCUMENT_BYTES_MAX;
 
-/// Reads `input` to its end, or until the windows' receiver is gone.
-pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Result<()> {
+/// Reads `input` to its end, or until the windows' receiver is gone. Returns a full export's indexes, each with
+/// the name of its collection.
+pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Result<Vec<(String, NamedIndex)>> {
     let result = read_rows(input, args, &mut sink);
-    sink.finish(result)
+    let indexes = std::mem::take(&mut sink.indexes);
+    sink.finish(result).map(|()| indexes)
 }
 
 fn read_rows(input: Box<dyn Read>, args: &ImportArgs, sink: &mut Sink) -> Result<()> {

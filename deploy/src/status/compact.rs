@@ -69,8 +69,9 @@ fn nodes(nodes: &[NodeStatus], columns: u16) -> String {
 fn operation(operation: &OperationStatus) -> String {
     let OperationStatus { id, kind, state, moves_done, moves_total, .. } = operation;
     let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
+    let unit = crate::operations::unit(operation);
     let waiting = operation.waits.as_ref().map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
-    format!("operation {id} ({kind}) {state}: {moves_done}/{moves_total} moves, {done} of {total}{waiting}")
+    format!("operation {id} ({kind}) {state}: {moves_done}/{moves_total} {unit}, {done} of {total}{waiting}")
 }
 
 fn shards(status: &ClusterStatus, all: bool, columns: u16) -> String {

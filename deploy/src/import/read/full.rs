@@ -49,7 +49,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         complete = matches!(line, Line::End { .. });
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
-            (Line::Collection { name, options }, Some(export)) => {
+            (Line::Collection { name, options, indexes }, Some(export)) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
                 export.collections += 1;
                 export.selected = !export.all || target == name;
@@ -59,6 +59,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         args.all || is_first,
                         "line {number}: the file holds several collections: use --all"
                     );
+                    sink.indexes.extend(indexes.into_iter().map(|index| (target.clone(), index)));
                     sink.start_collection(Destination { name: target, options, restore: true })?;
                 }
             }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::duplicates::{Duplicates, SortedExport};
 use super::fields;
 use crate::cli::ImportArgs;
+use crate::export::format::NamedIndex;
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window};
 
@@ -40,6 +41,7 @@ pub struct Sink {
     keys: HashSet<u64>,
     bytes: usize,
     opened: Instant,
+    pub(super) indexes: Vec<(String, NamedIndex)>,
 }
 
 impl Sink {
@@ -67,6 +69,7 @@ impl Sink {
             keys: HashSet::new(),
             bytes: 0,
             opened: Instant::now(),
+            indexes: Vec::new(),
         }
     }
 

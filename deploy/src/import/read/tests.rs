@@ -24,7 +24,7 @@ fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<Windo
     let (sender, mut receiver) = mpsc::channel(1000);
     let mut sink = Sink::new(&args, RowSet::default(), sender, |_| {});
     sink.age_max = age_max;
-    let result = read(Box::new(input), &args, sink);
+    let result = read(Box::new(input), &args, sink).map(drop);
     (std::iter::from_fn(|| receiver.try_recv().ok()).collect(), result)
 }
 
@@ -304,7 +304,7 @@ fn a_full_export_that_is_cut_anywhere_or_lacks_a_line_fails() {
         assert!(failure(&text[..end], "--format full").contains("truncated"), "{end}");
     }
     assert!(failure(text.replace(lines[2], ""), "").contains("0 of 1 documents"));
-    assert!(failure(text.replace("\"options\"", "\"indexes\":[],\"options\""), "").contains("newer version"));
+    assert!(failure(text.replace("\"options\"", "\"views\":[],\"options\""), "").contains("newer version"));
 }
 
 #[test]

@@ -1,0 +1,68 @@
+//! Restores or verifies the indexes of a full export. They are built after the documents, which is faster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use borough_client::{Admin, Error};
+
+use super::report::Report;
+use crate::cli::ImportArgs;
+use crate::export::format::NamedIndex;
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+/// A build that waits this long without progress needs an operator.
+const BLOCKED_MAX: Duration = Duration::from_secs(30);
+
+pub async fn restore(
+    admin: &Admin,
+    args: &ImportArgs,
+    indexes: &[(String, NamedIndex)],
+    report: &Report<'_>,
+) -> Result<()> {
+    if args.dry_run {
+        return Ok(());
+    }
+    let mut builds = Vec::new();
+    for (collection, NamedIndex { name, definition }) in indexes {
+        let title = format!("index {name} of {collection}");
+        let found = if args.verify {
+            admin.index(collection, name).await
+        } else {
+            admin.put_index(collection, name, definition).await
+        };
+        if let Err(Error::Forbidden(_)) = found {
+            report.note(&format!("warning: skipped {title}: the token lacks the `admin` right"));
+            continue;
+        }
+        let index = found?;
+        ensure!(index.definition() == *definition, "{title} has another definition than in the export");
+        if !index.is_ready() {
+            ensure!(!args.verify, "{title} is still being built");
+            builds.push((title, index.operation));
+        }
+    }
+    for (title, operation) in builds {
+        report.note(&format!("building {title} (operation {operation})"));
+        wait(admin, &operation).await.with_context(|| format!("{title} is not ready"))?;
+    }
+    Ok(())
+}
+
+async fn wait(admin: &Admin, operation: &str) -> Result<()> {
+    let (mut bytes, mut progressed) = (0, Instant::now());
+    loop {
+        let build = admin.operation(operation).await?;
+        match (build.state.as_str(), build.waits) {
+            ("done", _) => return Ok(()),
+            ("running", Some(reason)) if build.bytes_done == bytes => {
+                ensure!(
+                    progressed.elapsed() < BLOCKED_MAX,
+                    "its build continues once this is resolved: {reason}"
+                );
+            }
+            ("running", _) => (bytes, progressed) = (build.bytes_done, Instant::now()),
+            (state, _) => bail!("operation {operation} is {state}"),
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}

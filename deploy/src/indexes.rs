@@ -1,0 +1,53 @@
+//! `borough index create|list|delete`.
+
+use anyhow::{Result, ensure};
+use borough_proto::http_api::{FieldType, IndexDefinition};
+
+use crate::cli::{CreateIndexArgs, IndexCommand};
+use crate::collections::line;
+use crate::documents::client;
+use crate::operations::{admin, follow};
+
+/// Runs the command. Indexes are printed as JSON, one per line.
+///
+/// # Errors
+/// When the cluster refuses, or a build that is waited for is cancelled.
+pub async fn run(command: IndexCommand) -> Result<()> {
+    match command {
+        IndexCommand::Create(args) => create(&args).await,
+        IndexCommand::List { collection, target } => {
+            client(&target)?.admin().indexes(&collection).await?.iter().try_for_each(line)
+        }
+        IndexCommand::Delete { collection, name, target } => {
+            ensure!(
+                admin(&target)?.delete_index(&collection, &name).await?,
+                "{collection} has no index {name}"
+            );
+            Ok(())
+        }
+    }
+}
+
+async fn create(args: &CreateIndexArgs) -> Result<()> {
+    let admin = admin(&args.target)?;
+    let mut index = admin.put_index(&args.collection, &args.name, &definition(args)?).await?;
+    if args.wait && !index.is_ready() {
+        let build = follow(&admin, admin.operation(&index.operation).await?).await?;
+        ensure!(build.state == "done", "the build of index {} did not complete: {}", args.name, build.state);
+        index = admin.index(&args.collection, &args.name).await?;
+    }
+    line(&index)
+}
+
+fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {
+    let mut definition = IndexDefinition::new(args.field.clone());
+    for field in &mut definition.fields {
+        field.ignore_case = args.ignore_case && field.kind == FieldType::String;
+    }
+    ensure!(
+        definition.fields.iter().any(|field| field.ignore_case == args.ignore_case),
+        "--ignore-case needs a string field"
+    );
+    definition.unique = args.unique;
+    Ok(if args.scope == "partition" { definition.per_partition() } else { definition })
+}
