@@ -4,6 +4,7 @@
 //! looks for bytes that reach new code. See "Fuzzing" in `docs/testing.md`.
 
 pub mod input;
+pub mod query;
 pub mod rest;
 pub mod seeds;
 pub mod tokens;
@@ -19,10 +20,11 @@ pub enum Target {
     Wire,
     Rest,
     Tokens,
+    Query,
 }
 
 impl Target {
-    pub const ALL: [Self; 4] = [Self::Wal, Self::Wire, Self::Rest, Self::Tokens];
+    pub const ALL: [Self; 5] = [Self::Wal, Self::Wire, Self::Rest, Self::Tokens, Self::Query];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -30,6 +32,7 @@ impl Target {
             Self::Wire => "wire",
             Self::Rest => "rest",
             Self::Tokens => "tokens",
+            Self::Query => "query",
         }
     }
 
@@ -43,6 +46,7 @@ impl Target {
             Self::Wire => wire::run(bytes),
             Self::Rest => rest::run(bytes),
             Self::Tokens => tokens::run(bytes),
+            Self::Query => query::run(bytes),
         }
     }
 

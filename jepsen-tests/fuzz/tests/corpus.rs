@@ -52,6 +52,11 @@ fn page_tokens() {
     replay(Target::Tokens);
 }
 
+#[test]
+fn filters_and_query_tokens() {
+    replay(Target::Query);
+}
+
 /// A corpus of which everything is refused at the door would hold everything against nothing.
 #[test]
 fn requests_of_the_corpus_get_through() {

@@ -17,20 +17,20 @@ mod upgrade;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-struct Printed {
-    out: String,
+pub struct Printed {
+    pub out: String,
     err: String,
 }
 
 impl Printed {
-    fn says(self, text: &str) -> Result<Self> {
+    pub fn says(self, text: &str) -> Result<Self> {
         ensure!(self.err.contains(text), "expected {text:?} in: {}", self.err);
         Ok(self)
     }
 }
 
 /// Runs a command with `input` on stdin and checks its exit code.
-async fn borough(http: &Http, command: &str, input: &str, code: i32) -> Result<Printed> {
+pub async fn borough(http: &Http, command: &str, input: &str, code: i32) -> Result<Printed> {
     let args: Vec<_> = command.split(' ').chain(["--router", http.base()]).map(str::to_owned).collect();
     let output = run(&args, &[], input.as_bytes(), LIMIT).await?;
     let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);

@@ -99,13 +99,13 @@ fn delete_item() {}
 /// Add to numbers in a document atomically, within optional bounds
 #[utoipa::path(post, path = "/v1/{collection}/{id}:add", operation_id = "addToDocument", tag = "documents",
     params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
-    request_body(content = AddRequest, example = json!({"add": {"stock": -1}, "atLeast": {"stock": 0}})),
+    request_body(content = AddRequest, example = json!({"add": {"logins": 1}, "atMost": {"logins": 5}})),
     responses((status = 200, description = "The updated document.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn add_to_document() {}
 
 /// Add to numbers in an item atomically, within optional bounds
 #[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:add", operation_id = "addToItem", tag = "documents",
     params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
-    request_body(content = AddRequest, example = json!({"add": {"stock": -1}, "atLeast": {"stock": 0}})),
+    request_body(content = AddRequest, example = json!({"add": {"logins": 1}, "atMost": {"logins": 5}})),
     responses((status = 200, description = "The updated item.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn add_to_item() {}

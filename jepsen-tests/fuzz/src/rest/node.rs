@@ -107,7 +107,11 @@ impl Shard {
                 data_reply::Result::Scan(wire::ScanReply { items, more })
             }
             Some(data_request::Op::Write(write)) => data_reply::Result::Write(self.write(write, complaint)),
-            Some(data_request::Op::IndexScan(_) | data_request::Op::Steps(_)) | None => {
+            // Rows need a real shard; the `query` target covers planning.
+            Some(data_request::Op::IndexScan(_)) => {
+                data_reply::Result::IndexScan(wire::IndexScanReply::default())
+            }
+            Some(data_request::Op::Steps(_)) | None => {
                 *complaint = Some("a request without an operation".to_owned());
                 data_reply::Result::Fault(wire::Fault::new(wire::FaultCode::Invalid, "no operation"))
             }
@@ -143,6 +147,7 @@ fn map(addr: &str) -> wire::ClusterMap {
         ..Default::default()
     };
     wire::ClusterMap {
+        format: borough_proto::format::CURRENT,
         cluster_id: "fuzz".to_owned(),
         epoch: 1,
         replication_factor: 1,
@@ -205,7 +210,7 @@ impl wire::cluster_server::Cluster for Node {
         &self,
         _: Request<wire::IndexChange>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        Err(Status::unimplemented("indexes need a real node"))
+        Err(Status::failed_precondition("indexes need a real node"))
     }
 
     async fn delete_collection(

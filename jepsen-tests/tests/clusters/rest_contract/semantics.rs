@@ -145,6 +145,9 @@ async fn hints(http: &Http) -> anyhow::Result<()> {
 async fn examples(http: &Http) -> anyhow::Result<()> {
     http.create_collection("examples", &json!({})).await?;
     http.put("/v1/users/example", &json!({})).expect(201).await?;
+    for account in ["/v1/users/1", "/v1/users/2"] {
+        http.put(account, &json!({"balance": 10})).send().await?;
+    }
     let api = http.get("/openapi.json").expect(200).await?.json()?;
     let mut sent = 0;
     // The PUTs create what the other examples change, starting with the collection `orders`.
@@ -152,18 +155,18 @@ async fn examples(http: &Http) -> anyhow::Result<()> {
         for (path, item) in api["paths"].as_object().context("paths")? {
             let collection = if path.contains("{sort}") { "orders" } else { "examples" };
             let path = path.replace("{collection}", collection).replace("{name}", "orders");
-            let path = path.replace("{id}", "example").replace("{sort}", "a");
+            let path = path.replace("{id}", "example").replace("{sort}", "a").replace("{index}", "byEmail");
             let bodies = item[method.as_str().to_lowercase()]["requestBody"]["content"].as_object();
             for (kind, body) in bodies.into_iter().flatten() {
                 let reply =
                     http.call(method.clone(), &path).body(kind, body["example"].to_string()).send().await?;
-                ensure!(matches!(reply.status, 200 | 201), "{reply}");
+                ensure!(matches!(reply.status, 200..=202), "{reply}");
                 let failed_item = reply.json()?.to_string().contains("\"problem\"");
                 ensure!(!failed_item || path.ends_with(":batchGet"), "{reply}");
                 sent += 1;
             }
         }
     }
-    ensure!(sent >= 11, "only {sent} examples");
+    ensure!(sent >= 15, "only {sent} examples");
     Ok(())
 }

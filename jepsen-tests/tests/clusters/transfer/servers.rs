@@ -1,67 +1,20 @@
 //! The documented migration commands, against PostgreSQL and Redis from Debian's packages.
 
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use jepsen_tests::check_eq;
 use jepsen_tests::wait::until;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::json;
 
 use super::{LIMIT, borough, expires, single_node};
-
-const NOBODY: u32 = 65534;
-
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Both servers shut down promptly on SIGINT, and PostgreSQL stops its children.
-        let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
-        let _ = self.0.wait();
-    }
-}
-
-fn free_port() -> Result<String> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string())
-}
-
-fn stdout(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("run {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
-}
+use crate::external::{Postgres, Server, free_port, stdout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: needs PostgreSQL"]
 async fn postgresql() -> Result<()> {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").context("install the package postgresql")?;
-    let bins = versions.flatten().map(|version| version.path().join("bin"));
-    let bin =
-        bins.filter(|bin| bin.join("initdb").exists()).max().context("install the package postgresql")?;
-    // PostgreSQL refuses to run as root, and its user must be able to reach the directory.
-    let (dir, port) = (tempfile::tempdir_in("/tmp")?, free_port()?);
-    let is_root = dir.path().metadata()?.uid() == 0;
-    if is_root {
-        std::os::unix::fs::chown(&dir, Some(NOBODY), Some(NOBODY))?;
-    }
-    let program = |name: &str| {
-        let mut command = Command::new(bin.join(name));
-        command.env_clear().env("PGDATA", dir.path().join("data")).env("PGPORT", &port).current_dir(&dir);
-        if is_root {
-            command.uid(NOBODY).gid(NOBODY);
-        }
-        command
-    };
-    stdout(program("initdb").args(["--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8"]))?;
-    let _server =
-        Server(program("postgres").args(["-h", "127.0.0.1", "-k", "", "-F"]).stderr(Stdio::null()).spawn()?);
-    let sql =
-        |sql: &str| stdout(program("psql").args(["-X", "-h", "127.0.0.1", "-U", "postgres", "-c", sql]));
-    until(LIMIT, "PostgreSQL to start", || async { sql("SELECT 1") }).await?;
+    let postgres = Postgres::start().await?;
+    let sql = |sql: &str| postgres.sql(sql);
     sql(r#"CREATE TABLE users (id bigint, name text, zip text, tags json, ok boolean, note text);
         INSERT INTO users VALUES (9007199254740993, E'Zoë "Z",\n\\', '007', E'{"a":\n[1]}', true, NULL);
         INSERT INTO users SELECT n, '', '1', '[]', false, 'x' FROM generate_series(1, 1999) n"#)?;

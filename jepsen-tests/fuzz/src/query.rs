@@ -1,0 +1,73 @@
+//! Filters, orders and the page tokens of queries. The input has four lines: `filter`, `orderBy`, a document and a token.
+//!
+//! The planned range holds the document's row exactly if its values match the filter, and no token widens that range.
+
+use std::cmp::Ordering;
+
+use borough_proto::http_api::{IndexDefinition, IndexField};
+use borough_proto::index::filter::{Comparison, Criteria, Operand, Operator};
+use borough_proto::index::path::{Found, find};
+use borough_proto::index::plan::Plan;
+use borough_proto::index::row::{Source, row};
+use borough_proto::index::value::Value;
+use borough_proto::{ClusterMap, wire};
+
+/// # Panics
+/// When a plan or a token is wrong.
+pub fn run(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let mut lines = text.splitn(4, '\n');
+    let [filter, order_by, document, token] = std::array::from_fn(|_| lines.next().unwrap_or_default());
+    let Ok(criteria) = Criteria::parse(filter, order_by, &[]) else { return };
+    let Ok(plan) = Plan::new(&map(), &wire::CollectionInfo::default(), None, &criteria) else { return };
+    let source = Source { id: "a", sort: None, flags: 0, body: document.as_bytes() };
+    if let (Ok(row), false) = (row(&plan.index, source), criteria.comparisons.is_empty()) {
+        let position = row.map(|row| [&row.values, token.as_bytes()].concat());
+        let expected = criteria.comparisons.iter().all(|comparison| holds(comparison, document));
+        assert_eq!(position.is_some_and(|position| contains(&plan, &position)), expected, "{plan:?}");
+    }
+    for position in [token.as_bytes().to_vec(), [&plan.start, token.as_bytes()].concat()] {
+        let (mut next, issued) = (plan.clone(), plan.token(&position));
+        assert!(next.resume(&issued).is_ok(), "a token is read back");
+        assert!(token.is_empty() || next.resume(&(issued + token)).is_err(), "a changed token is accepted");
+        assert!(plan.start <= next.start && next.end <= plan.end && !contains(&next, &position), "{next:?}");
+    }
+}
+
+fn map() -> ClusterMap {
+    let (text, number, flag) = (IndexField::string("s"), IndexField::number("n"), IndexField::boolean("o.b"));
+    let index = |(id, fields)| wire::IndexInfo {
+        id,
+        state: wire::IndexState::Ready.into(),
+        ..IndexDefinition::new(fields).into()
+    };
+    let indexes = [(1, vec![number.clone()]), (2, vec![text, number, flag])].map(index).to_vec();
+    ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() })
+        .unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn contains(plan: &Plan, position: &[u8]) -> bool {
+    (plan.start.as_slice()..plan.end.as_slice()).contains(&position)
+}
+
+/// Compares values, not their encodings.
+fn holds(comparison: &Comparison<'_>, document: &str) -> bool {
+    let own = match find(document.as_bytes(), &comparison.field) {
+        Found::Value(json) => Value::from_json(json),
+        Found::Nothing | Found::NoObject => None,
+    };
+    let order = match (&own, &comparison.operand) {
+        (None, Operand::Literal(Value::Null)) => Ordering::Equal,
+        (Some(Value::Text(own)), Operand::Literal(Value::Text(other))) => own.cmp(other),
+        (Some(Value::Number(own)), Operand::Literal(Value::Number(other))) => own.cmp(other),
+        (Some(Value::Boolean(own)), Operand::Literal(Value::Boolean(other))) => own.cmp(other),
+        _ => return false,
+    };
+    match comparison.operator {
+        Operator::Equal => order.is_eq(),
+        Operator::Less => order.is_lt(),
+        Operator::AtMost => order.is_le(),
+        Operator::Greater => order.is_gt(),
+        Operator::AtLeast => order.is_ge(),
+    }
+}
