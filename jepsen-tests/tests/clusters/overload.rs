@@ -38,7 +38,8 @@ async fn an_overloaded_router_refuses_excess_requests() -> Result<()> {
 /// A slow disk keeps the node the bottleneck on any machine.
 async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
-    let env = env(&[node_env, ("BOROUGH_LOG__CACHE_BYTES", "1048576")]);
+    // sled would also sync while it applies writes, and stall instead of serving slowly.
+    let env = env(&[node_env, ("BOROUGH_ENGINE", "fjall"), ("BOROUGH_LOG__CACHE_BYTES", "1048576")]);
     let mut cluster =
         Cluster::start(Options { nodes: 1, shards: 1, env, preload, ..Options::default() }).await?;
     restart_router(&mut cluster, router_env).await?;

@@ -190,7 +190,7 @@ async fn careless_router(cluster: &Cluster, port: &Port, prometheus: &mut Promet
 
 async fn dead_nodes(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
     let status = cluster.status().await?;
-    let &[first, second, third] = status.shards.first().context("no shard")?.replicas.as_slice() else {
+    let &[first, second, _] = status.shards.first().context("no shard")?.replicas.as_slice() else {
         anyhow::bail!("expected three replicas: {status:?}");
     };
     cluster.node_mut(first)?.kill()?;
@@ -200,6 +200,7 @@ async fn dead_nodes(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Resul
     // A shard without a quorum cannot give up its replica.
     cluster.http().post(&format!("/admin/v1/nodes/{first}:drain"), &json!({})).expect(202).await?;
     prometheus.expect(&["OperationStuck"]).await?;
-    cluster.node_mut(third)?.kill()?;
+    // The meta group may have shrunk to the three live nodes by now.
+    cluster.nodes.iter_mut().filter(|node| node.running()).skip(1).try_for_each(|node| node.kill())?;
     prometheus.expect(&["NoMetaLeader"]).await
 }

@@ -325,6 +325,7 @@ fn messages_are_bounded_in_calls_and_bytes() {
         sender: None,
         driver: None,
         out: 0,
+        unanswered: 0,
         silent_since: None,
         phase: Phase::Open,
     };
