@@ -274,7 +274,12 @@ impl Pool {
     /// Calls that wait for an answer of `node`; `None` when it cannot be called now. Asking opens its stream.
     pub fn in_flight(&self, node: NodeId) -> Option<usize> {
         let peers = self.peers.load();
-        peers.get(&node)?.mux().ok().map(|mux| mux.backlog())
+        peers.get(&node)?.mux().ok().map(|mux| mux.in_flight())
+    }
+
+    /// [`Self::in_flight`] plus the calls abandoned since the node last replied, for choosing a replica.
+    pub(super) fn backlog(&self, node: NodeId) -> Option<usize> {
+        self.peers.load().get(&node)?.mux().ok().map(|mux| mux.backlog())
     }
 
     /// The first position in `addrs`, from `start` on and wrapping around, that is not known to be unreachable.

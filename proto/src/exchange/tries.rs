@@ -115,7 +115,7 @@ impl<'a> Tries<'a> {
         also: impl Fn(NodeId) -> usize,
     ) -> Result<Option<Attempt>, ForwardError> {
         let pool = &self.forwarder.pool;
-        let load = |node| pool.in_flight(node).map(|calls| calls + also(node));
+        let load = |node| pool.backlog(node).map(|calls| calls + also(node));
         let next = self.route.next(&self.forwarder.watch.topology(), self.shard, load);
         let Some((node, epoch)) = next else { return Ok(None) };
         let now = Instant::now();
