@@ -2,11 +2,12 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error};
+use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::ProblemKind;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
 use super::{indexed, load};
@@ -16,9 +17,10 @@ mod shop;
 
 pub async fn run(cluster: &Cluster) -> Result<()> {
     let (http, mut cases) = (&cluster.http(), Cases::new());
-    let nodes = cluster.nodes.iter().map(|node| node.addr.clone());
-    let builder = || Client::builder().router(http.base()).deadline(HEAL_LIMIT);
-    for (mode, client) in [("router", builder().build()?), ("direct", builder().direct(nodes).build()?)] {
+    let builder = || Client::builder().router(http.base()).deadline(DEADLINE_MAX);
+    for (mode, client) in
+        [("router", builder().build()?), ("direct", builder().direct(cluster.seeds()).build()?)]
+    {
         cases.run(&format!("{mode}: the shop example"), shop::run(&client)).await;
         let calls = async {
             let fields = json!([{"field": "the group"}, {"field": "n", "type": "number"}]);
