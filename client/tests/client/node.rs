@@ -367,6 +367,7 @@ not_here! {
     join: JoinRequest -> JoinReply,
     put_collection: PutCollectionRequest -> PutCollectionReply,
     delete_collection: DeleteCollectionRequest -> DeleteCollectionReply,
+    change_index: IndexChange -> CatalogReply,
     status: StatusRequest -> StatusReply,
     report: NodeReport -> ReportReply,
     propose: CatalogCommand -> ProposeReply,
