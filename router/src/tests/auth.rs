@@ -89,6 +89,8 @@ async fn every_call_needs_its_right() {
                 continue;
             }
             assert_eq!(reply.status, 403, "{what}");
+            // A token with neither data right is refused before the body shows what it needs.
+            let right = if (name, path) == ("admin", "/v1:transact") { "write" } else { right };
             let challenge =
                 format!("Bearer realm=\"borough\", error=\"insufficient_scope\", scope=\"{right}\"");
             assert_eq!(reply.header("www-authenticate"), challenge, "{what}");
