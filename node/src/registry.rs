@@ -198,7 +198,8 @@ mod tests {
         for id in [1, 2, 3] {
             registry.opened(&dir, ReplicaId(id), 1).unwrap();
         }
-        let others = (4..4 + REMOVED_MAX as u64).map(|id| (id, Held { epoch: id, removed: true }));
+        let others =
+            (4..4 + REMOVED_MAX as u64).map(|id| (id, Held { epoch: id, removed: true, ..Held::default() }));
         registry.held.lock().extend(others);
         // The second was damaged, so the map still gives it to this node; the third went as others do.
         registry.removed(&dir, ReplicaId(2)).unwrap();
@@ -216,7 +217,8 @@ mod tests {
         assert_eq!(standings(), [held, removed, removed, Standing::New, Standing::New, removed]);
         // Many more go; the second goes in its turn once the map gives it to nobody.
         let last = 2 * REMOVED_MAX as u64;
-        let others = (last..last + REMOVED_MAX as u64).map(|id| (id, Held { epoch: id, removed: true }));
+        let others = (last..last + REMOVED_MAX as u64)
+            .map(|id| (id, Held { epoch: id, removed: true, ..Held::default() }));
         registry.held.lock().extend(others);
         registry.forget(&dir, &map(&[1, 2])).unwrap();
         assert_eq!(standings()[..3], [held, removed, Standing::New]);
