@@ -310,7 +310,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert!(count >= 31, "only {count} commands were checked");
+        assert_eq!(count, 53, "a command was added or lost");
     }
 
     #[test]
