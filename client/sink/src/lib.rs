@@ -1,0 +1,1 @@
+//! Delivers Borough's change events to webhooks and Kafka.
