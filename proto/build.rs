@@ -1,7 +1,7 @@
 //! Compiles the `.proto` files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["index", "command", "data", "cluster", "raft", "security", "traffic"]
+    let files = ["index", "command", "data", "changes", "cluster", "raft", "security", "traffic"]
         .map(|name| format!("proto/borough/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.UnitReply.step")
         .boxed(".borough.v1.Command.index_task")
+        .boxed(".borough.v1.Command.change_task")
         .type_attribute(".borough.v1.Txn", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".borough.v1.DocumentKey", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;

@@ -205,6 +205,13 @@ impl Cluster for Fixed {
         not_here()
     }
 
+    async fn record_changes(
+        &self,
+        _: Request<wire::SetChanges>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("the change feed needs a real node"))
+    }
+
     async fn change_index(
         &self,
         _: Request<wire::IndexChange>,

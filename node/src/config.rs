@@ -161,6 +161,16 @@ pub struct LimitsConfig {
     /// Idempotency records of one shard, in bytes; the oldest go first.
     #[garde(range(min = 1 << 16))]
     pub idempotency_bytes_max: u64,
+    /// Change records of one shard, in bytes; the oldest go first.
+    #[garde(range(min = 1 << 16))]
+    pub changes_bytes_max: u64,
+    /// The same while a subscription or a backup needs the oldest, if this is larger.
+    #[garde(range(min = 1 << 16))]
+    pub changes_held_bytes_max: u64,
+    /// How long change records are kept.
+    #[serde(with = "humantime_serde")]
+    #[garde(custom(at_least::<1000>))]
+    pub changes_retention: Duration,
     /// Writes are refused while the disk has fewer free bytes than this; others lead the node's shards then, if they can.
     #[garde(skip)]
     pub disk_free_bytes_min: u64,
@@ -237,9 +247,22 @@ impl Default for LimitsConfig {
             proposed_bytes_max: 64 << 20,
             engine_buffer_bytes_max: 64 << 20,
             idempotency_bytes_max: 16 << 20,
+            changes_bytes_max: 64 << 20,
+            changes_held_bytes_max: 512 << 20,
+            changes_retention: Duration::from_secs(24 * 3600),
             disk_free_bytes_min: 256 << 20,
             snapshot_bytes_per_second: 64 << 20,
             snapshots_give_way: true,
+        }
+    }
+}
+
+impl LimitsConfig {
+    pub fn changes(&self) -> borough_proto::wire::ChangeLimits {
+        let bytes_max = self.changes_bytes_max;
+        borough_proto::wire::ChangeLimits {
+            bytes_max,
+            held_bytes_max: self.changes_held_bytes_max.max(bytes_max),
         }
     }
 }

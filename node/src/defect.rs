@@ -28,6 +28,16 @@ pub enum Defect {
     OlderMaps,
     /// A process started from a copied data directory replaces the live node (I11).
     CopyWins,
+    /// Some writes get no change record.
+    SkipChange,
+    /// The change records of a unit that was rolled back are kept.
+    TellAborted,
+    /// A read of changes continues after records that were trimmed.
+    TrimSilently,
+    /// A page of changes may end between two records of one position.
+    EndPageAnywhere,
+    /// A resolve records its changes at the positions of the prepare.
+    FinishAtVersion,
     /// Recovery aborts a prepare without asking the coordinator's shard (I12).
     CommitByGuess,
     /// An inquiry answers "aborted" without writing an abort record (I12).
@@ -66,7 +76,7 @@ mod chosen {
 
     use super::Defect;
 
-    const ALL: [(&str, Defect); 26] = [
+    const ALL: &[(&str, Defect)] = &[
         ("answer-before-sync", Defect::AnswerBeforeSync),
         ("skip-directory-sync", Defect::SkipDirectorySync),
         ("read-without-quorum", Defect::ReadWithoutQuorum),
@@ -78,6 +88,11 @@ mod chosen {
         ("ignore-epoch", Defect::IgnoreEpoch),
         ("older-maps", Defect::OlderMaps),
         ("copy-wins", Defect::CopyWins),
+        ("skip-change", Defect::SkipChange),
+        ("tell-aborted", Defect::TellAborted),
+        ("trim-silently", Defect::TrimSilently),
+        ("end-page-anywhere", Defect::EndPageAnywhere),
+        ("finish-at-version", Defect::FinishAtVersion),
         ("commit-by-guess", Defect::CommitByGuess),
         ("no-fence", Defect::NoFence),
         ("forget-reservation", Defect::ForgetReservation),

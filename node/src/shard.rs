@@ -11,6 +11,7 @@ use crate::state::txn::Table;
 use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
 
+mod changes;
 mod index_scan;
 pub mod locks;
 mod machine;

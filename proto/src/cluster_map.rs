@@ -79,6 +79,17 @@ impl ClusterMap {
         self.wire.security.as_ref().unwrap_or(&OPEN)
     }
 
+    /// The collections whose changes are recorded.
+    pub fn change_settings(&self) -> &wire::ChangeSettings {
+        static NONE: wire::ChangeSettings = wire::ChangeSettings { version: 0, collections: BTreeMap::new() };
+        self.wire.changes.as_ref().unwrap_or(&NONE)
+    }
+
+    /// The images in a collection's change records; `None` if its changes are not recorded.
+    pub fn changes_of(&self, collection: u32) -> Option<wire::Images> {
+        self.change_settings().get_collections(collection)
+    }
+
     /// Shards in range order.
     pub fn shards(&self) -> &[wire::ShardInfo] {
         &self.wire.shards
@@ -192,6 +203,7 @@ impl ClusterMap {
             shards,
             collections,
             security: (self.wire.security != old.wire.security).then(|| self.security().clone()),
+            changes: (self.wire.changes != old.wire.changes).then(|| self.change_settings().clone()),
             removed_nodes,
             removed_collections,
             meta: self.wire.meta.clone(),
@@ -221,6 +233,7 @@ impl ClusterMap {
         let mut wire = self.wire.clone();
         wire.epoch = update.epoch;
         wire.security = update.security.or(wire.security);
+        wire.changes = update.changes.or(wire.changes);
         wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));
         replace(&mut wire.nodes, update.nodes, |node| node.id);
         replace(&mut wire.shards, update.shards, |shard| u64::from(shard.id));

@@ -6,6 +6,7 @@
 
 pub mod add;
 pub mod budget;
+pub mod change;
 pub mod cluster_map;
 pub mod decimal;
 pub mod diagnostics;
@@ -26,6 +27,7 @@ pub mod metrics;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;
+pub mod positions;
 pub mod problem;
 #[cfg(feature = "exchange")]
 pub mod reload;

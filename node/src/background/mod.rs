@@ -1,5 +1,6 @@
 //! The node's background tasks, one file for each job.
 
+pub mod changes;
 pub mod housekeeping;
 pub mod indexes;
 pub mod join;

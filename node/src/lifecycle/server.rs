@@ -8,6 +8,7 @@ use std::time::Duration;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::listen::Listener;
 use borough_proto::wire::access_server::AccessServer;
+use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
@@ -24,6 +25,7 @@ use crate::node::{Advertised, Node};
 use crate::rpc::access::AccessService;
 use crate::rpc::admin;
 use crate::rpc::authorize::Authorize;
+use crate::rpc::changes::ChangesService;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
 use crate::rpc::fence::Fence;
@@ -43,6 +45,9 @@ pub(super) fn install_metrics() {
         "borough_idempotency_evicted_total",
     ] {
         ::metrics::counter!(name).increment(0);
+    }
+    for reason in ["age", "size", "held"] {
+        ::metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(0);
     }
     for way in ["log", "snapshot"] {
         ::metrics::counter!(crate::raft::snapshot::MOVED_BYTES, "way" => way).increment(0);
@@ -133,6 +138,7 @@ where
         .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
         .add_service(AccessServer::new(AccessService(Arc::clone(node))))
         .add_service(data)
+        .add_service(ChangesServer::new(ChangesService::new(Arc::clone(node))))
         .add_service(raft)
         .add_service(cluster)
         .add_service(traffic)

@@ -7,7 +7,9 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::RunError;
-use crate::background::{housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report};
+use crate::background::{
+    changes, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report,
+};
 use crate::control::drive;
 use crate::node::Node;
 use crate::{health, readiness};
@@ -39,6 +41,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("placement", drive::run(shared()).map(Ok).boxed()),
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
+        ("change feed", changes::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

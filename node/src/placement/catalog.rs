@@ -6,6 +6,7 @@ use borough_proto::http_api::valid_collection_name;
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
+pub mod changes;
 pub mod format;
 pub mod indexes;
 pub mod operations;
@@ -25,6 +26,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     let reply = match command.change {
         Some(Change::RaiseFormat(_)) => changed(),
         Some(Change::Index(change)) => indexes::change(catalog, change),
+        Some(Change::SetChanges(set)) => changes::set(catalog, set),
         Some(Change::Init(init)) => initialize(catalog, init),
         Some(Change::Join(join)) => join_node(catalog, &join),
         Some(Change::PutCollection(put)) => put_collection(catalog, put.collection.unwrap_or_default()),
@@ -198,6 +200,7 @@ fn delete_collection(catalog: &mut wire::Catalog, name: &str) -> wire::CatalogRe
         return wire::CatalogReply::default();
     }
     map.epoch += 1;
+    changes::forget_deleted(map);
     changed()
 }
 

@@ -56,12 +56,13 @@ impl Peer {
 /// A method that is not listed is for nodes only.
 fn may_call(role: Role, path: &str) -> bool {
     let others: &[Role] = match path.strip_prefix("/borough.v1.").unwrap_or_default() {
-        "Cluster/Watch" => &[Role::Router, Role::Client, Role::Admin],
+        "Cluster/Watch" | "Changes/Call" => &[Role::Router, Role::Client, Role::Admin],
         "Traffic/Diagnose" | "Traffic/HotKeys" | "Traffic/ClaimRefresh" => &[Role::Router],
         "Data/Exchange" => &[Role::Router, Role::Client],
         "Cluster/Status"
         | "Cluster/Operate"
         | "Cluster/ChangeIndex"
+        | "Cluster/RecordChanges"
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"
         | "Access/Change" => &[Role::Router, Role::Admin],

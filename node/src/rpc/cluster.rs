@@ -135,6 +135,13 @@ impl wire::cluster_server::Cluster for ClusterService {
         }))
     }
 
+    async fn record_changes(
+        &self,
+        request: Request<wire::SetChanges>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        self.propose(Change::SetChanges(request.into_inner())).await.map(Response::new)
+    }
+
     async fn change_index(
         &self,
         request: Request<wire::IndexChange>,

@@ -40,6 +40,7 @@ mod write;
 use relay::Relay;
 use together::{Left, Together};
 use track::Tracked;
+pub(super) use write::raise_format;
 use write::{serve_steps, serve_write};
 
 /// Answers waiting to be packed, for one stream.
@@ -443,7 +444,7 @@ async fn barrier(
     Ok(Clock::Local)
 }
 
-fn read_failed(error: ShardReadError) -> Fault {
+pub(super) fn read_failed(error: ShardReadError) -> Fault {
     match error {
         ShardReadError::Barrier(error) => read_fault(error),
         ShardReadError::Time(detail) => Fault::new(FaultCode::NotFresh, detail),

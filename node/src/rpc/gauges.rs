@@ -62,6 +62,8 @@ fn replicas(node: &Node) {
         led.fold((0, 0), |sum, header| (sum.0 + header.documents, sum.1 + header.document_bytes));
     gauge!("borough_documents").set(documents as f64);
     gauge!("borough_document_bytes").set(bytes as f64);
+    let changes = shards.values().map(|shard| shard.machine.header().changes_bytes);
+    gauge!("borough_changes_bytes").set(changes.sum::<u64>() as f64);
 }
 
 fn storage(node: &Node) {
@@ -82,7 +84,9 @@ fn limits(node: &Node) {
     let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
     let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
+    let changes = node.shards.load().values().map(|shard| shard.machine.header().changes_bytes).max();
     for (limit, used, max) in [
+        ("changes_held", changes.unwrap_or(0), limits.changes().held_bytes_max),
         ("requests", requests as u64, limits.requests_max as u64),
         ("proposed_bytes", proposed, limits.proposed_bytes_max),
         ("engine_buffer", node.engine.held_bytes(), limits.engine_buffer_bytes_max),

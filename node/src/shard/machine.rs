@@ -15,6 +15,7 @@ use super::locks::Locks;
 use crate::cache::Cache;
 use crate::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
+use crate::state::changes::Rules;
 use crate::state::index::Indexes;
 use crate::state::txn::Table;
 use crate::state::{self, Header, Memory};
@@ -34,6 +35,8 @@ pub struct ShardMachine {
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
     pub locks: Locks,
+    /// Which changes are recorded.
+    pub rules: ArcSwap<Rules>,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
 }
@@ -49,6 +52,7 @@ impl ShardMachine {
             rows: RwLock::default(),
             counted: Mutex::default(),
             locks: Locks::default(),
+            rules: ArcSwap::default(),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
         })
@@ -107,6 +111,7 @@ impl Machine for ShardMachine {
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
         *self.memory.lock() = Memory::default();
         self.indexes.store(Arc::new(indexes));
+        self.rules.store(Rules::load(space, &header)?);
         self.locks.reset(table);
         *self.header.lock() = header;
         Ok(())
@@ -140,6 +145,11 @@ impl Machine for ShardMachine {
             Some(indexes) => self.write_indexed(space, applied.batch, indexes)?,
             None => space.apply(applied.batch)?,
         }
+        if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
+            && !Arc::ptr_eq(&self.rules.load(), rules)
+        {
+            self.rules.store(Arc::clone(rules));
+        }
         *self.memory.lock() = applied.memory;
         self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {
@@ -156,6 +166,12 @@ impl Machine for ShardMachine {
         }
         if applied.swept.keys_evicted > 0 {
             metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
+        }
+        let state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
+        for (reason, count) in [("age", changes_aged), ("size", changes_evicted), ("held", changes_held)] {
+            if count > 0 {
+                metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(count);
+            }
         }
         Ok(replies)
     }

@@ -10,6 +10,7 @@ use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
+use super::changes::Rules;
 use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
@@ -26,11 +27,14 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) header: Header,
     pub(super) sessions: Sessions,
     pub(super) swept: Swept,
-    /// Whether `indexes` and `transactions` were read from the view.
+    /// Whether `indexes`, `transactions` and `rules` were read from the view.
     loaded: bool,
     pub(super) indexes: Arc<Indexes>,
     pub(super) transactions: Table,
     pub(super) events: Vec<Event>,
+    pub(super) rules: Arc<Rules>,
+    /// The cross-shard transaction that the current unit commits, for its change records.
+    pub(super) transaction: Option<u64>,
     /// The log index of the current entry, and the position of the current unit's first operation in it.
     pub(super) entry: u64,
     pub(super) position: usize,
@@ -45,12 +49,16 @@ pub struct Apply<'v, V: View + ?Sized> {
 pub struct Memory {
     sessions: Sessions,
     /// `None` until the first entry is applied.
-    tables: Option<(Arc<Indexes>, Table)>,
+    tables: Option<(Arc<Indexes>, Table, Arc<Rules>)>,
 }
 
 impl Memory {
     pub fn indexes(&self) -> Option<&Arc<Indexes>> {
-        self.tables.as_ref().map(|(indexes, _)| indexes)
+        self.tables.as_ref().map(|(indexes, ..)| indexes)
+    }
+
+    pub fn rules(&self) -> Option<&Arc<Rules>> {
+        self.tables.as_ref().map(|(.., rules)| rules)
     }
 }
 
@@ -79,7 +87,7 @@ pub fn begin<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
 /// The same, with the memory that the batch before it has left, and which must have gone into that same `view`.
 pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> Apply<'_, V> {
     let (sessions, loaded) = (memory.sessions, memory.tables.is_some());
-    let (indexes, transactions) = memory.tables.unwrap_or_default();
+    let (indexes, transactions, rules) = memory.tables.unwrap_or_default();
     Apply {
         overlay: Overlay::new(view),
         header,
@@ -89,6 +97,8 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         indexes,
         transactions,
         events: Vec::new(),
+        rules,
+        transaction: None,
         entry: 0,
         position: 0,
         deferred: BTreeSet::new(),
@@ -102,6 +112,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// # Errors
     /// Only those of the engine below. The batch is then unusable: drop it.
     pub fn apply(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+        if !self.loaded {
+            self.rules = Rules::load(self.overlay.view, &self.header)?;
+        }
         if !std::mem::replace(&mut self.loaded, true) && self.header.has_tables {
             self.indexes = Arc::new(Indexes::load(self.overlay.view)?);
             self.transactions = Table::load(self.overlay.view)?;
@@ -125,6 +138,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
             }
         }
+        let changes_bytes = self.header.changes_bytes;
         let reply =
             wire::CommandReply { units: self.apply_units(&command.units, earlier)?, stale_duplicate: false };
         if let Some(sweep) = &command.sweep {
@@ -133,6 +147,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(task) = command.index_task.as_ref().and_then(|task| task.task.as_ref()) {
             self.index_task(task)?;
         }
+        if let Some(task) = &command.change_task {
+            self.change_task(task)?;
+        }
+        self.trim_as_written(changes_bytes)?;
         if let Some(session) = &command.session {
             self.record_outcome(session, &reply)?;
         }
@@ -144,12 +162,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.sessions.write_back(&mut self.overlay);
         // Always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
         self.overlay.put(Bytes::from_static(&keys::HEADER), self.header.encode_to_vec().into());
-        let Self { overlay, header, sessions, swept, loaded, indexes, transactions, events, .. } = self;
+        let Self { overlay, header, sessions, swept, loaded, indexes, transactions, rules, events, .. } =
+            self;
         let changes = overlay.into_changes();
         let touched =
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
         let memory =
-            Memory { sessions: sessions.settled(), tables: loaded.then_some((indexes, transactions)) };
+            Memory { sessions: sessions.settled(), tables: loaded.then_some((indexes, transactions, rules)) };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }
 
@@ -189,13 +208,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !reply.is_blocked() {
             reply.note = idempotency.note.clone();
             self.remember(self.entry, number, idempotency, &reply)?;
+            self.record_idempotency(number, unit)?;
         }
         Ok(reply)
     }
 
     fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         if let Some(step) = &unit.step {
-            return self.step(unit, step);
+            let reply = self.step(unit, step);
+            self.transaction = None;
+            return reply;
         }
         if self.is_locked(unit)? {
             return Ok(txn::blocked(unit));
@@ -216,6 +238,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn end_unit(&mut self, before: Header, keep: bool) {
+        if !keep && defect::has(Defect::TellAborted) {
+            return self.roll_back_but_record(before);
+        }
         self.overlay.end_unit(keep);
         if !keep {
             self.header = before;

@@ -10,6 +10,7 @@ use borough_proto::{limits, wire};
 use bytes::Bytes;
 
 use super::apply::{Apply, bytes_u64};
+use super::changes::Change;
 use super::record::Record;
 use super::sessions::decode_session;
 use super::{Header, View, damaged, keys};
@@ -64,6 +65,10 @@ pub struct Swept {
     /// Younger ones, removed to stay within the bound on bytes.
     pub keys_evicted: u64,
     pub sessions: u64,
+    /// Change records that were too old or had no reader, that exceeded the size limit, and that did so despite a hold.
+    pub changes_aged: u64,
+    pub changes_evicted: u64,
+    pub changes_held: u64,
 }
 
 /// The sweep that the leader should propose at `now_ms`, if there is anything to remove. Of the collections that were deleted,
@@ -205,6 +210,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let held = self.stored(&key)?;
             // Writes keep the index exact; an entry that points elsewhere nevertheless must not take a live document along.
             if let Some(held) = held.filter(|held| held.expires_ms == Some(expires_ms)) {
+                let change =
+                    Change { kind: wire::ChangeKind::Expired, key: &key, held: Some(&held), new: None };
+                self.record_change(self.position, &change);
+                self.position += 1;
                 self.replace(key, Some(&held), None)?;
                 self.swept.documents += 1;
             } else {

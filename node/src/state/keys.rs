@@ -26,6 +26,9 @@ pub(super) const ROW: u8 = b'v';
 pub(super) const VIOLATION: u8 = b'w';
 pub(super) const RELEASED: u8 = b'g';
 pub(super) const COUNT: u8 = b'z';
+pub(super) const CHANGE: u8 = b'c';
+pub(super) const HOLD: u8 = b'h';
+pub(super) const RULES: [u8; 1] = *b"f";
 pub(super) const HEADER: [u8; 1] = *b"m";
 
 /// Length of the prefix byte and the id of a collection or an index.

@@ -21,11 +21,15 @@
 //! | `w` | index, document key | why the document violates an index that is being built |
 //! | `g` | key of a claim | log index at which its value was released |
 //! | `z` | collection | document count |
+//! | `c` | position | change record |
+//! | `f` | | which changes are recorded |
+//! | `h` | name | hold on change records |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
 mod add;
 mod apply;
+pub mod changes;
 mod dedup;
 mod expire;
 pub mod index;
@@ -104,6 +108,35 @@ pub struct Header {
     /// The shard has ever held an index or a transaction record. Without any, loading skips their scans.
     #[prost(bool, tag = "7")]
     pub has_tables: bool,
+    /// The shard has ever had a rule or a hold for change records.
+    #[prost(bool, tag = "50")]
+    pub has_changes: bool,
+    /// Bytes of change records with their keys.
+    #[prost(uint64, tag = "51")]
+    pub changes_bytes: u64,
+    /// The position of the newest change record ever written.
+    #[prost(uint64, tag = "52")]
+    pub changes_last: u64,
+    /// The position and the time of the newest change record that was removed.
+    #[prost(uint64, tag = "53")]
+    pub changes_trimmed: u64,
+    #[prost(uint64, tag = "54")]
+    pub changes_trimmed_ms: u64,
+}
+
+/// The last slot of a log entry. Leaders keep the changes of one entry far below it.
+const SLOT_MAX: usize = 0xffff;
+
+impl Header {
+    /// The position of a slot of the log entry `index`. A version is the position of the operation that computed it.
+    pub fn position(&self, index: u64, slot: usize) -> u64 {
+        (index << SLOT_MAX.count_ones()) | slot.min(SLOT_MAX) as u64
+    }
+
+    /// The last position of the log entry `index`.
+    pub fn end_of(&self, index: u64) -> u64 {
+        self.position(index, SLOT_MAX)
+    }
 }
 
 /// The header of the state in `view`; an empty view has the default one.

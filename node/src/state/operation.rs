@@ -5,22 +5,18 @@ use borough_proto::wire::{self, OpStatus, op::Action};
 use bytes::Bytes;
 
 use super::apply::{Apply, bytes_u64};
+use super::changes::{Change, kind_of};
 use super::record::{CLAIM, Record};
-use super::{View, add, keys, merge};
+use super::{SLOT_MAX, View, add, keys, merge};
 use crate::store::StoreError;
-
-/// The low bits of a version that number the operations of a command.
-pub(super) const POSITION_BITS: u32 = 16;
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Runs `ops` until one fails. The caller then rolls the unit back.
     pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
         let mut replies = Vec::with_capacity(ops.len());
-        for (op, position) in ops.iter().zip(self.position..) {
-            let reply = match version(self.entry, position) {
-                Some(version) => self.run_one(version, op)?,
-                None => status(OpStatus::Unspecified),
-            };
+        for (op, slot) in ops.iter().zip(self.position..) {
+            let reply =
+                if slot <= SLOT_MAX { self.run_one(slot, op)? } else { status(OpStatus::Unspecified) };
             if !reply.succeeded() {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
             }
@@ -29,7 +25,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(replies)
     }
 
-    fn run_one(&mut self, version: u64, op: &wire::Op) -> Result<wire::OpReply, StoreError> {
+    fn run_one(&mut self, slot: usize, op: &wire::Op) -> Result<wire::OpReply, StoreError> {
+        let version = self.header.position(self.entry, slot);
         let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
             return Ok(status(OpStatus::Unspecified));
         };
@@ -71,6 +68,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         match result {
             Ok((done, record)) => {
+                if let Some(kind) = kind_of(done) {
+                    self.record_change(
+                        slot,
+                        &Change { kind, key: &key, held: held.as_ref(), new: record.as_ref() },
+                    );
+                }
                 let violation = self.replace(key, held.as_ref(), record.as_ref())?;
                 Ok(violation.unwrap_or_else(|| success(done, record.as_ref())))
             }
@@ -143,12 +146,6 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
 /// Bytes of a document's id, sort key and body.
 fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
     bytes_u64(key.len().saturating_sub(keys::BEFORE_ID) + body_bytes)
-}
-
-/// Unique for ever: an index is applied once, a position in it is one operation. `None` past the last position.
-fn version(index: u64, position: usize) -> Option<u64> {
-    let position = u64::try_from(position).ok().filter(|position| position >> POSITION_BITS == 0)?;
-    Some((index << POSITION_BITS) | position)
 }
 
 /// Why the precondition does not hold for what stands; `None` when it holds.

@@ -76,34 +76,37 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         limit: usize,
         mut keep: impl FnMut(Bytes, Bytes) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
+        self.scan(range).take(limit).map(|entry| entry.and_then(|(key, value)| keep(key, value))).collect()
+    }
+
+    /// The entries of `range`, in key order. `range` must not be inverted.
+    pub fn scan(&self, range: KeyRange) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
         let mut below = self.view.scan(range.clone(), false).peekable();
         let mut above = self.changes.range::<Bytes, _>(range).peekable();
-        let mut found = Vec::new();
-        while found.len() < limit {
-            let from_above = match (below.peek(), above.peek()) {
-                (None, None) => break,
-                (Some(_), None) => false,
-                (None, Some(_)) => true,
-                (Some(Ok((lower, _))), Some((upper, _))) => {
-                    if lower == *upper {
-                        // Overwritten or removed in this batch.
-                        below.next();
-                        continue;
+        std::iter::from_fn(move || {
+            loop {
+                let from_above = match (below.peek(), above.peek()) {
+                    (None, None) => return None,
+                    (Some(_), None) => false,
+                    (None, Some(_)) => true,
+                    (Some(Ok((lower, _))), Some((upper, _))) => {
+                        if lower == *upper {
+                            // Overwritten or removed in this batch.
+                            below.next();
+                            continue;
+                        }
+                        *upper < lower
                     }
-                    *upper < lower
+                    (Some(Err(_)), Some(_)) => false,
+                };
+                if !from_above {
+                    return below.next();
                 }
-                (Some(Err(_)), Some(_)) => false,
-            };
-            if from_above {
                 if let Some((key, Some(value))) = above.next() {
-                    found.push(keep(key.clone(), value.clone())?);
+                    return Some(Ok((key.clone(), value.clone())));
                 }
-            } else if let Some(entry) = below.next() {
-                let (key, value) = entry?;
-                found.push(keep(key, value)?);
             }
-        }
-        Ok(found)
+        })
     }
 
     /// All changes in key order, the last one of each key.

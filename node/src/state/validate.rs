@@ -17,7 +17,7 @@ pub const OPS_MAX: usize = limits::BATCH_ITEMS_MAX;
 /// # Errors
 /// A sentence that names what is wrong.
 pub fn validate(command: &wire::Command) -> Result<(), String> {
-    if command.sweep.is_some() {
+    if command.sweep.is_some() || command.change_task.is_some() {
         return Err("only the shard's leader can propose a sweep".to_owned());
     }
     if command.index_task.is_some()

@@ -30,7 +30,8 @@ use super::mux::{Answers, CallError, Ended, Limits, Mux};
 use super::trace::Span;
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
-use crate::wire::{self, traffic_client::TrafficClient};
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::wire::{self, changes_client::ChangesClient, traffic_client::TrafficClient};
 
 mod health;
 
@@ -182,11 +183,22 @@ impl Pool {
 
     /// A client of the `Traffic` service of `node`.
     pub fn traffic_client(&self, node: NodeId) -> Option<TrafficClient<FencedChannel>> {
+        self.unary_channel(node).map(TrafficClient::new)
+    }
+
+    /// A client of the `Changes` service of `node`; `None` while its breaker is open.
+    pub(super) fn changes_client(&self, node: NodeId) -> Option<ChangesClient<FencedChannel>> {
+        self.in_flight(node)?;
+        Some(ChangesClient::new(self.unary_channel(node)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// The connection to `node` for calls outside its stream.
+    pub fn unary_channel(&self, node: NodeId) -> Option<FencedChannel> {
         let peers = self.peers.load();
         let peer = peers.get(&node)?;
         let mut state = peer.state.lock();
         state.unary = state.unary.take().or_else(|| peer.settings.channel.lazy(&peer.addr).ok());
-        Some(TrafficClient::new(Headers::clone(&peer.headers.load()).on(state.unary.clone()?)))
+        Some(Headers::clone(&peer.headers.load()).on(state.unary.clone()?))
     }
 
     /// Takes up the nodes of `map` and lets go of others; their calls in flight are still answered.

@@ -208,6 +208,13 @@ impl wire::cluster_server::Cluster for Node {
     ) -> Result<Response<wire::PutCollectionReply>, Status> {
         Err(Status::unimplemented("scripted"))
     }
+    async fn record_changes(
+        &self,
+        _: Request<wire::SetChanges>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("the change feed needs a real node"))
+    }
+
     async fn change_index(
         &self,
         _: Request<wire::IndexChange>,

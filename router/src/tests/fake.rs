@@ -319,6 +319,13 @@ impl wire::cluster_server::Cluster for FakeNode {
         reply.collection = Some(info);
         Ok(Response::new(reply))
     }
+    async fn record_changes(
+        &self,
+        _: Request<wire::SetChanges>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::unimplemented("the change feed needs a real node"))
+    }
+
     async fn change_index(
         &self,
         _: Request<wire::IndexChange>,

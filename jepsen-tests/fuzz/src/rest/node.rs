@@ -206,6 +206,13 @@ impl wire::cluster_server::Cluster for Node {
         }))
     }
 
+    async fn record_changes(
+        &self,
+        _: Request<wire::SetChanges>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        Err(Status::failed_precondition("the change feed needs a real node"))
+    }
+
     async fn change_index(
         &self,
         _: Request<wire::IndexChange>,

@@ -12,6 +12,7 @@ const _: () = assert!(format::CURRENT == 2, "give each command the format that i
 fn needs_current_format(change: &Change) -> bool {
     match change {
         Change::RaiseFormat(_) | Change::Security(_) => true,
+        Change::SetChanges(set) => set.images.is_some(),
         Change::Index(change) => !change.delete,
         _ => false,
     }

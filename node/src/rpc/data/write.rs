@@ -44,7 +44,7 @@ pub(super) async fn serve_steps(
     Ok((Answer::Write(reply), index))
 }
 
-async fn raise_format(node: &Arc<Node>, deadline: Instant) -> Result<(), Fault> {
+pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, deadline: Instant) -> Result<(), Fault> {
     let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::CURRENT)) };
     match meta_leader::propose(node, command, deadline).await {
         Ok(reply) if reply.refused.is_empty() => Ok(()),

@@ -5,7 +5,7 @@ use borough_proto::wire::{self, ValueChange, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::state::operation::{POSITION_BITS, is_well_formed};
+use crate::state::operation::is_well_formed;
 use crate::state::record::{CLAIM, Record};
 use crate::state::{Apply, View, keys};
 use crate::store::StoreError;
@@ -40,8 +40,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 // Also for the same owner: the new version stops takeovers and cleanups that saw the value released.
                 held => {
-                    let record =
-                        Record { flags: CLAIM, version: self.entry << POSITION_BITS, expires_ms: None, body };
+                    let record = Record {
+                        flags: CLAIM,
+                        version: self.header.position(self.entry, 0),
+                        expires_ms: None,
+                        body,
+                    };
                     self.replace(key, held.as_ref(), Some(&record))?;
                 }
             }

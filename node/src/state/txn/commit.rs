@@ -63,6 +63,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .map(|(position, _)| position)
             .collect();
         let before = self.begin_unit();
+        self.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
         let own = self.run(&unit.ops)?;
         if let Some(ops) = find_refusal(commit.replies.len(), &positions, &own) {
             self.end_unit(before, false);

@@ -1,14 +1,16 @@
 //! A participant's steps: prepare and resolve. Documents and the cache hold only what is committed (I7).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, Txn};
+use borough_proto::wire::{self, ChangeKind, Txn};
 use bytes::Bytes;
 use prost::Message;
 
 use super::{Event, Prepared, blocked, in_state, locks_of};
 use crate::defect::{self, Defect};
+use crate::state::changes::{Change, kind_of};
 use crate::state::record::Record;
 use crate::state::{Apply, View, damaged, keys};
 use crate::store::StoreError;
@@ -35,6 +37,23 @@ struct Intent {
     /// Its record after the commit; unset when it is deleted or only checked.
     #[prost(bytes = "bytes", optional, tag = "3")]
     record: Option<Bytes>,
+    /// See [`net_kinds`].
+    #[prost(enumeration = "ChangeKind", tag = "50")]
+    kind: i32,
+}
+
+/// How the operations together change each document, unless they leave it deleted. A resolve cannot tell: the document
+/// may have expired since.
+fn net_kinds(ops: &[wire::Op], replies: &[wire::OpReply]) -> BTreeMap<Bytes, ChangeKind> {
+    let mut kinds = BTreeMap::new();
+    for (op, reply) in ops.iter().zip(replies) {
+        let Some(kind) = kind_of(reply.status()) else { continue };
+        let net = kinds.entry(keys::document_key(op.collection, &op.id, op.sort.as_deref())).or_insert(kind);
+        if *net != ChangeKind::Created && kind != ChangeKind::Merged {
+            *net = ChangeKind::Replaced;
+        }
+    }
+    kinds
 }
 
 impl PrepareRecord {
@@ -66,9 +85,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             conflicts: self.claim(claims)?,
             ..Default::default()
         };
+        let kinds = net_kinds(&unit.ops, &ops);
         let intent = |(key, writes): (Bytes, bool)| {
             let record = if writes { self.overlay.get(&key)? } else { None };
-            Ok(Intent { key: key.into(), writes, record })
+            let kind = kinds.get(&key).copied().unwrap_or_default().into();
+            Ok(Intent { key: key.into(), writes, record, kind })
         };
         let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
         let intents =
@@ -97,15 +118,34 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if resolve.commit {
             let bytes = self.overlay.get(&key)?.ok_or_else(|| damaged("prepare record", &"not found"))?;
             let record = PrepareRecord::decode(bytes).map_err(|error| damaged("prepare record", &error))?;
-            for intent in record.intents.into_iter().filter(|intent| intent.writes) {
-                let (held, new) =
-                    (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
-                // Only an index that is newer than the prepare can object, and its backfill will report that.
-                self.replace(intent.key.into(), held.as_ref(), new.as_ref())?;
-            }
+            self.transaction = Some(txn.nonce);
+            self.apply_intents(record.intents)?;
         }
         self.overlay.remove(key);
         self.publish(Event::Resolved(prepared));
         Ok(in_state(if resolve.commit { State::Committed } else { State::Aborted }))
+    }
+
+    /// The changes keep the versions of the prepare, but get positions in this entry: consumers have passed the others.
+    fn apply_intents(&mut self, mut intents: Vec<Intent>) -> Result<(), StoreError> {
+        intents.retain(|intent| intent.writes);
+        let slots = self.position..self.position + intents.len();
+        for (intent, slot) in intents.into_iter().zip(slots.clone()) {
+            let (held, new) =
+                (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
+            let kind = match (intent.kind(), &new) {
+                (kind, Some(_)) => kind,
+                (ChangeKind::Created, None) => ChangeKind::Expired,
+                (_, None) => ChangeKind::Deleted,
+            };
+            self.record_change(
+                slot,
+                &Change { kind, key: &intent.key, held: held.as_ref(), new: new.as_ref() },
+            );
+            // Only an index that is newer than the prepare can object, and its backfill will report that.
+            self.replace(intent.key.into(), held.as_ref(), new.as_ref())?;
+        }
+        self.position = slots.end;
+        Ok(())
     }
 }

@@ -1,0 +1,88 @@
+//! Keeps the change feed's rules and retention current in the shards that this node leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::wire;
+use futures::StreamExt as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::node::Node;
+use crate::raft::proposal;
+use crate::shard::{Shard, ShardMachine};
+use crate::state::{Header, changes};
+use crate::transactions::Leader;
+use crate::{blocking, clock, crash};
+
+const POLL: Duration = Duration::from_millis(200);
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+const PROPOSE_MAX: Duration = Duration::from_secs(2);
+/// Shards that are trimmed at a time.
+const TRIMS_MAX: usize = 4;
+
+/// Runs until the node stops.
+pub async fn run(node: Arc<Node>) {
+    tokio::select! {
+        () = Box::pin(follow_settings(&node)) => {}
+        () = Box::pin(trim(&node)) => {}
+        () = node.stop.cancelled() => {}
+    }
+}
+
+/// Whether it was applied. Like a sweep, it is proposed even on a full disk.
+async fn propose(shard: &Shard, task: wire::ChangeTask) -> bool {
+    let change_task = Some(Box::new(task));
+    let command = wire::Command { stamp_ms: clock::now_ms(), change_task, ..Default::default() };
+    matches!(timeout(PROPOSE_MAX, shard.group.propose(proposal(&command))).await, Ok(Ok(_)))
+}
+
+async fn follow_settings(node: &Arc<Node>) {
+    let (mut maps, limits) = (node.map.watch(), Some(node.config.limits.changes()));
+    loop {
+        let map = node.map.get();
+        let settings = map.change_settings();
+        let outdated = |machine: &ShardMachine| {
+            let rules = machine.rules.load();
+            rules.version < settings.version || (machine.header().has_changes && rules.limits != limits)
+        };
+        let update = |leader: Leader| async move {
+            let task = wire::ChangeTask { limits, settings: Some(settings.clone()), ..Default::default() };
+            if propose(&leader.shard, task).await {
+                crash::reached("recording-on");
+            }
+        };
+        futures::stream::iter(Leader::all(node, outdated)).for_each_concurrent(None, update).await;
+        // A new leadership does not change the map.
+        let _ = timeout(POLL, maps.changed()).await;
+    }
+}
+
+async fn trim(node: &Arc<Node>) {
+    let retention = node.config.limits.changes_retention;
+    loop {
+        let (leaders, started) = (Leader::all(node, |machine| machine.header().has_changes), Instant::now());
+        let trims = futures::stream::iter(leaders).map(|leader| trim_once(leader.shard, retention));
+        let backlogs: Vec<bool> = trims.buffer_unordered(TRIMS_MAX).collect().await;
+        // A backlog gets half of the time.
+        sleep(if backlogs.contains(&true) { started.elapsed().min(TRIM_EVERY) } else { TRIM_EVERY }).await;
+    }
+}
+
+/// Whether more is due.
+async fn trim_once(shard: Shard, retention: Duration) -> bool {
+    let now_ms = clock::now_ms().max(shard.machine.header().time_ms);
+    let retention_ms = u64::try_from(clock::extend_retention(retention).as_millis()).unwrap_or(u64::MAX);
+    let before_ms = now_ms.saturating_sub(retention_ms);
+    is_due(&shard, now_ms, before_ms).await
+        && propose(&shard, wire::ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() }).await
+        && is_due(&shard, now_ms, before_ms).await
+}
+
+async fn is_due(shard: &Shard, time_ms: u64, before_ms: u64) -> bool {
+    let (storage, header) = (shard.group.state.space(), Header { time_ms, ..shard.machine.header() });
+    let due = blocking::spawn(move || changes::is_trim_due(&storage.space, header, before_ms)).await;
+    if let Ok(Err(error)) = &due {
+        tracing::error!(group = %shard.group.group, %error, "failed to read the change records");
+    }
+    matches!(due, Ok(Ok(true)))
+}

@@ -1,0 +1,139 @@
+//! The gRPC service of the change feed. It has its own limits, so consumers never take the place of a data request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::limits::DEADLINE_MAX;
+use borough_proto::wire::changes_reply::Result as Reply;
+use borough_proto::wire::changes_request::Call;
+use borough_proto::wire::hold_change::Action;
+use borough_proto::wire::{self, Fault, FaultCode, HashRange};
+use borough_proto::{NodeId, ShardId, format};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status};
+
+use super::data::{raise_format, read_failed};
+use crate::node::Node;
+use crate::shard::Shard;
+use crate::state::changes::{self, Query, Unreadable};
+use crate::transactions::{Host, Leader, unreadable};
+
+/// Calls in flight. Most of them only wait.
+const CALLS_MAX: usize = 65_536;
+/// Pages being read at a time.
+const SCANS_MAX: usize = 8;
+/// Holds of a shard above which callers can create no more.
+const HOLDS_MAX: usize = 4096;
+const HOLD_NAME_BYTES_MAX: usize = 256;
+
+/// Serves `borough.v1.Changes`.
+pub struct ChangesService {
+    node: Arc<Node>,
+    calls: Semaphore,
+    scans: Semaphore,
+}
+
+fn invalid(detail: impl ToString) -> Fault {
+    Fault::new(FaultCode::Invalid, detail.to_string())
+}
+
+#[tonic::async_trait]
+impl wire::changes_server::Changes for ChangesService {
+    async fn call(
+        &self,
+        request: Request<wire::ChangesRequest>,
+    ) -> Result<Response<wire::ChangesReply>, Status> {
+        let request = request.into_inner();
+        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into()).min(DEADLINE_MAX);
+        let shard = self.replica(request.range.unwrap_or_default());
+        let serving = timeout_at(deadline, Box::pin(self.serve(shard.as_ref(), request, deadline)));
+        let result = match self.node.stop.run_until_cancelled(serving).await {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => Err(Fault::new(FaultCode::NotFresh, "the replica did not catch up in time")),
+            None => Err(Fault::new(FaultCode::ShuttingDown, "the node is shutting down")),
+        };
+        Ok(Response::new(wire::ChangesReply {
+            result: Some(result.unwrap_or_else(Reply::Fault)),
+            leader_node: shard.and_then(|shard| shard.group.leader_node()).map_or(0, NodeId::get),
+        }))
+    }
+}
+
+impl ChangesService {
+    pub fn new(node: Arc<Node>) -> Self {
+        Self { node, calls: Semaphore::new(CALLS_MAX), scans: Semaphore::new(SCANS_MAX) }
+    }
+
+    fn replica(&self, range: HashRange) -> Option<Shard> {
+        let (map, own) = (self.node.map.get(), self.node.node_id().get());
+        let info = map.shard_of_hash(range.first)?;
+        let here = range.last <= info.last && info.replicas.iter().any(|replica| replica.node == own);
+        self.node.shard(ShardId(info.id)).filter(|_| here)
+    }
+
+    async fn serve(
+        &self,
+        shard: Option<&Shard>,
+        request: wire::ChangesRequest,
+        deadline: Instant,
+    ) -> Result<Reply, Fault> {
+        let elsewhere = || Fault::new(FaultCode::WrongEpoch, "this node has no replica of the hash range");
+        let busy = |_| Fault::new(FaultCode::Busy, "too many reads of the change feed are in flight");
+        let (shard, _call) = (shard.ok_or_else(elsewhere)?, self.calls.try_acquire().map_err(busy)?);
+        let range = request.range.filter(|range| range.first <= range.last);
+        let range = range.ok_or_else(|| invalid("the hash range is empty"))?;
+        let mut applied = shard.group.state.applied_index();
+        while shard.machine.rules.load().version < request.settings_version {
+            applied.changed().await.map_err(|_| elsewhere())?;
+        }
+        let (collection, outcome) = match request.call {
+            Some(Call::Read(read)) => {
+                let wait = Duration::from_millis(read.wait_ms.into());
+                let query = Query::new(range, read).map_err(invalid)?;
+                (query.filter.collection, shard.poll_changes(query, wait, &self.scans, deadline).await)
+            }
+            Some(Call::Bounds(filter)) => (filter.collection, shard.change_bounds(&filter, deadline).await),
+            Some(Call::Hold(change)) => return Box::pin(self.hold(shard, change, deadline)).await,
+            None => return Err(invalid("this version does not support the call")),
+        };
+        // The scan of a replica that is being removed may have ended early.
+        self.replica(range).filter(|now| Arc::ptr_eq(&now.group, &shard.group)).ok_or_else(elsewhere)?;
+        match outcome.map_err(read_failed)? {
+            Ok(page) => Ok(Reply::Page(page)),
+            Err(_) if collection.is_some_and(|id| self.node.map.get().is_deleted(id)) => {
+                Err(Fault::new(FaultCode::UnknownCollection, "the collection was deleted"))
+            }
+            Err(Unreadable::NotRecorded) => Ok(Reply::NotRecorded(true)),
+            Err(Unreadable::Expired { oldest_ms }) => Ok(Reply::Expired(wire::ChangesExpired { oldest_ms })),
+        }
+    }
+
+    async fn hold(&self, shard: &Shard, change: wire::HoldChange, deadline: Instant) -> Result<Reply, Fault> {
+        let leader = Leader::new(&self.node, shard.clone())?;
+        let (name, action) = (change.name.clone(), change.action());
+        let holds = || changes::holds(&leader.storage().space).map_err(|error| unreadable(&error));
+        if name.is_empty() || name.len() > HOLD_NAME_BYTES_MAX {
+            return Err(invalid(format!("the name of a hold must have 1 to {HOLD_NAME_BYTES_MAX} bytes")));
+        }
+        if action == Action::Create && holds()?.iter().filter(|hold| hold.0 != name).count() >= HOLDS_MAX {
+            return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
+        }
+        if self.node.map.get().wire().format < format::CURRENT {
+            raise_format(&self.node, deadline).await?;
+        }
+        let limits = Some(self.node.config.limits.changes());
+        let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };
+        let mut command = wire::Command { change_task: Some(Box::new(task)), ..Default::default() };
+        leader.propose(&mut command, deadline).await?;
+        Ok(match holds()?.into_iter().find(|hold| hold.0 == name) {
+            Some((_, hold)) => {
+                Reply::Page(wire::ChangesPage { position: hold.position, ..Default::default() })
+            }
+            None if action == Action::Release => Reply::Page(wire::ChangesPage::default()),
+            None => {
+                Reply::Expired(wire::ChangesExpired { oldest_ms: shard.machine.header().changes_trimmed_ms })
+            }
+        })
+    }
+}

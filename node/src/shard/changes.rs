@@ -1,0 +1,109 @@
+//! Reads and waits for a replica's change records. Any replica can: applied entries are never taken back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::wire;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Shard, ShardReadError};
+use crate::raft::ReadError;
+use crate::state::changes::{self, Query, Unreadable};
+use crate::state::load_header;
+
+type Outcome = Result<Result<wire::ChangesPage, Unreadable>, ShardReadError>;
+
+impl Shard {
+    /// The oldest position, and a current one that is not before any acknowledged write.
+    ///
+    /// # Errors
+    /// [`ShardReadError`].
+    pub async fn change_bounds(&self, filter: &wire::ChangeFilter, deadline: Instant) -> Outcome {
+        self.group.fresh_within(Duration::ZERO, deadline).await?;
+        let oldest = changes::oldest(&self.machine.header(), &self.machine.rules.load(), filter);
+        let applied = self.group.state.settle().await;
+        let position = self.machine.header().end_of(applied);
+        Ok(oldest.map(|(oldest, _)| wire::ChangesPage { position, oldest, ..Default::default() }))
+    }
+
+    /// The next page, waiting up to `wait` for a first record. Each scan takes one of `scans`.
+    ///
+    /// A replica that lags or is cut off could wrongly report an empty page or an unknown position. So it gives those
+    /// answers only after it has caught up with a confirmed leader.
+    ///
+    /// # Errors
+    /// [`ShardReadError`].
+    pub async fn poll_changes(
+        &self,
+        mut query: Query,
+        wait: Duration,
+        scans: &Semaphore,
+        deadline: Instant,
+    ) -> Outcome {
+        let (wait_until, mut applied) = (Instant::now() + wait, self.group.state.applied_index());
+        let (start, through) = (query.after.lowest(query.range), query.through.highest(query.range));
+        let mut confirmed = wait.is_zero();
+        if confirmed {
+            self.group.fresh_within(Duration::ZERO, deadline).await?;
+        }
+        let outcome = loop {
+            applied.mark_unchanged();
+            match self.read_changes(&query, scans).await? {
+                Ok(page) if !page.records.is_empty() || page.more || page.position >= through => {
+                    break Ok(page);
+                }
+                Ok(page) if Instant::now() < wait_until => {
+                    query.after.advance(query.range, page.position);
+                    let _ = timeout_at(wait_until, applied.changed()).await;
+                }
+                outcome if confirmed => break outcome,
+                _ => {
+                    self.group.fresh_within(Duration::ZERO, deadline).await?;
+                    confirmed = true;
+                }
+            }
+        };
+        Ok(outcome.map(|page| wire::ChangesPage { started: self.started_after(start), ..page }))
+    }
+
+    fn started_after(&self, position: u64) -> BTreeMap<u32, u64> {
+        let rules = self.machine.rules.load();
+        rules
+            .collections
+            .iter()
+            .map(|(&id, rule)| (id, rule.since))
+            .filter(|rule| rule.1 > position)
+            .collect()
+    }
+
+    async fn read_changes(&self, query: &Query, scans: &Semaphore) -> Outcome {
+        // The index comes first: everything loaded after it is at least as new.
+        let applied = self.group.state.applied();
+        let (header, rules) = (self.machine.header(), self.machine.rules.load_full());
+        let end = header.end_of(applied);
+        let checked = query.check(&header, &rules, end);
+        if checked.is_err() || header.changes_last <= query.after.lowest(query.range) {
+            let position = end.min(query.through.highest(query.range));
+            return Ok(checked.map(|oldest| wire::ChangesPage { position, oldest, ..Default::default() }));
+        }
+        let turn = scans.acquire().await;
+        let storage = self.group.state.space();
+        let (generation, scanned, applying) = (storage.number, query.clone(), Arc::clone(&rules));
+        let page =
+            crate::blocking::spawn(move || changes::read_page(&storage.space, &applying, &scanned, end))
+                .await;
+        drop(turn);
+        // A batch may have trimmed records under the scan, or a snapshot may have replaced them all.
+        self.group.state.settle().await;
+        let storage = self.group.state.space();
+        if storage.number != generation {
+            return Err(ReadError::NotFresh("the replica was replaced by a snapshot".to_owned()).into());
+        }
+        let page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
+        Ok(query
+            .check(&load_header(&storage.space)?, &rules, end)
+            .map(|oldest| wire::ChangesPage { oldest, ..page }))
+    }
+}

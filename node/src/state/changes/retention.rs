@@ -1,0 +1,160 @@
+//! Holds, and the trimming of change records (I8).
+//!
+//! Writes trim as they add, so the size limits hold at any write rate. The leader proposes only what time makes due.
+//! Scans start at `Header::changes_trimmed` and never visit the tombstones before it.
+
+use borough_proto::wire::hold_change::Action;
+use borough_proto::wire::{self, Hold};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{Rules, decode, record_range};
+use crate::state::apply::{Apply, bytes_u64};
+use crate::state::overlay::Overlay;
+use crate::state::{Header, View, begin, keys};
+use crate::store::StoreError;
+
+// All replicas must agree on these two: they are part of the log's meaning.
+/// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
+const STEP_BYTES_MAX: u64 = 64 << 10;
+/// What one entry of the leader trims.
+const TRIM_BYTES_MAX: u64 = 512 << 10;
+
+/// The fields of a `ChangeRecord` that trimming needs.
+#[derive(Message)]
+struct Age {
+    #[prost(uint64, tag = "1")]
+    position: u64,
+    #[prost(uint64, tag = "2")]
+    stamp_ms: u64,
+}
+
+fn hold_key(name: &str) -> Bytes {
+    [&[keys::HOLD], name.as_bytes()].concat().into()
+}
+
+fn holds_in<V: View + ?Sized>(overlay: &Overlay<'_, V>) -> Result<Vec<(String, Hold)>, StoreError> {
+    overlay.first(keys::prefixed(&[keys::HOLD]), usize::MAX, |key, value| {
+        Ok((String::from_utf8_lossy(&key.slice(1..)).into_owned(), decode(value)?))
+    })
+}
+
+/// The shard's holds, by name.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreError> {
+    holds_in(&Overlay::new(view))
+}
+
+/// Whether an entry with `trim_before_ms` would remove a hold or a record at the time of `header`.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
+    let mut trial = begin(view, header);
+    trial.rules = Rules::load(view, &header)?;
+    trial.trim(before_ms, 1)?;
+    Ok(trial.header != header || holds(view)?.iter().any(|(_, hold)| hold.until_ms <= header.time_ms))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Creates or replaces a hold.
+    pub(in crate::state) fn put_hold(&mut self, name: &str, hold: Hold) {
+        self.header.has_changes = true;
+        self.overlay.put(hold_key(name), hold.encode_to_vec().into());
+        if hold.record_all {
+            self.set_record_all(true);
+        }
+    }
+
+    pub(in crate::state) fn drop_hold(&mut self, name: &str) -> Result<(), StoreError> {
+        self.overlay.remove(hold_key(name));
+        if self.rules.all.is_some() {
+            let wanted = holds_in(&self.overlay)?.iter().any(|(_, hold)| hold.record_all);
+            self.set_record_all(wanted);
+        }
+        Ok(())
+    }
+
+    pub(super) fn change_hold(&mut self, change: &wire::HoldChange) -> Result<(), StoreError> {
+        let now = self.header.end_of(self.entry);
+        let held = self.overlay.get(&hold_key(&change.name))?.map(decode::<Hold>).transpose()?;
+        let moved = held.map(|hold| Hold { position: hold.position.max(change.position.min(now)), ..hold });
+        let intact = moved.filter(|hold| hold.position >= self.header.changes_trimmed);
+        let hold = match (change.action(), intact) {
+            (Action::Release, _) | (Action::Renew, None) => return self.drop_hold(&change.name),
+            (_, Some(hold)) if hold.record_all || !change.record_all => hold,
+            _ => {
+                self.drop_hold(&change.name)?;
+                Hold { position: now, until_ms: 0, record_all: change.record_all }
+            }
+        };
+        self.put_hold(
+            &change.name,
+            Hold { until_ms: self.header.time_ms.saturating_add(change.ttl_ms), ..hold },
+        );
+        Ok(())
+    }
+
+    pub(super) fn enforce_retention(&mut self, before_ms: u64) -> Result<(), StoreError> {
+        for (name, hold) in holds_in(&self.overlay)? {
+            if hold.until_ms <= self.header.time_ms {
+                self.drop_hold(&name)?;
+            }
+        }
+        self.trim(before_ms, TRIM_BYTES_MAX)
+    }
+
+    /// Called after every entry, with the size of the records before it.
+    pub(in crate::state) fn trim_as_written(&mut self, bytes_before: u64) -> Result<(), StoreError> {
+        let bytes = self.header.changes_bytes;
+        let Some(limits) = self.rules.limits.filter(|limits| bytes > bytes_before.max(limits.bytes_max))
+        else {
+            return Ok(());
+        };
+        let step = (limits.bytes_max / 16).clamp(1, STEP_BYTES_MAX);
+        if bytes / step == bytes_before / step {
+            return Ok(());
+        }
+        // More than was added, so that a backlog shrinks too.
+        self.trim(0, (bytes - bytes_before + step) * 2)
+    }
+
+    /// Removes the oldest records that are due, until `budget` bytes are gone.
+    fn trim(&mut self, before_ms: u64, budget: u64) -> Result<(), StoreError> {
+        let mut header = self.header;
+        let Some(limits) = self.rules.limits.filter(|_| header.changes_last > header.changes_trimmed) else {
+            return Ok(());
+        };
+        let held_after =
+            holds_in(&self.overlay)?.iter().map(|(_, hold)| hold.position).min().unwrap_or(u64::MAX);
+        // Without a recorded collection, only holders can read.
+        let bytes_max = if self.rules.collections.is_empty() { 0 } else { limits.bytes_max };
+        let mut removed = Vec::new();
+        for entry in self.overlay.scan(record_range(header.changes_trimmed, u64::MAX)) {
+            let (key, value) = entry?;
+            let (bytes, Age { position, stamp_ms }) = (bytes_u64(key.len() + value.len()), decode(value)?);
+            let too_old = stamp_ms < before_ms;
+            let (due, counter) = if position > held_after {
+                (header.changes_bytes > limits.held_bytes_max, &mut self.swept.changes_held)
+            } else if too_old || bytes_max == 0 {
+                (true, &mut self.swept.changes_aged)
+            } else {
+                (header.changes_bytes > bytes_max, &mut self.swept.changes_evicted)
+            };
+            let spent = self.header.changes_bytes - header.changes_bytes >= budget;
+            // The records of one position go together.
+            if (spent || !due) && position != header.changes_trimmed {
+                break;
+            }
+            *counter += 1;
+            header.changes_bytes = header.changes_bytes.saturating_sub(bytes);
+            (header.changes_trimmed, header.changes_trimmed_ms) = (position, stamp_ms);
+            removed.push(key);
+        }
+        removed.into_iter().for_each(|key| self.overlay.remove(key));
+        self.header = header;
+        Ok(())
+    }
+}

@@ -1,0 +1,319 @@
+//! Reads the change feed and manages holds, with failover among replicas. Every call can be repeated or cancelled.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
+
+use super::backoff::Backoff;
+use super::route::Route;
+use super::{ForwardError, Forwarder, Why};
+use crate::error::Outcome;
+use crate::positions::{HashRange, Positions};
+use crate::wire::changes_reply::Result as Reply;
+use crate::wire::changes_request::Call;
+use crate::wire::hold_change::Action;
+use crate::wire::{self, ChangeFilter, Fault, FaultCode};
+use crate::{NodeId, ShardId, format, limits};
+
+/// The longest single poll. A replica that is cut off from its peers is noticed after this long.
+const POLL_MAX: Duration = Duration::from_secs(2);
+const PAUSES: Backoff = Backoff { first: Duration::from_millis(10), max: Duration::from_millis(250) };
+/// Shards that one call asks at a time.
+const PARALLEL_MAX: usize = 32;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChangesError {
+    /// Records after the position were trimmed or never written, the hold has ended, or the position is in the future.
+    #[error("the changes after this position are no longer available")]
+    Expired { oldest_ms: u64 },
+    #[error("the collection's changes are not recorded")]
+    NotRecorded,
+    #[error(transparent)]
+    Failed(#[from] ForwardError),
+}
+
+/// What to read.
+#[derive(Debug, Clone)]
+pub struct ChangeQuery {
+    pub filter: ChangeFilter,
+    /// Leaves out later changes.
+    pub through: Option<Positions>,
+    pub limit: u32,
+    pub limit_bytes: u32,
+    /// How long to wait for a first record. Zero makes the read linearizable.
+    pub wait: Duration,
+}
+
+impl Default for ChangeQuery {
+    fn default() -> Self {
+        let (filter, limit) = (ChangeFilter::default(), limits::PAGE_SIZE_MAX);
+        Self { filter, through: None, limit, limit_bytes: 1 << 20, wait: Duration::ZERO }
+    }
+}
+
+/// Continue with `after.advance(page.range, page.position)`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ChangePage {
+    /// The start of the requested range, up to the end of its shard.
+    pub range: HashRange,
+    /// In the order of their positions.
+    pub records: Vec<wire::ChangeRecord>,
+    pub position: u64,
+    /// A limit ended the page, which may still be empty.
+    pub more: bool,
+    /// The lowest position that a read may start after.
+    pub oldest: u64,
+    /// Collections whose recording began after the start of this read, and at which position.
+    pub started: BTreeMap<u32, u64>,
+}
+
+/// The positions that a read may start after; 0 outside the requested range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeBounds {
+    pub oldest: Positions,
+    pub current: Positions,
+}
+
+type Pages = Vec<(HashRange, wire::ChangesPage)>;
+
+impl Forwarder {
+    /// One page of changes from the first shard of `range`. `deadline` should leave a few seconds beyond the wait.
+    ///
+    /// # Errors
+    /// [`ChangesError`].
+    pub async fn read_changes(
+        &self,
+        range: HashRange,
+        after: &Positions,
+        query: &ChangeQuery,
+        deadline: Instant,
+    ) -> Result<ChangePage, ChangesError> {
+        let wait_until = deadline.min(Instant::now() + query.wait);
+        let (mut range, mut after, mut started) = (range, after.restricted(range), BTreeMap::new());
+        loop {
+            let read = |range| {
+                Call::Read(wire::ReadChanges {
+                    filter: Some(query.filter.clone()),
+                    after: Some((&after).into()),
+                    through: query.through.as_ref().map(|through| (&through.restricted(range)).into()),
+                    limit: query.limit,
+                    limit_bytes: query.limit_bytes,
+                    wait_ms: millis(wait_until.saturating_duration_since(Instant::now()).min(POLL_MAX)),
+                })
+            };
+            let (served, page) = Box::pin(self.call_changes(range, &read, deadline)).await?;
+            let wire::ChangesPage { records, position, more, oldest, .. } = page;
+            range = served;
+            started.extend(page.started);
+            if !records.is_empty() || more || query.through.is_some() || Instant::now() >= wait_until {
+                return Ok(ChangePage { range, records, position, more, oldest, started });
+            }
+            after.advance(range, position);
+        }
+    }
+
+    /// The oldest and current positions. Waits until every shard of `range` records as this process's map says.
+    ///
+    /// # Errors
+    /// [`ChangesError`].
+    pub async fn change_bounds(
+        &self,
+        range: HashRange,
+        filter: &ChangeFilter,
+        deadline: Instant,
+    ) -> Result<ChangeBounds, ChangesError> {
+        let pages = self.call_shards(range, &|_| Call::Bounds(filter.clone()), deadline).await?;
+        let oldest = pages.iter().map(|(range, page)| (*range, page.oldest)).collect();
+        Ok(ChangeBounds { oldest, current: positions_of(&pages) })
+    }
+
+    /// Keeps the changes from now on, for `ttl`, and returns where they start. An existing hold is renewed in place.
+    /// `record_all` also records every collection for as long as the hold lasts.
+    ///
+    /// # Errors
+    /// [`ChangesError`]. Some shards may have the hold.
+    pub async fn create_hold(
+        &self,
+        name: &str,
+        range: HashRange,
+        record_all: bool,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<Positions, ChangesError> {
+        let call = |_| Call::Hold(wire::HoldChange { record_all, ..hold(name, Action::Create, ttl) });
+        Ok(positions_of(&self.call_shards(range, &call, deadline).await?))
+    }
+
+    /// Extends a hold to `ttl` from now, and moves it forward to `positions`.
+    ///
+    /// # Errors
+    /// [`ChangesError::Expired`] if it has ended or has lost records.
+    pub async fn renew_hold(
+        &self,
+        name: &str,
+        range: HashRange,
+        positions: &Positions,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<(), ChangesError> {
+        let call = |range| {
+            Call::Hold(wire::HoldChange {
+                position: positions.lowest(range),
+                ..hold(name, Action::Renew, ttl)
+            })
+        };
+        self.call_shards(range, &call, deadline).await.map(drop)
+    }
+
+    /// Ends a hold, if it exists.
+    ///
+    /// # Errors
+    /// [`ChangesError::Failed`].
+    pub async fn release_hold(
+        &self,
+        name: &str,
+        range: HashRange,
+        deadline: Instant,
+    ) -> Result<(), ChangesError> {
+        let call = |_| Call::Hold(hold(name, Action::Release, Duration::ZERO));
+        self.call_shards(range, &call, deadline).await.map(drop)
+    }
+
+    /// Calls every shard of `range`, even if their boundaries change meanwhile.
+    async fn call_shards(
+        &self,
+        range: HashRange,
+        call: &(dyn Fn(HashRange) -> Call + Sync),
+        deadline: Instant,
+    ) -> Result<Pages, ChangesError> {
+        let (mut pages, mut parts) = (Vec::new(), range.by_shard(&self.watch.map()));
+        if parts.is_empty() {
+            parts.push(range);
+        }
+        while !parts.is_empty() {
+            let calls: Vec<_> = parts.iter().map(|&part| self.call_changes(part, call, deadline)).collect();
+            let served: Pages = futures::stream::iter(calls).buffered(PARALLEL_MAX).try_collect().await?;
+            let unfinished = parts.iter().zip(&served).filter(|(part, (done, _))| done.last < part.last);
+            parts = unfinished.map(|(part, (done, _))| HashRange { first: done.last + 1, ..*part }).collect();
+            pages.extend(served);
+        }
+        Ok(pages)
+    }
+
+    /// Calls the first shard of `range`. The leader is preferred, because it applies a change first.
+    async fn call_changes(
+        &self,
+        range: HashRange,
+        call: &(dyn Fn(HashRange) -> Call + Sync),
+        deadline: Instant,
+    ) -> Result<(HashRange, wire::ChangesPage), ChangesError> {
+        let (mut route, mut rounds, mut error) = (Route::new(false), 0, no_response());
+        while Instant::now() < deadline {
+            let map = self.watch.map();
+            if let Err(detail) = format::check_nodes(map.wire()) {
+                return Err(
+                    ForwardError { why: Why::OutdatedNode, detail, retry_after: None, ..error }.into()
+                );
+            }
+            let info = map.shard_of_hash(range.first);
+            error.shard = ShardId(info.map_or(0, |info| info.id));
+            let next = route.next(&self.watch.topology(), error.shard, |_| None);
+            let (Some(info), Some((node, _))) = (info, next) else {
+                self.watch.refresh();
+                tokio::time::sleep_until(deadline.min(Instant::now() + PAUSES.pause(rounds))).await;
+                rounds += 1;
+                continue;
+            };
+            route.fail(node);
+            let range = HashRange { last: range.last.min(info.last), ..range };
+            let request = wire::ChangesRequest {
+                range: Some(range),
+                settings_version: map.change_settings().version,
+                timeout_ms: 0,
+                call: Some(call(range)),
+            };
+            error.attempts += 1;
+            match self.attempt_changes(error.shard, node, request, deadline).await {
+                Some(Reply::Page(page)) => return Ok((range, page)),
+                Some(Reply::Expired(expired)) => {
+                    return Err(ChangesError::Expired { oldest_ms: expired.oldest_ms });
+                }
+                Some(Reply::NotRecorded(_)) => return Err(ChangesError::NotRecorded),
+                Some(Reply::Fault(fault)) => {
+                    error =
+                        ForwardError { node: Some(node), why: why(&fault), detail: fault.detail, ..error };
+                    if !matches!(error.why, Why::Unavailable | Why::Overloaded) {
+                        break;
+                    }
+                }
+                None => {}
+            }
+        }
+        Err(error.into())
+    }
+
+    /// `None` if the node does not respond.
+    async fn attempt_changes(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        mut request: wire::ChangesRequest,
+        deadline: Instant,
+    ) -> Option<Reply> {
+        let wait_ms = if let Some(Call::Read(read)) = &request.call { read.wait_ms } else { 0 };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let timeout = left.min(self.attempt + Duration::from_millis(wait_ms.into()));
+        // The node gives up first, so that its reason arrives.
+        request.timeout_ms = millis(timeout.saturating_sub(self.attempt.min(timeout) / 10));
+        let mut client = self.pool.changes_client(node)?;
+        let reply = match tokio::time::timeout(timeout, client.call(request)).await.ok()? {
+            Ok(reply) => reply.into_inner(),
+            Err(status) => {
+                let detail = format!("node {}: {}", node.get(), status.message());
+                return Some(Reply::Fault(Fault::new(FaultCode::NotFresh, detail)));
+            }
+        };
+        if reply.leader_node != 0 {
+            self.watch.topology().set_leader(shard, NodeId(reply.leader_node));
+        }
+        reply.result
+    }
+}
+
+fn hold(name: &str, action: Action, ttl: Duration) -> wire::HoldChange {
+    let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    wire::HoldChange { name: name.to_owned(), action: action.into(), ttl_ms, ..Default::default() }
+}
+
+fn positions_of(pages: &Pages) -> Positions {
+    pages.iter().map(|(range, page)| (*range, page.position)).collect()
+}
+
+fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
+}
+
+fn why(fault: &Fault) -> Why {
+    match fault.code() {
+        FaultCode::Invalid => Why::Invalid,
+        FaultCode::OutdatedNode => Why::OutdatedNode,
+        FaultCode::UnknownCollection => Why::UnknownCollection,
+        FaultCode::DiskFull => Why::DiskFull,
+        FaultCode::Busy => Why::Overloaded,
+        _ => Why::Unavailable,
+    }
+}
+
+fn no_response() -> ForwardError {
+    ForwardError {
+        shard: ShardId(0),
+        node: None,
+        why: Why::Unavailable,
+        outcome: Outcome::NotApplied,
+        detail: "no replica of the shard responded".to_owned(),
+        retry_after: Some(Duration::from_secs(1)),
+        attempts: 0,
+    }
+}
