@@ -364,6 +364,7 @@ macro_rules! not_here {
 not_here! {
     operate: OperateRequest -> OperateReply,
     init: InitRequest -> InitReply,
+    record_changes: SetChanges -> CatalogReply,
     join: JoinRequest -> JoinReply,
     put_collection: PutCollectionRequest -> PutCollectionReply,
     delete_collection: DeleteCollectionRequest -> DeleteCollectionReply,
