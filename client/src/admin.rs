@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionList, CollectionOptions, OperationList, OperationStatus,
-    RebalancePlan,
+    ClusterStatus, Collection, CollectionOptions, OperationList, OperationStatus, RebalancePlan,
 };
 use bytes::Bytes;
 use http::Method;
@@ -17,6 +16,7 @@ use crate::request::encode;
 use crate::transport::check_collection;
 use crate::transport::rest::Outgoing;
 
+mod changes;
 mod tokens;
 
 /// Administration; made by [`Client::admin`](crate::Client::admin). It needs a router, also for clients
@@ -56,13 +56,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn collection(&self, name: &str) -> Result<Option<Collection>> {
-        let operation = format!("get collection {name}");
-        let out = Outgoing::read(Method::GET, collection_target(&operation, name)?);
-        match self.typed(operation, out, Outcome::NotApplied).await {
-            Ok(collection) => Ok(Some(collection)),
-            Err(Error::CollectionNotFound(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(self.describe_collection(name).await?.map(|found| found.base))
     }
 
     /// All collections.
@@ -70,10 +64,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn collections(&self) -> Result<Vec<Collection>> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/collections".to_owned());
-        let list: CollectionList =
-            self.typed("list collections".to_owned(), out, Outcome::NotApplied).await?;
-        Ok(list.items)
+        Ok(self.describe_collections().await?.into_iter().map(|found| found.base).collect())
     }
 
     /// Deletes a collection and its documents. Returns whether it existed.

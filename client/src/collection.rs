@@ -13,6 +13,7 @@ use crate::listing::Listing;
 use crate::query::Query;
 use crate::request::{Create, Delete, Get, Patch, Put};
 use crate::transport::{Key, ListQuery};
+use crate::watch::{Subject, Watch};
 
 /// A collection of `T`, keyed by id; made by [`Client::collection`](crate::Client::collection).
 pub struct Collection<T> {
@@ -57,6 +58,11 @@ macro_rules! handle {
             pub fn list(&self) -> Listing<T> {
                 let query = ListQuery { collection: self.name.clone(), ..Default::default() };
                 Listing::new(self.core.clone(), query)
+            }
+
+            /// Follows the collection's changes. This needs a router, and the collection's `changes` option.
+            pub fn watch(&self) -> Watch<T> {
+                Watch::new(self.core.clone(), Subject::Collection(self.name.clone()))
             }
 
             /// Finds or counts documents by indexed fields.

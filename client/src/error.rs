@@ -159,6 +159,9 @@ pub enum Error {
     #[error("{refusal}")]
     #[non_exhaustive]
     OutOfBounds { field: String, refusal: Box<Refusal> },
+    /// The changes after this position are no longer available. Start again from a snapshot.
+    #[error("{0}")]
+    PositionExpired(Box<Refusal>),
 }
 
 /// Whether the problem has one of Borough's types, including those of newer versions.
@@ -210,6 +213,7 @@ impl Error {
                 Self::Taken { index: refusal.index.clone().unwrap_or_default(), field, refusal }
             }
             Some(ProblemKind::OUT_OF_BOUNDS) => Self::OutOfBounds { field, refusal },
+            Some(ProblemKind::POSITION_EXPIRED) => Self::PositionExpired(refusal),
             _ => Self::from_status(refusal),
         }
     }
@@ -274,6 +278,7 @@ impl Error {
             | Self::PreconditionFailed { .. }
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
+            | Self::PositionExpired(_)
             | Self::Taken { .. }
             | Self::OutOfBounds { .. }
             | Self::Invalid(_)
@@ -304,6 +309,7 @@ impl Error {
             | Self::PreconditionFailed { refusal, .. }
             | Self::AlreadyExists { refusal, .. }
             | Self::Conflict(refusal)
+            | Self::PositionExpired(refusal)
             | Self::Taken { refusal, .. }
             | Self::OutOfBounds { refusal, .. }
             | Self::Invalid(refusal)
@@ -363,6 +369,7 @@ impl Error {
             | Self::PreconditionFailed { .. }
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
+            | Self::PositionExpired(_)
             | Self::Taken { .. }
             | Self::OutOfBounds { .. }
             | Self::Invalid(_)

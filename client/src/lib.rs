@@ -26,6 +26,7 @@
 //! # Features
 //!
 //! - **Queries and counts** ([`Query`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
+//! - **Change feeds** as a stream ([`Watch`]).
 //! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
 //! - **Safe retries.** Every attempt of a write carries the same idempotency key, so it applies at most once.
 //! - **Write outcomes.** [`Error::outcome`] is applied, not applied or unknown. To resolve an unknown
@@ -40,6 +41,7 @@
 mod admin;
 mod batch;
 mod builder;
+mod change;
 mod client;
 mod collection;
 mod counter;
@@ -54,6 +56,7 @@ mod session;
 mod tls;
 mod transaction;
 mod transport;
+mod watch;
 
 pub use admin::Admin;
 pub use batch::{BatchGet, BatchWrite, ItemKey};
@@ -63,6 +66,7 @@ pub use borough_proto::problem::ProblemKind;
 pub use borough_proto::secret::Secret;
 pub use borough_proto::session::BadToken;
 pub use builder::{BuildError, ClientBuilder};
+pub use change::{Change, ChangeKind};
 pub use client::{Client, Session};
 pub use collection::{Collection, Sorted};
 pub use counter::Add;
@@ -73,6 +77,7 @@ pub use partition::{Partition, Target};
 pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
 pub use transaction::{DocumentKey, Snapshot, Transact};
+pub use watch::Watch;
 // For `borough bench`, which opens its own connections. Not part of the stable API.
 #[doc(hidden)]
 pub use tls::tls_config;

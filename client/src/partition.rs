@@ -1,7 +1,9 @@
-//! Transactions: several documents of one id, in any collections, changed all or not at all.
+//! The documents of one id in all collections: their transactions and their changes.
 
 use crate::client::Core;
+use crate::document::Json;
 use crate::transaction::{Transact, operation_on};
+use crate::watch::{Subject, Watch};
 
 /// The documents that share an id; created by [`Client::partition`](crate::Client::partition).
 #[derive(Debug, Clone)]
@@ -13,6 +15,11 @@ pub struct Partition {
 impl Partition {
     pub(crate) fn new(core: Core, id: String) -> Self {
         Self { core, id }
+    }
+
+    /// Follows this id's changes in all readable collections that record them. This needs a router.
+    pub fn watch(&self) -> Watch<Json> {
+        Watch::new(self.core.clone(), Subject::Partition(self.id.clone()))
     }
 
     /// Changes several documents of this id at once:

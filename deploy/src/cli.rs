@@ -12,6 +12,7 @@ mod indexes;
 mod security;
 mod service;
 mod transfer;
+mod watch;
 
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
@@ -24,6 +25,7 @@ pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
+pub use watch::{WatchArgs, WatchStart};
 
 /// A sharded, Raft-replicated JSON store with a built-in cache.
 #[derive(Debug, Parser)]
@@ -124,6 +126,11 @@ pub enum Command {
     Delete(DeleteArgs),
     /// List or query documents, one per line
     List(ListArgs),
+    /// Print changes as they happen, one CloudEvent per line
+    ///
+    /// The collection must record its changes: see `borough collection changes`. Once started, the command retries
+    /// through outages. After a crash, the last batch may be printed again.
+    Watch(WatchArgs),
     /// Count documents exactly
     Count(CountArgs),
     Import(ImportArgs),
@@ -310,7 +317,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 53, "a command was added or lost");
+        assert_eq!(count, 55, "a command was added or lost");
     }
 
     #[test]

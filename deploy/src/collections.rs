@@ -1,7 +1,7 @@
-//! `borough collection create|list|get|delete`.
+//! `borough collection create|list|get|changes|delete`.
 
 use anyhow::{Result, bail, ensure};
-use borough_proto::http_api::{Collection, CollectionOptions, parse_ttl};
+use borough_proto::http_api::{Collection, CollectionDetails, CollectionOptions, parse_ttl};
 use serde::Serialize;
 
 use crate::cli::{CollectionCommand, CreateArgs, Target};
@@ -17,15 +17,22 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
     match command {
         CollectionCommand::Create(args) => line(&create(&args).await?),
         CollectionCommand::List { target } => {
-            for collection in client(&target)?.admin().collections().await? {
+            for collection in client(&target)?.admin().describe_collections().await? {
                 line(&collection)?;
             }
             Ok(())
         }
-        CollectionCommand::Get { name, target } => match client(&target)?.admin().collection(&name).await? {
-            Some(collection) => line(&collection),
-            None => bail!("no such collection: {name}"),
-        },
+        CollectionCommand::Get { name, target } => {
+            match client(&target)?.admin().describe_collection(&name).await? {
+                Some(collection) => line(&collection),
+                None => bail!("no such collection: {name}"),
+            }
+        }
+        CollectionCommand::Changes { name, images, off: _, target } => {
+            let admin = client(&target)?.admin();
+            ensure!(admin.collection(&name).await?.is_some(), "no such collection: {name}");
+            line(&admin.set_changes(&name, images).await?)
+        }
         CollectionCommand::Delete { name, yes, target } => delete(&name, yes, &target).await,
     }
 }
@@ -43,10 +50,14 @@ async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {
 
 /// The collection, made if there is none. One that exists is never put: that would set all its options, and a setup script that
 /// is run again, or another one, would take away those that it does not name.
-async fn create(args: &CreateArgs) -> Result<Collection> {
+async fn create(args: &CreateArgs) -> Result<CollectionDetails> {
     let admin = client(&args.target)?.admin();
-    if let Some(found) = admin.collection(&args.name).await? {
-        check_agreement(args, &found)?;
+    if let Some(found) = admin.describe_collection(&args.name).await? {
+        check_agreement(args, &found.base)?;
+        if let Some(images) = args.changes.filter(|&images| found.changes != Some(images.into())) {
+            let name = &args.name;
+            bail!("{name} exists with different options; run `borough collection changes {name} {images}`");
+        }
         return Ok(found);
     }
     let options = CollectionOptions {
@@ -54,7 +65,12 @@ async fn create(args: &CreateArgs) -> Result<Collection> {
         default_ttl: args.default_ttl.clone(),
         require_preconditions: args.require_preconditions,
     };
-    Ok(admin.put_collection(&args.name, &options).await?)
+    let created = admin.put_collection(&args.name, &options).await?;
+    Ok(if args.changes.is_some() {
+        admin.set_changes(&args.name, args.changes).await?
+    } else {
+        created.into()
+    })
 }
 
 /// Whether the collection is what was asked for. An option that was not given asks for nothing.
@@ -140,7 +156,7 @@ mod tests {
             let command = ["borough", "collection", "create", "sessions", "--router", &url];
             let cli = Cli::try_parse_from(command.iter().chain(options)).unwrap();
             let Command::Collection(CollectionCommand::Create(args)) = cli.command else { panic!("{cli:?}") };
-            create(&args).await
+            create(&args).await.map(|found| found.base)
         };
         let made = run(&["--default-ttl", "3600s", "--require-preconditions"]).await.unwrap();
         assert!(made.require_preconditions && made.default_ttl.as_deref() == Some("3600s"), "{made:?}");

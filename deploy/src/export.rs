@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error};
+use borough_proto::http_api::CollectionDetails;
 use futures::TryStreamExt;
 
 use crate::cli::ExportArgs;
@@ -40,19 +41,24 @@ pub async fn run(args: ExportArgs) -> Result<()> {
 
 async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
     let collections = match &args.collection {
-        None => client.admin().collections().await?,
+        None => client.admin().describe_collections().await?,
         Some(name) => vec![
-            client.admin().collection(name).await?.with_context(|| format!("no such collection: {name}"))?,
+            client
+                .admin()
+                .describe_collection(name)
+                .await?
+                .with_context(|| format!("no such collection: {name}"))?,
         ],
     };
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;
-    for collection in &collections {
+    for CollectionDetails { base: collection, changes, .. } in &collections {
         let indexes = indexes(client, &collection.name).await?;
         write(Line::Collection {
             name: collection.name.clone(),
             options: format::options(collection),
+            changes: *changes,
             indexes,
         })?;
         let mut records =

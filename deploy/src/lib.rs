@@ -45,6 +45,7 @@ mod terminal;
 mod testing;
 mod text;
 mod tokens;
+mod watch;
 
 use cli::{Cli, ClusterCommand, Command};
 use exit::Failure;
@@ -147,6 +148,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
         Command::Count(args) => failing(documents::count(args)),
+        Command::Watch(args) => failing(watch::run(args)),
         Command::Get(args) => failing(documents::get(args)),
         Command::Put(args) => failing(documents::put(args)),
         Command::Patch(args) => failing(documents::patch(args)),

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 use crate::wire;
 
 mod access;
+mod changes;
 mod index;
 mod record;
 mod transaction;
@@ -15,6 +16,7 @@ mod transaction;
 pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
 };
+pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use record::{BatchRestore, Record, parse_time};
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};

@@ -61,6 +61,7 @@ pub const ALL: &[Metric] = table! {
     Router Counter "borough_router_retries_total" [result] "Further attempts of calls to nodes";
     Router Counter "borough_router_hedges_total" [result] "Slow reads repeated on a second replica";
     Router Counter "borough_router_shared_reads_total" [] "Reads of hot keys that shared another read's call";
+    Router Counter "borough_router_change_reads_total" [reader] "Reads of changes from nodes, by a shared tail or by one watcher that is behind";
     Router Gauge "borough_router_nodes_connected" [] "Nodes to which the router has a connection";
     Router Gauge "borough_router_map_epoch" [] "Version of the router's cluster map";
     Router Gauge "borough_router_jwks_age_seconds" [issuer] "Age of the keys that verify JWTs";

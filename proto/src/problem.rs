@@ -34,9 +34,12 @@ macro_rules! added {
 
 added! {
     NO_INDEX = "no-index", 400, "No index serves the query";
+    TOO_MANY_SHARDS = "too-many-shards", 400, "The watch covers too many shards";
+    CHANGES_NOT_RECORDED = "changes-not-recorded", 409, "Changes are not recorded";
     UNIQUE_VIOLATION = "unique-violation", 409, "The value is taken";
     OUT_OF_BOUNDS = "out-of-bounds", 409, "The result is out of bounds";
     OUTDATED_NODE = "outdated-node", 409, "A node must be upgraded first";
+    POSITION_EXPIRED = "position-expired", 410, "The position has expired";
     INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
     NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
@@ -74,6 +77,9 @@ pub struct FullProblem {
     /// The name of the index involved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<String>,
+    /// For an expired position: the time from which changes are available, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest: Option<String>,
 }
 
 impl FullProblem {
@@ -152,7 +158,7 @@ fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
 
 impl From<Problem> for FullProblem {
     fn from(base: Problem) -> Self {
-        Self { base: Box::new(base), index: None }
+        Self { base: Box::new(base), index: None, oldest: None }
     }
 }
 

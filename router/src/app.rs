@@ -24,12 +24,14 @@ use tracing::error;
 use crate::api::call::{Call, REQUEST_ID, check_sort, panicked};
 use crate::api::{
     admin, batch_get, batch_write, diagnostics, document, indexes, list, operations, preconditions, query,
-    refresh, tokens, transact, write,
+    refresh, tokens, transact, watch, write,
 };
 use crate::audit;
 use crate::auth::Caller;
 use crate::capacity::Capacity;
 use crate::catalog::Catalog;
+use crate::changes::Watches;
+use crate::changes::watcher::Subject;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
 use crate::connections::Peer;
@@ -57,6 +59,7 @@ pub struct App {
     pub cluster: ClusterCalls,
     pub catalog: Catalog,
     pub metrics: Metrics,
+    pub watches: Watches,
     pub security: Security,
     pub limit: ArcSwapOption<ClientLimit>,
     pub bodies: Room,
@@ -84,6 +87,7 @@ impl App {
                 config.limits.queue_length_min,
                 Delayed::Most,
             ),
+            watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
             capacity: Capacity::of_process(config.limits.connections_max),
             config,
@@ -108,9 +112,15 @@ impl App {
         self.in_flight.load(Ordering::Relaxed)
     }
 
+    /// Stops counting the calling request as in flight until the guard is dropped. For long polls.
+    pub fn waiting(&self) -> Waiting<'_> {
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        Waiting(&self.in_flight)
+    }
+
     /// Answers one request; on an `overflow` connection only probes and `/metrics` get what they ask for. Never fails and never
     /// panics: what goes wrong is a problem with an outcome (I9).
-    pub async fn handle(&self, request: Request<Body>, overflow: bool) -> Response {
+    pub async fn handle(self: &Arc<Self>, request: Request<Body>, overflow: bool) -> Response {
         let arrived = Instant::now();
         let (head, mut body) = request.into_parts();
         let _place = Place::take(&self.in_flight);
@@ -195,7 +205,7 @@ impl App {
     }
 
     async fn answer(
-        &self,
+        self: &Arc<Self>,
         head: &Parts,
         body: &mut Body,
         arrived: Instant,
@@ -275,6 +285,8 @@ impl App {
             ("connections", 1.0 - free as f64 / self.capacity.connections as f64),
             ("bodies", self.bodies.used_ratio()),
             ("answers", self.answers.used_ratio()),
+            ("watches", self.watches.used_ratio()),
+            ("events", self.watches.unsent.used_ratio()),
         ] {
             metrics::gauge!("borough_router_limit_used_ratio", "limit" => limit).set(ratio);
         }
@@ -351,6 +363,14 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             post_only(method)?;
             preconditions::check_batch(&call.head.headers)?;
             Box::pin(transact::transact(call, body, Some(&id))).await
+        }
+        Target::Watch { collection } => {
+            get_only(call.head)?;
+            Box::pin(watch::watch(call, Subject::Collection(collection.into()))).await
+        }
+        Target::WatchPartition { id } => {
+            get_only(call.head)?;
+            Box::pin(watch::watch(call, Subject::Partition(id.into()))).await
         }
         Target::Transaction => {
             post_only(method)?;
@@ -471,6 +491,7 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         },
         Target::Collection { .. } if *method == Method::POST => Route::Post,
         Target::Collection { .. } => Route::List,
+        Target::Watch { .. } | Target::WatchPartition { .. } => Route::Watch,
         Target::BatchGet { .. } => Route::BatchGet,
         Target::BatchWrite { .. } => Route::BatchWrite,
         Target::Transaction | Target::Transact { .. } => Route::Transact,
@@ -493,6 +514,15 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         | Target::OperationControl { .. }
         | Target::NodeChange { .. } => Route::Admin,
         Target::Livez | Target::Readyz | Target::Metrics => Route::Other,
+    }
+}
+
+/// See [`App::waiting`].
+pub struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 

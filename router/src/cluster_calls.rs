@@ -61,6 +61,19 @@ impl ClusterCalls {
         self.call(true, deadline, call).await
     }
 
+    /// Starts, changes or stops the recording of a collection's changes.
+    ///
+    /// # Errors
+    /// 503, or 504 when the outcome is not known.
+    pub async fn record_changes(
+        &self,
+        change: wire::SetChanges,
+        deadline: Instant,
+    ) -> Result<wire::CatalogReply, Refusal> {
+        let call = async |mut client: ClusterClient<FencedChannel>| client.record_changes(change).await;
+        self.call(true, deadline, call).await
+    }
+
     /// Deletes a collection.
     ///
     /// # Errors

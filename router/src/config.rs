@@ -164,6 +164,9 @@ pub struct LimitsConfig {
     /// read, and what has at most 16 KiB never does.
     #[garde(range(min = BATCH_ITEMS_MAX * DOCUMENT_BYTES_MAX))]
     pub answer_bytes_max: usize,
+    /// Open streams and long polls of change feeds; more are refused with 503.
+    #[garde(range(min = 1))]
+    pub watches_max: usize,
     /// Calls in flight to one node; more are refused with 503.
     #[garde(range(min = 16))]
     pub calls_per_node_max: usize,
@@ -208,6 +211,7 @@ impl Default for LimitsConfig {
             connection_stall_max: Duration::from_secs(300),
             body_bytes_max: 128 << 20,
             answer_bytes_max: 128 << 20,
+            watches_max: 4096,
             calls_per_node_max: 16_384,
             queued_bytes_per_node_max: 64 << 20,
         }

@@ -10,7 +10,8 @@ use crate::http::answer::empty;
 use crate::http::refusal::Refusal;
 
 /// The wildcard covers every header but `Authorization`.
-const ALLOWED: &str = "Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, *";
+const ALLOWED: &str =
+    "Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, Last-Event-ID, *";
 const EXPOSED: &str = "ETag, Location, Retry-After, RateLimit, X-Request-Id, Borough-Session, Borough-Expires, \
                        Borough-Shard, Borough-Node, Borough-Refresh, *";
 

@@ -8,6 +8,7 @@ use crate::app::App;
 use crate::config::Config;
 
 pub use crate::api::page_token::Place;
+pub use crate::changes::cursor::{Cursor, Snapshot};
 pub use crate::http::headers::{CacheControl, Tags};
 pub use crate::http::path::{Target, escape};
 

@@ -10,6 +10,7 @@ mod auth;
 mod bare;
 mod capacity;
 mod catalog;
+mod changes;
 mod cluster_calls;
 mod config;
 mod connections;

@@ -13,6 +13,7 @@ use crate::auth::Reason;
 
 const REFUSALS: &str = "borough_router_refusals_total";
 const REQUESTS: &str = "borough_router_requests_total";
+const CHANGE_READS: &str = "borough_router_change_reads_total";
 const SECONDS: &str = "borough_router_request_duration_seconds";
 const DENIED: &str = "borough_router_auth_refusals_total";
 
@@ -34,7 +35,7 @@ macro_rules! routes {
 
 routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
-    BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact",
+    BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Watch = "watch",
     Add = "add", Count = "count", Admin = "admin", Other = "other",
 }
 
@@ -57,13 +58,18 @@ pub struct Metrics {
 impl Route {
     /// Whether admission control measures and sheds its requests. A route that waits by design must not count.
     pub fn is_data(self) -> bool {
-        !matches!(self, Self::Admin | Self::Other)
+        !matches!(self, Self::Watch | Self::Admin | Self::Other)
     }
 }
 
 /// Counts a request that was refused for load.
 pub fn refused(reason: &'static str) {
     counter!(REFUSALS, "reason" => reason).increment(1);
+}
+
+/// Counts a read of changes from a node, by a shared `tail` or by one `watcher`.
+pub fn change_read(reader: &'static str) {
+    counter!(CHANGE_READS, "reader" => reader).increment(1);
 }
 
 impl Default for Metrics {
@@ -75,8 +81,11 @@ impl Default for Metrics {
                 counter!(REQUESTS, "route" => route.name(), "status" => status).increment(0);
             }
         }
-        for reason in ["share", "requests", "connections", "bodies", "answers", "rate", "node"] {
+        for reason in ["share", "requests", "connections", "bodies", "answers", "rate", "node", "watches"] {
             counter!(REFUSALS, "reason" => reason).increment(0);
+        }
+        for reader in ["tail", "watcher"] {
+            counter!(CHANGE_READS, "reader" => reader).increment(0);
         }
         let per_route = |route: &Route| PerRoute {
             seconds: histogram!(SECONDS, "route" => route.name()),
@@ -96,7 +105,10 @@ impl Metrics {
     /// Counts a finished request.
     pub fn request(&self, route: Route, status: StatusCode, took: Duration) {
         let Some(per_route) = self.routes.get(route as usize) else { return };
-        per_route.seconds.record(took.as_secs_f64());
+        // A long poll's wait is not latency.
+        if route != Route::Watch {
+            per_route.seconds.record(took.as_secs_f64());
+        }
         if let Some(slot) = per_route.counters.get(usize::from(status.as_u16()).saturating_sub(100)) {
             let name = || counter!(REQUESTS, "route" => route.name(), "status" => status.as_str().to_owned());
             slot.get_or_init(name).increment(1);

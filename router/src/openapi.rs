@@ -13,7 +13,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api;
 use http::StatusCode;
-use utoipa::openapi::schema::AdditionalProperties;
+use utoipa::openapi::schema::{AdditionalProperties, OneOfBuilder, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
@@ -31,6 +31,7 @@ mod indexes;
 mod parameters;
 mod problems;
 mod tokens;
+mod watch;
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
@@ -66,7 +67,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     tags(
         (name = "documents", description = "One document or item."),
         (name = "collections", description = "Lists, queries, counts and batches."),
-        (name = "partitions", description = "Transactions on documents that share an id."),
+        (name = "partitions", description = "Transactions and changes of documents that share an id."),
         (name = "transactions", description = "Transactions on any documents."),
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
@@ -75,6 +76,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         collections::list_documents, documents::create_document,
         documents::get_document, documents::put_document, documents::patch_document, documents::delete_document,
         documents::get_item, documents::put_item, documents::patch_item, documents::delete_item,
+        watch::watch_collection, watch::watch_partition,
         collections::batch_get, collections::batch_write, collections::transact,
         collections::count_documents, collections::run_transaction, documents::add_to_document, documents::add_to_item,
         indexes::list_indexes, indexes::get_index, indexes::put_index, indexes::delete_index,
@@ -86,7 +88,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         tokens::list, tokens::create, tokens::revoke, tokens::whoami, tokens::require, tokens::secure,
         admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
     ),
-    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd), responses(problems::Problem)),
+    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
     modifiers(&Headers, &AddedMembers, &OneMember, &Tokens),
 )]
 struct Description;
@@ -109,6 +111,16 @@ impl Modify for AddedMembers {
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());
+            problem.properties.insert("oldest".to_owned(), String::schema());
+        }
+        for name in ["Collection", "CollectionOptions"] {
+            if let Some(RefOr::T(Schema::Object(collection))) = schemas.get_mut(name) {
+                let changes = OneOfBuilder::new()
+                    .item(Ref::from_schema_name("ChangeOptions"))
+                    .item(ObjectBuilder::new().schema_type(Type::Null))
+                    .description(Some("Records changes; `null` stops that. A `PUT` without it keeps it, and a `PUT` with nothing else keeps the other options."));
+                collection.properties.insert("changes".to_owned(), changes.into());
+            }
         }
         if let (Some(RefOr::T(Schema::Object(op))), RefOr::T(Schema::Object(full))) =
             (schemas.get_mut("TransactOp"), http_api::TransactionOp::schema())

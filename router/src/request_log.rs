@@ -31,7 +31,8 @@ impl RequestLog {
     /// Whether a finished request gets a log line.
     pub fn wants(&self, route: Route, problem: Option<&Problem>, took: Duration) -> bool {
         let failed = problem.is_some_and(|problem| problem.status >= 500);
-        (failed || took >= self.slow_after) && route != Route::Other && self.limiter.check().is_ok()
+        let slow = took >= self.slow_after && route != Route::Watch;
+        (failed || slow) && route != Route::Other && self.limiter.check().is_ok()
     }
 }
 
@@ -80,6 +81,7 @@ pub fn start_span(head: &Parts) -> Option<(Span, Option<String>)> {
             (format!("/v1/{{collection}}/{{id}}{}:add", sort.map_or("", |_| "/{sort}")), Some(collection))
         }
         Target::Transact { .. } => ("/v1/partitions/{id}:transact".to_owned(), None),
+        Target::WatchPartition { .. } => ("/v1/partitions/{id}:watch".to_owned(), None),
         // The other routes are a collection, a custom method, or both.
         _ => {
             let (name, method) = path.split_at(path.rfind(':').unwrap_or(path.len()));

@@ -118,6 +118,7 @@ pub async fn run_with_handle(
     // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
     let served =
         stop.run_until_cancelled(serve(&app, tcp, shutdown)).await.unwrap_or(Err(RunError::TaskStopped));
+    app.watches.stop.cancel();
     stop.cancel();
     tasks.close();
     tasks.wait().await;
@@ -151,6 +152,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
         app.draining.store(true, Ordering::Relaxed);
         tokio::time::sleep(app.config.effective_drain_delay()).await;
         accepting.cancel();
+        app.watches.stop.cancel();
         tokio::time::sleep(app.config.drain_timeout).await;
     };
     tokio::select! {

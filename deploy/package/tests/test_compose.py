@@ -68,6 +68,7 @@ class Compose(NetworkTest):
         )
         self.assertIn("ShardsUnavailable", client.shell("curl -sS prometheus:9090/api/v1/rules"))
         self.check_nginx_is_transparent(client)
+        self.check_nginx_streams_changes(client)
         self.check_nginx_never_repeats_a_write(client)
         self.check_nginx_avoids_a_dead_router(client)
 
@@ -84,6 +85,11 @@ class Compose(NetworkTest):
         self.assertIn("<title>Borough", client.shell(f"curl -sSL --cacert /ca.crt -H 'Accept: text/html' {URL}"))
         self.assertIn("borough_router_requests_total", client.shell(f"{CURL} {URL}/metrics"))
         self.assertIn("401 Auth", client.shell(f"curl -sS --cacert /ca.crt {URL}/metrics"))
+
+    def check_nginx_streams_changes(self, client: Machine) -> None:
+        client.shell(f"""{CURL} -X PUT {URL}/admin/v1/collections/feed -d '{{"changes":{{}}}}'""")
+        stream = f"{CURL} -N --max-time 3 -H 'Accept: text/event-stream' {URL}/v1/feed:watch"
+        self.assertIn("event: checkpoint", client.shell(f"{stream} || true"))
 
     def check_nginx_never_repeats_a_write(self, client: Machine) -> None:
         """Of two writes in a row, one goes to router 1, which is killed after the request has reached it."""

@@ -1,6 +1,6 @@
 //! Options of the commands that read and write documents and collections.
 
-use borough_proto::http_api::{format_ttl, parse_ttl};
+use borough_proto::http_api::{Images, format_ttl, parse_ttl};
 use borough_proto::limits::TTL_MAX;
 use clap::{Args, Subcommand};
 
@@ -24,6 +24,20 @@ pub enum CollectionCommand {
     Get {
         /// Collection name
         name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Start or stop recording a collection's changes
+    #[command(after_help = "Example:\n  borough collection changes users after")]
+    Changes {
+        /// Collection name
+        name: String,
+        /// Document versions to record with each change: none (keys only), after or both
+        #[arg(required_unless_present = "off")]
+        images: Option<Images>,
+        /// Stop recording. Saved positions in the feed become unusable
+        #[arg(long, conflicts_with = "images")]
+        off: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -54,6 +68,9 @@ pub struct CreateArgs {
     /// Require a precondition (If-Match or If-None-Match) on every write
     #[arg(long)]
     pub require_preconditions: bool,
+    /// Record changes, with these document versions: none (keys only), after or both
+    #[arg(long, value_name = "IMAGES")]
+    pub changes: Option<Images>,
     #[command(flatten)]
     pub target: Target,
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{Collection, CollectionOptions, IndexDefinition, Record};
+use borough_proto::http_api::{ChangeOptions, Collection, CollectionOptions, IndexDefinition, Record};
 use serde::{Deserialize, Serialize};
 
 pub const VERSION: u64 = 1;
@@ -21,6 +21,8 @@ pub enum Line {
     Collection {
         name: String,
         options: CollectionOptions,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        changes: Option<ChangeOptions>,
         /// Oldest first, because the oldest index that fits serves a query.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<NamedIndex>,

@@ -18,7 +18,41 @@ pub async fn prepare(
     args: &ImportArgs,
     destination: &Destination,
 ) -> Result<Option<String>> {
-    let Destination { name, options, restore } = destination;
+    let options = prepare_options(client, args, destination).await?;
+    let changes = prepare_changes(client, args, destination).await?;
+    Ok(options.into_iter().chain(changes).reduce(|first, second| format!("{first}\n{second}")))
+}
+
+/// Starts recording changes if the export did. An existing feed is left alone, because it may have consumers.
+async fn prepare_changes(
+    client: &Client,
+    args: &ImportArgs,
+    destination: &Destination,
+) -> Result<Option<String>> {
+    let (name, Some(wanted)) = (&destination.name, destination.changes) else { return Ok(None) };
+    let found = match client.admin().describe_collection(name).await {
+        // `prepare_options` has warned about this.
+        Err(Error::Forbidden(_)) => return Ok(None),
+        found => found?.and_then(|found| found.changes),
+    };
+    if found == Some(wanted) {
+        return Ok(None);
+    }
+    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(&wanted)?);
+    ensure!(!args.verify, "{name} has the changes option {old} but the export has {new}");
+    if found.is_some() {
+        return Ok(Some(format!("warning: {name} keeps its changes option {old}; the export has {new}")));
+    }
+    client.admin().set_changes(name, Some(wanted.images)).await?;
+    Ok(None)
+}
+
+async fn prepare_options(
+    client: &Client,
+    args: &ImportArgs,
+    destination: &Destination,
+) -> Result<Option<String>> {
+    let Destination { name, options, restore, .. } = destination;
     let found = match client.admin().collection(name).await {
         // The collection must exist, and the writes will show whether it has a sort key.
         Err(Error::Forbidden(_)) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use borough_client::Json;
-use borough_proto::http_api::CollectionOptions;
+use borough_proto::http_api::{ChangeOptions, CollectionOptions};
 use indicatif::HumanCount;
 
 /// Where a row is in the input.
@@ -71,6 +71,7 @@ pub struct Document {
 pub struct Destination {
     pub name: String,
     pub options: CollectionOptions,
+    pub changes: Option<ChangeOptions>,
     /// Whether the rows and options come from a full export.
     pub restore: bool,
 }

@@ -134,7 +134,7 @@ impl Sender<'_> {
     }
 
     async fn verify(&self, tasks: &[&mut Task<'_>]) -> Results {
-        let Destination { name, options, restore } = self.destination;
+        let Destination { name, options, restore, .. } = self.destination;
         let items = || tasks.iter().map(|task| task.item);
         let request = if options.sort_key {
             let keys = items().map(|item| (&item.id, item.sort.as_deref().unwrap_or_default()));

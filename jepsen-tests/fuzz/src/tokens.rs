@@ -1,11 +1,11 @@
-//! What callers get from one answer and bring with another request: page tokens, session tokens, entity tags, keys. None
+//! What callers get from one answer and bring with another request: page, watch and session tokens, entity tags, keys. None
 //! of them panics its reader, what was made is read back, and one that was changed is not taken for another.
 //!
 //! | first byte, modulo 6 | the rest is |
 //! |---|---|
-//! | 0 | a page token |
-//! | 1 | the inside of a page token, which gets a checksum that holds |
-//! | 2 | a place in a listing, and where its token is changed |
+//! | 0 | a page or watch token |
+//! | 1 | the inside of one, which gets a checksum that holds |
+//! | 2 | a place in a listing and a feed, and where its token is changed |
 //! | 3 | a session token |
 //! | 4 | what a session has seen |
 //! | 5 | a header: entity tags, `Cache-Control`, a time to live |
@@ -17,8 +17,9 @@ use borough_proto::document::{etag, parse_etag};
 use borough_proto::http_api::{format_ttl, parse_ttl};
 use borough_proto::idempotency::{CLAIM, position_of};
 use borough_proto::limits::{BATCH_ITEMS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::positions::HashRange;
 use borough_proto::session::Session;
-use borough_router::fuzzing::{CacheControl, Place, Tags};
+use borough_router::fuzzing::{CacheControl, Cursor, Place, Snapshot, Tags};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::input::Input;
@@ -47,7 +48,22 @@ pub fn seal(inside: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
+fn watch_token(cursor: &Cursor) {
+    let token = cursor.encode(QUERY);
+    assert_eq!(Cursor::decode(&token, QUERY).as_ref(), Some(cursor), "a token is read back");
+    assert_eq!(Cursor::decode(&token, !QUERY), None, "a token of another feed");
+    assert!(Place::decode(&token, QUERY).is_err(), "a watch token is not a page token");
+}
+
+fn cursor(input: &mut Input<'_>, Place { hash, last }: Place) -> Cursor {
+    let snapshot = last.map(|(id, sort)| Snapshot { collection: 1, hash, id: Some(id), sort });
+    let ranges = (0..input.byte() % 64)
+        .map(|_| (HashRange { first: input.number(), last: input.number() }, input.number()));
+    Cursor { cluster: hash, positions: ranges.collect(), snapshot, ..Cursor::default() }
+}
+
 fn page_token(token: &str) {
+    Cursor::decode(token, QUERY).inspect(watch_token);
     if let Ok(place) = Place::decode(token, QUERY) {
         assert_eq!(place.encode(QUERY), token, "a place has one token");
         assert!(Place::decode(token, !QUERY).is_err(), "a token of another listing");
@@ -70,7 +86,7 @@ fn place(input: &mut Input<'_>) {
     });
     let place = Place { hash, last };
     let token = place.encode(QUERY);
-    assert_eq!(Place::decode(&token, QUERY).ok(), Some(place), "a token is read back");
+    assert_eq!(Place::decode(&token, QUERY).ok(), Some(place.clone()), "a token is read back");
     // Changed, cut or grown, it is no token any more.
     let at = usize::try_from(input.number()).unwrap_or(usize::MAX) % token.len();
     let mut changed = token.clone().into_bytes();
@@ -84,6 +100,7 @@ fn place(input: &mut Input<'_>) {
         changed == token || Place::decode(&changed, QUERY).is_err(),
         "{token} changed to {changed} is believed"
     );
+    watch_token(&cursor(input, place));
 }
 
 fn session_token(token: &str) {

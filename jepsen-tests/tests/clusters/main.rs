@@ -35,3 +35,4 @@ mod size;
 mod transfer;
 mod unavailable;
 mod upgrade;
+mod watch;

@@ -2,6 +2,7 @@
 
 mod access;
 mod certificates;
+mod feeds;
 mod guarded;
 mod jwt;
 mod rotation;

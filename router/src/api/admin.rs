@@ -3,19 +3,20 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{
-    Collection, CollectionList, CollectionOptions, parse_ttl, valid_collection_name,
-};
+use borough_proto::http_api::{ChangeOptions, CollectionDetails, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
-use borough_proto::wire;
+use borough_proto::positions::HashRange;
+use borough_proto::problem::ProblemKind;
+use borough_proto::{format, wire};
 use http::{Method, StatusCode};
+use serde::{Deserialize, Deserializer};
 use tokio::sync::MutexGuard;
 
 use super::call::Call;
 use super::preconditions::check_collection;
 use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
-use crate::http::json::parse;
+use crate::http::json::{Object, parse};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -38,9 +39,10 @@ pub async fn cluster(call: &Call<'_>) -> Result<Response, Refusal> {
 pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let map = call.map().await?;
-    let mut items: Vec<Collection> = map.wire().collections.iter().map(Collection::from).collect();
-    items.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(json_value(StatusCode::OK, &CollectionList { items }))
+    let mut items: Vec<_> =
+        map.wire().collections.iter().map(|info| CollectionDetails::new(info, &map)).collect();
+    items.sort_by(|a, b| a.base.name.cmp(&b.base.name));
+    Ok(json_value(StatusCode::OK, &serde_json::json!({"items": items})))
 }
 
 /// `GET`, `HEAD`, `PUT` and `DELETE` of `/admin/v1/collections/{name}`.
@@ -52,11 +54,39 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     match call.head.method {
         Method::GET | Method::HEAD => {
             let info = call.collection(name).await?;
-            Ok(json_value(StatusCode::OK, &Collection::from(&*info)))
+            Ok(json_value(StatusCode::OK, &CollectionDetails::new(&info, &*call.map().await?)))
         }
         Method::PUT => put(call, body, name).await,
         Method::DELETE => delete(call, name).await,
         _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "collections do not support this method")),
+    }
+}
+
+/// The body of a `PUT`. `None` is a member that was left out.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct Options {
+    #[serde(deserialize_with = "present")]
+    sort_key: Option<bool>,
+    #[serde(deserialize_with = "present")]
+    default_ttl: Option<Option<String>>,
+    #[serde(deserialize_with = "present")]
+    require_preconditions: Option<bool>,
+    #[serde(deserialize_with = "present")]
+    changes: Option<Option<Object<ChangeOptions>>>,
+}
+
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(member).map(Some)
+}
+
+impl Options {
+    /// Such a request keeps the other options, so that turning a feed on never drops a default time to live.
+    fn has_only_changes(&self) -> bool {
+        matches!(
+            self,
+            Self { sort_key: None, default_ttl: None, require_preconditions: None, changes: Some(_) }
+        )
     }
 }
 
@@ -68,25 +98,70 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         return Err(Refusal::new(ProblemType::BadId, detail).field("name").limit(COLLECTION_NAME_BYTES_MAX));
     }
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
-    let options: CollectionOptions =
-        if body.is_empty() { CollectionOptions::default() } else { parse(&body)? };
-    let ttl = options.default_ttl.as_deref().map(parse_ttl).transpose();
-    let default_ttl_ms = ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?;
-    let info = wire::CollectionInfo {
+    let options: Options = if body.is_empty() { Options::default() } else { parse(&body)? };
+    let ttl = options.default_ttl.clone().flatten().as_deref().map(parse_ttl).transpose();
+    let wanted = wire::CollectionInfo {
         id: 0,
         name: name.to_owned(),
-        sort_key: options.sort_key,
-        default_ttl_ms,
-        require_preconditions: options.require_preconditions,
+        sort_key: options.sort_key.unwrap_or_default(),
+        default_ttl_ms: ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?,
+        require_preconditions: options.require_preconditions.unwrap_or_default(),
     };
     let _guard = check_preconditions(call, name).await?;
+    if let Some(changes) = &options.changes {
+        call.app.catalog.catch_up(call).await?;
+        if changes.is_some() {
+            format::check_nodes(call.map().await?.wire())
+                .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+        }
+    }
+    let existing = call.app.forwarder.watch().map().collection(name).cloned();
+    let (status, info) = match existing.filter(|_| options.has_only_changes()) {
+        Some(info) => (StatusCode::OK, (*info).clone()),
+        None => put_info(call, wanted).await?,
+    };
+    if let Some(changes) = options.changes {
+        set_changes(call, &info, changes.map(|changes| changes.0.images.into())).await?;
+    }
+    Ok(json_value(status, &CollectionDetails::new(&info, &call.app.forwarder.watch().map())))
+}
+
+async fn put_info(
+    call: &Call<'_>,
+    info: wire::CollectionInfo,
+) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
     let reply = call.app.cluster.put_collection(info.clone(), call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
     reached(call, reply.epoch).await?;
-    let shown = Collection::from(reply.collection.as_ref().unwrap_or(&info));
-    Ok(json_value(if reply.created { StatusCode::CREATED } else { StatusCode::OK }, &shown))
+    Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply.collection.unwrap_or(info)))
+}
+
+/// Returns once every shard has the setting.
+async fn set_changes(
+    call: &Call<'_>,
+    info: &wire::CollectionInfo,
+    images: Option<wire::Images>,
+) -> Result<(), Refusal> {
+    if images.is_none() && call.map().await?.changes_of(info.id).is_none() {
+        return Ok(());
+    }
+    let change = wire::SetChanges { collection: info.id, images: images.map(Into::into) };
+    let reply = call.app.cluster.record_changes(change, call.deadline).await?;
+    if !reply.refused.is_empty() {
+        let kind =
+            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        return Err(Refusal::new(kind, reply.refused).field("changes"));
+    }
+    reached(call, reply.epoch).await?;
+    let bounds =
+        call.app.forwarder.change_bounds(HashRange::ALL, &wire::ChangeFilter::default(), call.deadline).await;
+    bounds.map(drop).map_err(|error| {
+        let detail =
+            format!("the option is set, but not every shard has confirmed it; repeat the request ({error})");
+        Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied)
+    })
 }
 
 async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {

@@ -26,7 +26,7 @@ use crate::http::room::{Room, Taken};
 
 /// A request whose common headers were read.
 pub struct Call<'a> {
-    pub app: &'a App,
+    pub app: &'a Arc<App>,
     pub head: &'a Parts,
     pub arrived: Instant,
     pub caller: Caller<'a>,
@@ -40,7 +40,12 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// # Errors
     /// 400 for a malformed header.
-    pub fn new(app: &'a App, head: &'a Parts, arrived: Instant, caller: Caller<'a>) -> Result<Self, Refusal> {
+    pub fn new(
+        app: &'a Arc<App>,
+        head: &'a Parts,
+        arrived: Instant,
+        caller: Caller<'a>,
+    ) -> Result<Self, Refusal> {
         let timeout = headers::timeout(&head.headers, app.config.request_timeout)?;
         let session = headers::session(&head.headers)?;
         let cache = CacheControl::read(&head.headers)?;

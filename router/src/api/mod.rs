@@ -19,4 +19,5 @@ pub mod settle;
 mod snapshot;
 pub mod tokens;
 pub mod transact;
+pub mod watch;
 pub mod write;

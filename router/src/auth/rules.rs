@@ -28,6 +28,9 @@ pub fn authorize(caller: Caller<'_>, target: &Target<'_>, method: &Method) -> Re
         Target::BatchWrite { collection } => caller.may(Right::Write, Some(collection), Ids::InBody),
         // A transaction of checks alone changes nothing, but is ordered like a write and needs that right.
         Target::Transact { id } => caller.may(Right::Write, None, Ids::One(id)),
+        Target::Watch { collection } => caller.may(Right::Read, Some(collection), Ids::All),
+        // The feed leaves out the collections that the caller may not read.
+        Target::WatchPartition { id } => caller.may(Right::Read, None, Ids::One(id)),
         Target::Transaction => caller
             .may(Right::Read, None, Ids::InBody)
             .or_else(|_| caller.may(Right::Write, None, Ids::InBody)),

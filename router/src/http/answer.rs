@@ -25,7 +25,7 @@ const SESSION: HeaderName = HeaderName::from_static(names::SESSION);
 const EXPIRES: HeaderName = HeaderName::from_static(names::EXPIRES);
 const CACHE_STATUS: HeaderName = HeaderName::from_static(names::CACHE_STATUS);
 
-/// `Cache-Control` of every response. Without it, caches may choose a lifetime themselves (RFC 9111 §4.2.2).
+/// The default `Cache-Control`. Without it, caches may choose a lifetime themselves (RFC 9111 §4.2.2).
 pub const CACHE_POLICY: &str = "private, no-cache";
 /// Enough for a response with a document, so that its header map is allocated once.
 const HEADERS_USUAL: usize = 12;
@@ -116,7 +116,7 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, text: String) {
 
 /// Adds the headers of every response: the cache policy, and `none` for a shard or node that is not set yet.
 pub fn put_common(headers: &mut HeaderMap) {
-    headers.insert(CACHE_CONTROL, const { HeaderValue::from_static(CACHE_POLICY) });
+    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static(CACHE_POLICY) });
     headers.insert(http::header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
     for name in [SHARD, NODE] {
         headers.entry(name).or_insert(HeaderValue::from_static("none"));

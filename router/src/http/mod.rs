@@ -8,3 +8,4 @@ pub mod path;
 pub mod query;
 pub mod refusal;
 pub mod room;
+pub mod watch_query;

@@ -46,6 +46,14 @@ pub enum Target<'a> {
     Transact {
         id: Cow<'a, str>,
     },
+    /// `/v1/{collection}:watch`
+    Watch {
+        collection: Cow<'a, str>,
+    },
+    /// `/v1/partitions/{id}:watch`
+    WatchPartition {
+        id: Cow<'a, str>,
+    },
     /// `/v1:transact`
     Transaction,
     /// `/v1/{collection}:count`
@@ -171,6 +179,7 @@ impl<'a> Target<'a> {
         match (segments.next(), segments.next(), segments.next(), segments.next()) {
             (Some(collection), None, None, None) => Self::collection(path, collection),
             (Some("partitions"), Some(last), None, None) => match last.split_once(':') {
+                Some((id, "watch")) => Ok(Self::WatchPartition { id: key(id, "id", ID_BYTES_MAX)? }),
                 Some((id, "transact")) => Ok(Self::Transact { id: key(id, "id", ID_BYTES_MAX)? }),
                 Some(_) | None => Err(no_such_path(path)),
             },
@@ -232,11 +241,12 @@ impl<'a> Target<'a> {
         match segment.split_once(':') {
             None if segment.is_empty() => Err(no_such_path(path)),
             None => Ok(Self::Collection { collection: decode(segment, "collection")? }),
+            Some((name, "watch")) => Ok(Self::Watch { collection: decode(name, "collection")? }),
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet, :batchWrite and :count"
+                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count and :watch"
             ))),
         }
     }
@@ -274,7 +284,9 @@ fn outside_api(path: &str) -> Refusal {
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
         let detail = "a `:` in an id must be percent-encoded as %3A; the only custom method is POST :add";
-        return Err(Refusal::new(ProblemType::BadId, detail).field("id"));
+        let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
+        let hint = "to watch one id, use /v1/partitions/{id}:watch";
+        return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });
     }
     Ok(())
 }

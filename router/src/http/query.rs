@@ -6,6 +6,7 @@ use borough_proto::limits::{FILTER_COMPARISONS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE
 
 use super::path::unescape;
 use super::refusal::Refusal;
+use super::watch_query::{self, WatchQuery};
 
 /// A parameter of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,10 @@ pub enum Param {
     /// Where it is allowed, unknown parameters are fields to compare.
     Filter,
     OrderBy,
+    From,
+    Wait,
+    Slice,
+    Images,
 }
 
 impl Param {
@@ -44,6 +49,10 @@ impl Param {
             Self::ValidateOnly => "validateOnly",
             Self::Filter => "filter",
             Self::OrderBy => "orderBy",
+            Self::From => "from",
+            Self::Wait => "wait",
+            Self::Slice => "slice",
+            Self::Images => "images",
         }
     }
 }
@@ -75,6 +84,7 @@ pub struct Query {
     pub order_by: String,
     /// `FIELD=VALUE` parameters.
     pub equal: Vec<(String, String)>,
+    pub watch: WatchQuery,
 }
 
 impl Default for Query {
@@ -95,6 +105,7 @@ impl Default for Query {
             filter: String::new(),
             order_by: String::new(),
             equal: Vec::new(),
+            watch: WatchQuery::default(),
         }
     }
 }
@@ -148,7 +159,12 @@ impl Query {
     }
 
     fn set(&mut self, param: Param, value: String) -> Result<(), Refusal> {
+        let invalid = |detail| bad(param.name(), detail);
         match param {
+            Param::From => self.watch.from = watch_query::start(&value).map_err(invalid)?,
+            Param::Wait => self.watch.wait = watch_query::wait(&value).map_err(invalid)?,
+            Param::Slice => self.watch.slice = Some(watch_query::slice(&value).map_err(invalid)?),
+            Param::Images => self.watch.images = Some(value.parse().map_err(invalid)?),
             Param::Ttl => {
                 let parsed = parse_ttl(&value);
                 self.ttl_ms = Some(parsed.map_err(|error| Refusal::from(error).field("ttl"))?);

@@ -13,7 +13,10 @@ const ALL: &[(&str, &str)] = &[
     ("Borough-Refresh", "With `refreshAhead`: `1` if this reader should renew the document."),
     ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
     ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
-    ("Cache-Control", "Always `private, no-cache`: revalidate before reusing a response."),
+    (
+        "Cache-Control",
+        "`private, no-cache`: revalidate before reusing a response. Change feeds are `no-store`.",
+    ),
     ("Cache-Status", "`borough; hit` or `borough; fwd=miss` (RFC 9211)."),
     ("X-Request-Id", "The id sent with the request, or a generated one."),
     ("Location", "Path of the new resource or redirect target. Omitted for the keys `.` and `..`."),

@@ -70,6 +70,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::PreconditionFailed { .. }
         | Error::AlreadyExists { .. }
         | Error::Conflict(_)
+        | Error::PositionExpired(_)
         | Error::Taken { .. }
         | Error::OutOfBounds { .. }
         | Error::Invalid(_)

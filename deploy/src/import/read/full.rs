@@ -49,7 +49,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         complete = matches!(line, Line::End { .. });
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
-            (Line::Collection { name, options, indexes }, Some(export)) => {
+            (Line::Collection { name, options, changes, indexes }, Some(export)) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
                 export.collections += 1;
                 export.selected = !export.all || target == name;
@@ -60,7 +60,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         "line {number}: the file holds several collections: use --all"
                     );
                     sink.indexes.extend(indexes.into_iter().map(|index| (target.clone(), index)));
-                    sink.start_collection(Destination { name: target, options, restore: true })?;
+                    sink.start_collection(Destination { name: target, options, changes, restore: true })?;
                 }
             }
             (Line::Record(record), Some(export)) if export.collections > 0 => {

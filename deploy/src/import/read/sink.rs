@@ -58,7 +58,7 @@ impl Sink {
             done,
             sender,
             note: Box::new(note),
-            destination: Arc::new(Destination { name, options, restore: false }),
+            destination: Arc::new(Destination { name, options, changes: None, restore: false }),
             rows: 0,
             sent_any: false,
             hasher: RandomState::new(),

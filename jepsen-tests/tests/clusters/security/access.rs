@@ -27,6 +27,8 @@ collections = ["products", "reviews"]
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Need {
     Nothing,
+    /// Valid ones or none. The response has only what the caller may read, and here everybody may read something.
+    Credentials,
     AnyToken,
     Read,
     ReadAll,
@@ -34,7 +36,7 @@ enum Need {
     Admin,
 }
 
-use Need::{Admin, AnyToken, Nothing, Read, ReadAll, Write};
+use Need::{Admin, AnyToken, Credentials, Nothing, Read, ReadAll, Write};
 
 /// The requests that exercise an operation, as what each needs and its body. A new operation must be added here.
 fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
@@ -42,10 +44,11 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("get", "/livez" | "/readyz" | "/metrics" | "/openapi.json" | "/docs") => (Nothing, Value::Null),
         ("get", "/admin/v1/whoami") => (AnyToken, Value::Null),
         _ if path.starts_with("/admin/v1/") => (Admin, Value::Null),
-        ("get", "" | ":count") => (ReadAll, Value::Null),
+        ("get", "" | ":count" | ":watch") => (ReadAll, Value::Null),
         ("get", "/{id}" | "/{id}/{sort}") => (Read, Value::Null),
         ("put" | "patch" | "delete", "/{id}" | "/{id}/{sort}") => (Write, json!({})),
         ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
+        ("get", "/v1/partitions/{id}:watch") => (Credentials, Value::Null),
         ("post", "") => (Write, json!({"id": 42})),
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
         ("post", ":batchWrite") => (Write, json!({"writes": [{"put": {"id": "42", "document": {}}}]})),
@@ -131,7 +134,11 @@ async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> 
                 call = call.header("authorization", &bearer(token));
             }
             let answer = call.send().await?;
-            let expected = match need == Nothing || allowed.contains(&need) {
+            let is_valid = token.is_none() || allowed.contains(&AnyToken);
+            let expected = match need == Nothing
+                || (need == Credentials && is_valid)
+                || allowed.contains(&need)
+            {
                 // Admin requests have no body here, so some are invalid.
                 true => matches!(answer.status, ..400 | 404 | 409) || (need, answer.status) == (Admin, 400),
                 false => answer.status == if allowed.contains(&AnyToken) { 403 } else { 401 },

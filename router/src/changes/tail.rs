@@ -1,0 +1,191 @@
+//! Reads the newest changes of a shard once, for all watchers of this router. A tail never waits for a watcher.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
+use borough_proto::exchange::{ForwardError, Forwarder};
+use borough_proto::positions::{HashRange, Positions};
+use borough_proto::wire::{ChangeFilter, ChangeRecord};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Shared equally among the tails. Each also keeps its latest page.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
+/// An unused tail is kept for this long, for the next long poll.
+const LINGER: Duration = Duration::from_secs(10);
+const WAIT: Duration = Duration::from_secs(2);
+/// After this long without a response, watchers continue without the shard.
+const READ_TIMEOUT: Duration = Duration::from_secs(6);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A collection, or all of them, within one shard's range.
+type Key = (Option<u32>, HashRange);
+
+/// Every record after `from`, up to and including `through`.
+pub struct Window {
+    pub from: u64,
+    pub through: u64,
+    pub records: VecDeque<ChangeRecord>,
+    /// Collections whose recording began while the tail ran, and at which position.
+    pub started: BTreeMap<u32, u64>,
+    /// When the latest successful read was sent.
+    pub read_at: Instant,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub struct Tail {
+    /// `None` until the first read, and after the tail has lost its position.
+    pub window: Option<Window>,
+    /// Why the latest read failed.
+    pub failure: Option<ForwardError>,
+}
+
+#[derive(Default)]
+pub struct Tails {
+    /// Each with the time of its latest use.
+    running: Mutex<HashMap<Key, (watch::Sender<Tail>, Instant)>>,
+    tasks: TaskTracker,
+}
+
+impl Tails {
+    /// Joins a tail, starting it if necessary.
+    pub fn subscribe(
+        self: &Arc<Self>,
+        key: Key,
+        nodes: &Arc<Forwarder>,
+        stop: &CancellationToken,
+    ) -> watch::Receiver<Tail> {
+        let mut running = self.running.lock();
+        let (tail, used) = running.entry(key).or_insert_with(|| {
+            let tail = watch::Sender::default();
+            let task = Box::pin(Arc::clone(self).run(key, Arc::clone(nodes), tail.clone()));
+            self.tasks.spawn(stop.clone().run_until_cancelled_owned(task));
+            (tail, Instant::now())
+        });
+        *used = Instant::now();
+        tail.subscribe()
+    }
+
+    /// The bytes that a tail may buffer. Removes it and returns `None` if it is no longer used.
+    fn budget(&self, key: Key) -> Option<usize> {
+        let mut running = self.running.lock();
+        let (tail, used) = running.get_mut(&key)?;
+        if !tail.is_closed() {
+            *used = Instant::now();
+        } else if used.elapsed() > LINGER {
+            running.remove(&key);
+            return None;
+        }
+        Some(BUFFERED_BYTES_MAX / running.len())
+    }
+
+    async fn run(self: Arc<Self>, key: Key, nodes: Arc<Forwarder>, tail: watch::Sender<Tail>) {
+        while let Some(bytes_max) = self.budget(key) {
+            if let Err(error) = extend(&tail, key, &nodes, bytes_max).await {
+                tail.send_if_modified(|tail| {
+                    match error {
+                        ChangesError::Failed(failure) => tail.failure = Some(failure),
+                        // Watchers are behind the next window, and learn the cause from their own reads.
+                        ChangesError::Expired { .. } | ChangesError::NotRecorded => *tail = Tail::default(),
+                    }
+                    false
+                });
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Reads one page, and wakes the watchers if it has something for them.
+async fn extend(
+    tail: &watch::Sender<Tail>,
+    (collection, range): Key,
+    nodes: &Forwarder,
+    bytes_max: usize,
+) -> Result<(), ChangesError> {
+    let filter = ChangeFilter { collection, ..ChangeFilter::default() };
+    let now = Instant::now();
+    let through = tail.borrow().window.as_ref().map(|window| window.through);
+    let Some(through) = through else {
+        let from = nodes.change_bounds(range, &filter, now + READ_TIMEOUT).await?.current.lowest(range);
+        tail.send_replace(Tail { window: Some(Window::new(from, now)), failure: None });
+        return Ok(());
+    };
+    let query = ChangeQuery { filter, wait: WAIT, ..ChangeQuery::default() };
+    crate::metrics::change_read("tail");
+    let page = nodes.read_changes(range, &Positions::uniform(through), &query, now + READ_TIMEOUT).await?;
+    if page.range != range {
+        // The shard was split. Watchers move to the tails of its parts.
+        return Err(ChangesError::Expired { oldest_ms: 0 });
+    }
+    tail.send_if_modified(|tail| {
+        let wakes = tail.failure.take().is_some() || !page.records.is_empty();
+        if let Some(window) = &mut tail.window {
+            window.read_at = now;
+            window.append(page, bytes_max);
+        }
+        wakes
+    });
+    Ok(())
+}
+
+impl Window {
+    fn new(from: u64, read_at: Instant) -> Self {
+        Self { from, through: from, records: VecDeque::new(), started: BTreeMap::new(), read_at, bytes: 0 }
+    }
+
+    fn append(&mut self, page: ChangePage, bytes_max: usize) {
+        while self.bytes > bytes_max
+            && let Some(oldest) = self.records.pop_front()
+        {
+            self.bytes -= size(&oldest);
+            self.from = oldest.position;
+        }
+        // The budget falls as more tails start.
+        if self.records.capacity() > 4 * self.records.len() {
+            self.records.shrink_to_fit();
+        }
+        for mut record in page.records {
+            // A slice would keep the whole receive buffer alive.
+            for image in record.after.iter_mut().chain(&mut record.before) {
+                *image = Bytes::copy_from_slice(image);
+            }
+            self.bytes += size(&record);
+            self.records.push_back(record);
+        }
+        self.through = self.through.max(page.position);
+        self.started.extend(page.started);
+    }
+}
+
+fn size(record: &ChangeRecord) -> usize {
+    size_of::<ChangeRecord>() + prost::Message::encoded_len(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_stays_within_its_budget_and_claims_only_what_it_holds() {
+        let mut window = Window::new(0, Instant::now());
+        for position in 1..=1000 {
+            let records =
+                vec![ChangeRecord { position, after: Some(vec![0; 1000].into()), ..Default::default() }];
+            let started = BTreeMap::new();
+            window.append(
+                ChangePage { range: HashRange::ALL, records, position, more: false, oldest: 0, started },
+                10_000,
+            );
+            assert!(window.records.iter().map(|record| record.position).eq(window.from + 1..=position));
+            assert!((1..=11).contains(&window.records.len()));
+        }
+    }
+}

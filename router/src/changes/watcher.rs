@@ -1,0 +1,196 @@
+//! Fills one watcher's batches: from the shared tails if it has caught up, else with reads of its own.
+//!
+//! Nothing is read ahead and no read outlives its batch, so a consumer that stalls holds up nothing at the nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::exchange::changes::ChangeQuery;
+use borough_proto::positions::HashRange;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http::request::Parts;
+use rand::seq::SliceRandom as _;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::batch::Batch;
+use super::feed::{Feed, Run};
+use super::refusal;
+use super::tail::{RETRY_PAUSE, Tail};
+use crate::app::App;
+use crate::http::refusal::Refusal;
+
+mod open;
+
+pub use open::Subject;
+
+/// How often rights are checked again, besides whenever the map changes.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Shards that one watcher reads at a time.
+const PARALLEL_MAX: usize = 8;
+
+pub struct Watcher {
+    app: Arc<App>,
+    head: Parts,
+    subject: Subject,
+    fingerprint: u64,
+    feed: Feed,
+    /// The watched range of each shard, with its tail. Empty until the watcher first waits.
+    tails: Vec<(HashRange, watch::Receiver<Tail>)>,
+    /// When the watcher last got positions from somewhere other than its tails.
+    positioned: Instant,
+    checked: Instant,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// Whether the watcher can continue after this error, once a shard is back.
+pub fn is_temporary(refusal: &Refusal) -> bool {
+    refusal.status() >= 500
+}
+
+impl Watcher {
+    /// The token for everything that was put into batches so far.
+    pub fn token(&self) -> String {
+        self.feed.cursor.encode(self.fingerprint)
+    }
+
+    /// Reads linearizably and without waiting: if the batch stays empty, the watcher has caught up.
+    ///
+    /// # Errors
+    /// After a temporary error, the batch and the token are still valid.
+    pub async fn read(&mut self, batch: &mut Batch, deadline: Instant) -> Result<(), Refusal> {
+        if self.feed.cursor.snapshot.is_some() {
+            return Box::pin(self.feed.list(&self.app.forwarder, batch, deadline)).await;
+        }
+        self.catch_up(self.feed.scope.range.by_shard(&self.feed.scope.map), batch, deadline).await
+    }
+
+    /// Returns once the batch has an event, `until` has passed, or the router stops.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub async fn wait(
+        &mut self,
+        batch: &mut Batch,
+        until: Instant,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        loop {
+            let result =
+                self.step(batch, deadline.min(Instant::now() + self.app.config.request_timeout)).await;
+            let is_fatal = result.as_ref().is_err_and(|refusal| !is_temporary(refusal));
+            if is_fatal
+                || !batch.is_empty()
+                || Instant::now() >= until
+                || self.app.watches.stop.is_cancelled()
+            {
+                return result;
+            }
+            let pause = if result.is_ok() { CHECK_EVERY } else { RETRY_PAUSE };
+            let mut changes: FuturesUnordered<_> =
+                self.tails.iter_mut().map(|(_, tail)| tail.changed()).collect();
+            tokio::select! {
+                Some(Ok(())) = changes.next() => {}
+                () = sleep_until(until.min(Instant::now() + pause)) => {}
+                () = self.app.watches.stop.cancelled() => {}
+            }
+        }
+    }
+
+    async fn step(&mut self, batch: &mut Batch, deadline: Instant) -> Result<(), Refusal> {
+        let epoch = self.app.forwarder.watch().topology().map().epoch();
+        if epoch != self.feed.scope.map.epoch() || self.checked.elapsed() >= CHECK_EVERY {
+            Box::pin(self.check()).await?;
+        }
+        if self.feed.cursor.snapshot.is_some() {
+            return self.read(batch, deadline).await;
+        }
+        if self.tails.is_empty() {
+            self.subscribe();
+        }
+        // Shards that are behind go first, because trimming threatens them.
+        let behind = self.behind();
+        let caught_up = self.catch_up(behind, batch, deadline).await;
+        // No shard is always last in line for a full batch.
+        let turn = rand::random_range(0..=self.tails.len());
+        self.tails.rotate_left(turn);
+        let mut failure = None;
+        for (range, tail) in &mut self.tails {
+            let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow());
+            failure = failure.or_else(|| tail.failure.clone());
+            if let Some(window) = tail.window.as_ref().filter(|window| window.from <= after) {
+                self.feed.take_window(batch, *range, window)?;
+            }
+        }
+        caught_up.and(failure.map_or(Ok(()), |failure| Err(failure.into())))
+    }
+
+    fn subscribe(&mut self) {
+        let (scope, watches) = (&self.feed.scope, &self.app.watches);
+        self.tails.extend(scope.map.shards().iter().map(HashRange::of_shard).filter_map(|shard| {
+            let (range, key) = (scope.range.intersect(shard)?, (scope.filter.collection, shard));
+            Some((range, watches.tails.subscribe(key, &self.app.forwarder, &watches.stop)))
+        }));
+    }
+
+    /// The available ranges that their tails cannot serve. Any later change of a tail wakes the watcher.
+    fn behind(&mut self) -> Vec<HashRange> {
+        let ranges = self.tails.iter_mut().filter_map(|(range, tail)| {
+            let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow_and_update());
+            let window = tail.window.as_ref().filter(|_| tail.failure.is_none())?;
+            // Only the shard's leader can tell whether such a position exists.
+            let is_in_future = after > window.through && window.read_at > self.positioned;
+            (after < window.from || is_in_future).then_some(*range)
+        });
+        ranges.collect()
+    }
+
+    /// Reads `ranges` from the nodes, until each is read to its end or the batch is full.
+    async fn catch_up(
+        &mut self,
+        mut ranges: Vec<HashRange>,
+        batch: &mut Batch,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        ranges.shuffle(&mut rand::rng());
+        let (app, mut reads, mut result) = (&*self.app, FuturesUnordered::new(), Ok(()));
+        while !batch.is_full() {
+            // The reads in flight share the rest of the batch, so that little is read in vain.
+            let shares = (ranges.len() + reads.len()).clamp(1, PARALLEL_MAX);
+            if reads.is_empty() || batch.is_empty() {
+                let (events, bytes) = batch.left();
+                let (limit, limit_bytes) = (events.div_ceil(shares as u32), bytes.div_ceil(shares as u32));
+                for range in ranges.drain(..ranges.len().min(shares - reads.len())) {
+                    let filter = self.feed.scope.filter.clone();
+                    let query = ChangeQuery { filter, limit, limit_bytes, ..ChangeQuery::default() };
+                    let after = self.feed.cursor.positions.restricted(range);
+                    crate::metrics::change_read("watcher");
+                    reads.push(async move {
+                        let _permit = timeout_at(deadline, app.watches.reads.acquire()).await;
+                        (range, app.forwarder.read_changes(range, &after, &query, deadline).await)
+                    });
+                }
+            }
+            let Some((range, page)) = reads.next().await else { break };
+            self.positioned = Instant::now();
+            match page.map_err(|error| refusal(error, self.subject.collection_name())) {
+                Ok(page) => {
+                    let (records, started) = (page.records.iter(), &page.started);
+                    self.feed.take(
+                        batch,
+                        Run { range: page.range, records, through: page.position, started, shared: false },
+                    )?;
+                    ranges.extend(page.more.then_some(page.range));
+                    ranges.extend(
+                        (page.range.last < range.last)
+                            .then(|| HashRange { first: page.range.last + 1, ..range }),
+                    );
+                }
+                Err(refusal) if is_temporary(&refusal) => result = Err(refusal),
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        result
+    }
+}

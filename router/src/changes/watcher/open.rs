@@ -1,0 +1,169 @@
+//! Starts or resumes a watcher, and keeps checking that its collection and its rights still exist.
+
+use std::sync::Arc;
+
+use borough_proto::ClusterMap;
+use borough_proto::error::ProblemType;
+use borough_proto::positions::HashRange;
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire::{ChangeFilter, Images};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Watcher;
+use crate::api::call::{Call, collection};
+use crate::changes::cursor::{Cursor, SHARDS_MAX, Snapshot};
+use crate::changes::feed::{Feed, Scope};
+use crate::changes::{expired, not_recorded, refusal};
+use crate::http::path::Target;
+use crate::http::refusal::Refusal;
+use crate::http::watch_query::{Start, WatchQuery};
+
+/// What is watched.
+pub enum Subject {
+    Collection(String),
+    Partition(String),
+}
+
+impl Subject {
+    /// For messages.
+    pub(super) fn collection_name(&self) -> &str {
+        match self {
+            Self::Collection(name) => name,
+            Self::Partition(_) => "COLLECTION",
+        }
+    }
+
+    /// Tokens depend on this text, so it must never change.
+    fn fingerprint(&self, range: HashRange) -> u64 {
+        let text = match self {
+            Self::Collection(name) => format!("collection {name} {} {}", range.first, range.last),
+            Self::Partition(id) => format!("partition {id}"),
+        };
+        xxh3_64(text.as_bytes())
+    }
+}
+
+impl Watcher {
+    /// # Errors
+    /// 400, 404, 409, 410 or 503.
+    pub async fn open(
+        call: &Call<'_>,
+        subject: Subject,
+        query: WatchQuery,
+        token: Option<&str>,
+    ) -> Result<Self, Refusal> {
+        let slot = call.app.watches.admit()?;
+        let (range, collection, partition) = match &subject {
+            Subject::Collection(name) => {
+                (query.slice.unwrap_or(HashRange::ALL), Some(call.collection(name).await?.id), None)
+            }
+            Subject::Partition(id) => (HashRange::of_id(id), None, Some(id.clone())),
+        };
+        let (map, fingerprint) = (call.map().await?, subject.fingerprint(range));
+        let cluster = xxh3_64(map.cluster_id().as_bytes());
+        let cursor = match token {
+            Some(token) => resume(token, fingerprint, cluster, collection.is_some())?,
+            None => Cursor { cluster, collection, ..Cursor::default() },
+        };
+        let filter = ChangeFilter { collection: cursor.collection, partition, all: false };
+        let images = query.images.map_or(Images::Both, Images::from);
+        let mut watcher = Self {
+            app: Arc::clone(call.app),
+            head: call.head.clone(),
+            subject,
+            fingerprint,
+            feed: Feed { scope: Scope { filter, range, images, principal: None, map }, cursor },
+            tails: Vec::new(),
+            positioned: call.arrived,
+            checked: call.arrived,
+            _slot: slot,
+        };
+        if watcher.check().await.and_then(|()| watcher.check_images(query)).is_err() {
+            // Another router may have changed the collection just now.
+            call.app.catalog.catch_up(call).await?;
+            watcher.check().await.and_then(|()| watcher.check_images(query))?;
+        }
+        if token.is_none() {
+            watcher.start(query.from, call.deadline).await?;
+        }
+        Ok(watcher)
+    }
+
+    async fn start(&mut self, from: Start, deadline: Instant) -> Result<(), Refusal> {
+        let Feed { scope, cursor } = &mut self.feed;
+        let bounds = self.app.forwarder.change_bounds(scope.range, &scope.filter, deadline).await;
+        let bounds = bounds.map_err(|error| refusal(error, self.subject.collection_name()))?;
+        if from == Start::Oldest {
+            cursor.positions = bounds.oldest;
+        } else {
+            cursor.positions = bounds.current;
+            cursor.snapshot = (from == Start::Documents).then(Snapshot::default);
+            scope.collections().for_each(|info| cursor.follow(&info.name));
+        }
+        self.positioned = Instant::now();
+        Ok(())
+    }
+
+    /// Takes the current map, and authorizes the request again.
+    pub(super) async fn check(&mut self) -> Result<(), Refusal> {
+        let (scope, map) = (&mut self.feed.scope, self.app.forwarder.watch().map());
+        let target = Target::parse(self.head.uri.path())?;
+        scope.principal = self.app.authorize(&self.head, Some(&target)).await?;
+        if map.epoch() != scope.map.epoch() {
+            self.tails.clear();
+        }
+        (scope.map, self.checked) = (map, Instant::now());
+        if let Subject::Collection(name) = &self.subject
+            && Some(collection(&scope.map, name)?.id) != scope.filter.collection
+        {
+            return Err(expired(&format!(
+                "collection {name:?} was recreated or restored after this position"
+            )));
+        }
+        if scope.collections().next().is_none() {
+            return Err(not_recorded(self.subject.collection_name()));
+        }
+        check_width(&scope.map, scope.range)
+    }
+
+    fn check_images(&self, query: WatchQuery) -> Result<(), Refusal> {
+        let (scope, name) = (&self.feed.scope, self.subject.collection_name());
+        match query.images.zip(scope.filter.collection.and_then(|id| scope.map.changes_of(id))) {
+            Some((wanted, recorded)) if Images::from(wanted) > recorded => {
+                let detail = format!(
+                    "these images are not recorded; run `borough collection changes {name} {wanted}`"
+                );
+                Err(Refusal::new(ProblemKind::CHANGES_NOT_RECORDED, detail).field("images"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn resume(token: &str, fingerprint: u64, cluster: u64, of_collection: bool) -> Result<Cursor, Refusal> {
+    match Cursor::decode(token, fingerprint).filter(|cursor| cursor.collection.is_some() == of_collection) {
+        Some(cursor) if cursor.cluster == cluster => Ok(cursor),
+        Some(_) => Err(expired(
+            "the token is from another cluster; if that is unexpected, check the router's address",
+        )),
+        None => {
+            let detail = "the token is damaged or belongs to another feed; use it with the same collection, partition and slice";
+            Err(Refusal::new(ProblemType::BadPageToken, detail).field("pageToken"))
+        }
+    }
+}
+
+fn check_width(map: &ClusterMap, range: HashRange) -> Result<(), Refusal> {
+    let index = |hash| map.position_of_hash(hash).unwrap_or(0);
+    let fits = |range: HashRange| index(range.last) - index(range.first) < SHARDS_MAX;
+    if fits(range) {
+        return Ok(());
+    }
+    let all_fit = |&count: &u32| (0..count).filter_map(|index| HashRange::slice(index, count)).all(fits);
+    let count = (2..1024).find(all_fit).unwrap_or(1024);
+    let detail = format!(
+        "one watch covers at most {SHARDS_MAX} shards; watch slice=1/{count} to slice={count}/{count}"
+    );
+    Err(Refusal::new(ProblemKind::TOO_MANY_SHARDS, detail).field("slice").limit(SHARDS_MAX))
+}
