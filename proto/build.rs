@@ -1,7 +1,7 @@
 //! Compiles the `.proto` files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["index", "command", "data", "changes", "cluster", "raft", "security", "traffic"]
+    let files = ["backup", "index", "command", "data", "changes", "cluster", "raft", "security", "traffic"]
         .map(|name| format!("proto/borough/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
@@ -11,6 +11,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".borough.v1")
         .btree_map(".borough.v1")
         // Rare parts stay out of line, so that plain writes move few bytes.
+        .boxed(".borough.v1.Command.install")
+        .boxed(".borough.v1.Command.raise")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.UnitReply.step")
         .boxed(".borough.v1.Command.index_task")

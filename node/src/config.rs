@@ -155,6 +155,10 @@ pub struct LimitsConfig {
     /// Bytes of writes proposed and not yet applied; more are refused with `busy`.
     #[garde(range(min = 2 << 20))]
     pub proposed_bytes_max: u64,
+    /// How long a backup's cut may hold writes back.
+    #[serde(with = "humantime_serde")]
+    #[garde(custom(at_least::<1>))]
+    pub cut_hold_max: Duration,
     /// Applied writes that the engine has yet to be given, over all shards, in bytes. The log has them, too.
     #[garde(range(min = 1 << 16))]
     pub engine_buffer_bytes_max: u64,
@@ -245,6 +249,7 @@ impl Default for LimitsConfig {
             queue_delay_max: admission::QUEUE_DELAY_MAX,
             queue_length_min: admission::QUEUE_LENGTH_MIN,
             proposed_bytes_max: 64 << 20,
+            cut_hold_max: Duration::from_millis(50),
             engine_buffer_bytes_max: 64 << 20,
             idempotency_bytes_max: 16 << 20,
             changes_bytes_max: 64 << 20,

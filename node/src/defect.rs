@@ -38,6 +38,18 @@ pub enum Defect {
     EndPageAnywhere,
     /// A resolve records its changes at the positions of the prepare.
     FinishAtVersion,
+    /// A cut lets writes through.
+    CutWithoutGate,
+    /// A cut counts although no shard has confirmed it.
+    CutWithoutConfirm,
+    /// A cut does not wait for the participants of committed transactions.
+    CutWithOpenDecision,
+    /// A shard lets writes through as soon as it has reported its position.
+    TellAndOpen,
+    /// A late duplicate of a restored batch is installed again.
+    InstallOldPage,
+    /// New versions do not start above the restored ones.
+    ReuseVersions,
     /// Recovery aborts a prepare without asking the coordinator's shard (I12).
     CommitByGuess,
     /// An inquiry answers "aborted" without writing an abort record (I12).
@@ -93,6 +105,12 @@ mod chosen {
         ("trim-silently", Defect::TrimSilently),
         ("end-page-anywhere", Defect::EndPageAnywhere),
         ("finish-at-version", Defect::FinishAtVersion),
+        ("cut-without-gate", Defect::CutWithoutGate),
+        ("cut-without-confirm", Defect::CutWithoutConfirm),
+        ("cut-with-open-decision", Defect::CutWithOpenDecision),
+        ("tell-and-open", Defect::TellAndOpen),
+        ("install-old-page", Defect::InstallOldPage),
+        ("reuse-versions", Defect::ReuseVersions),
         ("commit-by-guess", Defect::CommitByGuess),
         ("no-fence", Defect::NoFence),
         ("forget-reservation", Defect::ForgetReservation),

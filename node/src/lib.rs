@@ -4,6 +4,7 @@
 //! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft and only `store/sled.rs` names sled.
 
 pub mod background;
+pub mod backup;
 pub mod blocking;
 pub mod cache;
 pub mod clock;

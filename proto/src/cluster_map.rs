@@ -136,6 +136,11 @@ impl ClusterMap {
             && self.index(id).is_none()
     }
 
+    /// The unfinished restore that a collection belongs to.
+    pub fn restore_of(&self, collection: u32) -> Option<&wire::Restore> {
+        self.wire.restores.iter().find(|restore| restore.collections.contains(&collection))
+    }
+
     /// The shard whose range holds `hash`; `None` only for a map without shards.
     pub fn shard_of_hash(&self, hash: u64) -> Option<&wire::ShardInfo> {
         self.wire.shards.get(self.position_of_hash(hash)?)
@@ -198,6 +203,8 @@ impl ClusterMap {
             indexes: indexes.cloned().collect(),
             removed_indexes: removed_indexes.collect(),
             since: old.epoch(),
+            backup_chains: self.wire.backup_chains.clone(),
+            restores: self.wire.restores.clone(),
             epoch: self.epoch(),
             nodes,
             shards,
@@ -232,6 +239,7 @@ impl ClusterMap {
         }
         let mut wire = self.wire.clone();
         wire.epoch = update.epoch;
+        (wire.backup_chains, wire.restores) = (update.backup_chains, update.restores);
         wire.security = update.security.or(wire.security);
         wire.changes = update.changes.or(wire.changes);
         wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));

@@ -62,6 +62,7 @@ impl wire::Fault {
             | Code::NotFresh
             | Code::UnknownCollection
             | Code::DiskFull
+            | Code::Restoring
             | Code::Invalid
             | Code::OutdatedNode
             | Code::Contended
@@ -103,6 +104,7 @@ impl wire::Fault {
             Code::Busy => Retry::After(pause.max(Duration::from_millis(10))),
             Code::DeadlineExceeded
             | Code::DiskFull
+            | Code::Restoring
             | Code::Invalid
             | Code::OutdatedNode
             | Code::Contended

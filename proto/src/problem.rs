@@ -43,6 +43,7 @@ added! {
     INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
     NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
+    RESTORING = "restoring", 503, "The collection is being restored";
     CONTENDED = "contended", 503, "A document is busy";
 }
 

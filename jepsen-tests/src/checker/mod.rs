@@ -7,6 +7,7 @@
 //! A call lies before another when it ended before the other began; calls that touch in one instant overlap.
 
 pub mod append;
+pub mod backup;
 pub mod claims;
 pub mod counter;
 mod elements;

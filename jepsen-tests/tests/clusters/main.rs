@@ -8,6 +8,7 @@ mod chaos;
 mod cli;
 mod cli_usage;
 mod client;
+mod cuts;
 mod defects;
 mod dev_startup;
 mod elastic;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::listen::Listener;
 use borough_proto::wire::access_server::AccessServer;
+use borough_proto::wire::backup_server::BackupServer;
 use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
@@ -25,6 +26,7 @@ use crate::node::{Advertised, Node};
 use crate::rpc::access::AccessService;
 use crate::rpc::admin;
 use crate::rpc::authorize::Authorize;
+use crate::rpc::backup::BackupService;
 use crate::rpc::changes::ChangesService;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
@@ -118,6 +120,8 @@ where
     let data = DataServer::new(DataService::new(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let backup =
+        BackupServer::new(BackupService::new(Arc::clone(node))).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let raft = RaftServer::new(RaftService(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -140,6 +144,7 @@ where
         .add_service(data)
         .add_service(ChangesServer::new(ChangesService::new(Arc::clone(node))))
         .add_service(raft)
+        .add_service(backup)
         .add_service(cluster)
         .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());

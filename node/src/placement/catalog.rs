@@ -6,6 +6,7 @@ use borough_proto::http_api::valid_collection_name;
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
+mod backups;
 pub mod changes;
 pub mod format;
 pub mod indexes;
@@ -38,10 +39,12 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::UndoMove(undo)) => operations::undo_move(catalog, &undo),
         Some(Change::ControlOperation(control)) => operations::control(catalog, &control),
         Some(Change::EndOperation(end)) => operations::end(catalog, &end),
+        Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),
     };
+    backups::reconcile(catalog);
     indexes::reconcile(catalog);
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }

@@ -12,6 +12,7 @@ use openraft::{Raft, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::barrier::WriteBarrier;
 use super::confirm::{Confirmer, Round};
 use super::contact::{Contact, rank};
 use super::hearing::Hearing;
@@ -38,6 +39,7 @@ pub struct Group {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub state: Arc<ReplicaState>,
+    pub barrier: WriteBarrier,
     /// Called with the target node of each leadership transfer.
     pub before_transfer: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     raft: GroupRaft,
@@ -100,6 +102,7 @@ impl Group {
             group: state.group,
             replica: state.id,
             state,
+            barrier: WriteBarrier::default(),
             before_transfer: OnceLock::new(),
             raft,
             peers,
@@ -131,6 +134,17 @@ impl Group {
     /// # Errors
     /// [`ProposeError`], which tells whether the command may still take effect.
     pub async fn propose(&self, proposal: Proposal) -> Result<(u64, Reply), ProposeError> {
+        self.propose_with(proposal, false).await
+    }
+
+    /// [`Self::propose`]. An `urgent` proposal passes the write barrier.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose_with(&self, proposal: Proposal, urgent: bool) -> Result<(u64, Reply), ProposeError> {
+        if !urgent && self.barrier.is_closed() {
+            Box::pin(self.barrier.opened()).await;
+        }
         // It would wait for its deadline, while another replica leads.
         let mut deaf = self.state.deaf.subscribe();
         if *deaf.borrow_and_update() {

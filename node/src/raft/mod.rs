@@ -4,6 +4,7 @@
 //! log and the engine, `peers` and `network` carry messages, `snapshot` streams a replica, `group` is one
 //! running replica, `confirm` asks whether it still leads, `content_hash` tells what it holds, and `groups` all of them.
 
+pub mod barrier;
 mod confirm;
 mod contact;
 mod content_hash;

@@ -13,6 +13,7 @@ use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::mux::{CallError, Limits, Mux, Protocol, Requests};
 use borough_proto::limits::MESSAGE_BYTES_MAX;
+use borough_proto::wire::backup_client::BackupClient;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::wire::traffic_client::TrafficClient;
@@ -154,6 +155,15 @@ impl Peers {
     pub fn traffic_client(&self, node: NodeId) -> Result<TrafficClient<FencedChannel>, PeerError> {
         let channel = self.shared_channel(&self.address(node)?)?;
         Ok(TrafficClient::new(self.book.headers(node).on(channel)))
+    }
+
+    /// [`Self::client`] for the `Backup` service.
+    ///
+    /// # Errors
+    /// [`PeerError`] when the node has no usable address.
+    pub fn backup_client(&self, node: NodeId) -> Result<BackupClient<FencedChannel>, PeerError> {
+        let channel = self.shared_channel(&self.address(node)?)?;
+        Ok(BackupClient::new(self.book.headers(node).on(channel)))
     }
 
     /// A client for whichever process listens at `addr`.

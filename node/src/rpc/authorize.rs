@@ -66,7 +66,7 @@ fn may_call(role: Role, path: &str) -> bool {
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"
         | "Access/Change" => &[Role::Router, Role::Admin],
-        "Cluster/Init" => &[Role::Admin],
+        "Cluster/Init" | "Backup/Call" => &[Role::Admin],
         _ => &[],
     };
     role == Role::Node || others.contains(&role)

@@ -323,7 +323,27 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
     if !all_here {
         return Err(refused(epoch, format!("an id in the request does not belong to shard {id}")));
     }
+    if !map.wire().restores.is_empty()
+        && let Some(fault) = restoring(map, request)
+    {
+        return Err(Box::new(Served { epoch, ..Served::fault(fault) }));
+    }
     Ok((shard, epoch))
+}
+
+/// Refuses a request for a collection that is being restored. The steps of a transaction were checked by its coordinator.
+fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
+    let closed = |id: u32| map.restore_of(id).and(map.collection_by_id(CollectionId(id)));
+    let info = match request.op.as_ref()? {
+        Op::Read(read) => read.keys.iter().find_map(|key| closed(key.collection)),
+        Op::Write(write) => units(write).flat_map(|unit| &unit.ops).find_map(|op| closed(op.collection)),
+        Op::Scan(scan) => closed(scan.collection),
+        Op::IndexScan(scan) => closed(scan.collection),
+        Op::Steps(_) => None,
+    }?;
+    let detail =
+        format!("collection {} is being restored; if `borough restore` has stopped, run it again", info.name);
+    Some(Fault::new(FaultCode::Restoring, detail))
 }
 
 fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {

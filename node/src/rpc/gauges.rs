@@ -42,6 +42,9 @@ fn cluster(node: &Node) {
         let count = open.flat_map(|operation| &operation.moves).filter(|item| item.step() == step).count();
         gauge!("borough_cluster_moves", "state" => state).set(count as f64);
     }
+    let backup = catalog.last_backup.as_ref().filter(|_| leads);
+    let age_ms = backup.map_or(0, |backup| clock::now_ms().saturating_sub(backup.time_ms));
+    gauge!("borough_cluster_backup_age_seconds").set(age_ms as f64 / 1e3);
     for kind in ["rebalance", "drain", "repair"] {
         let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
         let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod authorize;
+pub mod backup;
 pub mod changes;
 pub mod cluster;
 pub mod data;

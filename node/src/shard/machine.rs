@@ -39,6 +39,8 @@ pub struct ShardMachine {
     pub rules: ArcSwap<Rules>,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
+    /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
+    pub last_write: AtomicU64,
 }
 
 impl ShardMachine {
@@ -55,6 +57,7 @@ impl ShardMachine {
             rules: ArcSwap::default(),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
+            last_write: AtomicU64::new(0),
         })
     }
 
@@ -130,7 +133,12 @@ impl Machine for ShardMachine {
         let mut replies = Vec::with_capacity(commands.len());
         for (index, bytes) in commands {
             replies.push(match wire::Command::decode(bytes.clone()) {
-                Ok(command) => Reply::Shard(apply.apply(*index, &command)?),
+                Ok(command) => {
+                    if !state::txn::releases_locks(&command) {
+                        self.last_write.store(*index, Ordering::Release);
+                    }
+                    Reply::Shard(apply.apply(*index, &command)?)
+                }
                 // The same bytes on every replica: all of them skip it alike (I5).
                 Err(error) => {
                     tracing::error!(replica = %self.replica, index, %error, "log entry is not a command");

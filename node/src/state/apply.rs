@@ -141,6 +141,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let changes_bytes = self.header.changes_bytes;
         let reply =
             wire::CommandReply { units: self.apply_units(&command.units, earlier)?, stale_duplicate: false };
+        if let Some(install) = &command.install {
+            self.install(install)?;
+        }
+        if let Some(raise) = &command.raise {
+            self.raise(raise)?;
+        }
         if let Some(sweep) = &command.sweep {
             self.sweep(sweep)?;
         }

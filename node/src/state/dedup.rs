@@ -79,6 +79,33 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    /// Takes over a copied record, the `number`th of this entry, unless the key has a newer one.
+    pub(super) fn install_key(
+        &mut self,
+        number: u32,
+        copy: &wire::IdempotencyRecord,
+    ) -> Result<(), StoreError> {
+        let decode =
+            |value: Bytes| KeyRecord::decode(value).map_err(|error| damaged("idempotency record", &error));
+        let age_of = |record: &KeyRecord| keys::idempotency_age(record.stamp_ms, record.index, record.unit);
+        let mut record = KeyRecord { index: self.entry, unit: number, ..decode(copy.value.clone())? };
+        // A copy, so that the engine's buffer does not keep the whole entry in memory.
+        let key = Bytes::copy_from_slice(&copy.key);
+        match self.overlay.get(&key)?.map(decode).transpose()? {
+            Some(held) if held.stamp_ms >= record.stamp_ms => return Ok(()),
+            Some(held) => self.forget(age_of(&held), key.clone())?,
+            None => {}
+        }
+        // They name entries of other logs, which a session would wait for.
+        record.reply.iter_mut().for_each(|reply| reply.participants.clear());
+        let (age, value) = (age_of(&record), Bytes::from(record.encode_to_vec()));
+        self.header.idempotency_records += 1;
+        self.header.idempotency_bytes += record_bytes(&age, &key, &value);
+        self.overlay.put(age, key.clone());
+        self.overlay.put(key, value);
+        Ok(())
+    }
+
     /// Drops the record that the entry `age` of the age index points to.
     pub(super) fn forget(&mut self, age: Bytes, key: Bytes) -> Result<(), StoreError> {
         let value = self.overlay.get(&key)?.unwrap_or_default();
@@ -95,4 +122,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
 /// What a record costs: its key stands in the age index too.
 fn record_bytes(age: &Bytes, key: &Bytes, value: &Bytes) -> u64 {
     bytes_u64(age.len() + 2 * key.len() + value.len())
+}
+
+pub(super) fn is_well_formed(copy: &wire::IdempotencyRecord) -> bool {
+    copy.key.first() == Some(&keys::IDEMPOTENCY)
+        && copy.key.len() <= keys::idempotency("", 0).len() + borough_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX
+        && KeyRecord::decode(copy.value.clone()).is_ok()
 }

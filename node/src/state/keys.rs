@@ -19,6 +19,7 @@ pub(super) const IDEMPOTENCY_AGE: u8 = b'j';
 pub(super) const SESSION: u8 = b's';
 pub(super) const SESSION_PAGE: u8 = b'p';
 pub(super) const SESSION_REPLY: u8 = b'o';
+pub(super) const FILL: u8 = b'l';
 pub(super) const PREPARED: u8 = b't';
 pub(super) const DECISION: u8 = b'k';
 pub(super) const INDEX: u8 = b'n';

@@ -14,6 +14,7 @@
 //! | `s` | session | last stamp, watermark, its pages |
 //! | `p` | session, page | outcomes of 64 sequences |
 //! | `o` | session, sequence | an outcome too large for its page |
+//! | `l` | fill, slice | last step installed; without a slice, the fill has ended |
 //! | `t` | transaction | a prepare: its locks and the records that it will write |
 //! | `k` | transaction | commit or abort record |
 //! | `n` | index | definition and backfill progress |
@@ -30,9 +31,11 @@
 mod add;
 mod apply;
 pub mod changes;
+pub mod copy;
 mod dedup;
 mod expire;
 pub mod index;
+pub mod install;
 mod keys;
 mod merge;
 mod operation;
@@ -92,6 +95,9 @@ pub struct Header {
     /// The shard's time: the largest stamp applied, milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub time_ms: u64,
+    /// Added to log indexes in positions, which keeps them above restored versions. It never falls.
+    #[prost(uint64, tag = "70")]
+    pub lift: u64,
     /// Documents held, expired ones that no sweep has removed yet included. Claims are not counted.
     #[prost(uint64, tag = "2")]
     pub documents: u64,
@@ -130,7 +136,7 @@ const SLOT_MAX: usize = 0xffff;
 impl Header {
     /// The position of a slot of the log entry `index`. A version is the position of the operation that computed it.
     pub fn position(&self, index: u64, slot: usize) -> u64 {
-        (index << SLOT_MAX.count_ones()) | slot.min(SLOT_MAX) as u64
+        (index.saturating_add(self.lift) << SLOT_MAX.count_ones()) | slot.min(SLOT_MAX) as u64
     }
 
     /// The last position of the log entry `index`.

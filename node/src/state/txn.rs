@@ -40,6 +40,12 @@ pub fn locks_of(unit: &wire::Unit) -> LockSet {
     locks
 }
 
+/// Entries that release locks are never refused or held back, because reads and cuts wait for them.
+pub fn releases_locks(command: &wire::Command) -> bool {
+    let releases = |step: &wire::Step| matches!(step.kind, Some(Kind::Resolve(_) | Kind::Inquire(_)));
+    !command.units.is_empty() && command.units.iter().all(|unit| unit.step.as_deref().is_some_and(releases))
+}
+
 /// The number of operations that the caller sent, in all shards.
 pub(super) fn operation_count(unit: &wire::Unit) -> usize {
     match unit.step.as_ref().and_then(|step| step.kind.as_ref()) {

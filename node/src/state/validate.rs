@@ -17,6 +17,9 @@ pub const OPS_MAX: usize = limits::BATCH_ITEMS_MAX;
 /// # Errors
 /// A sentence that names what is wrong.
 pub fn validate(command: &wire::Command) -> Result<(), String> {
+    if command.install.is_some() || command.raise.is_some() {
+        return Err("only a restore can install records".to_owned());
+    }
     if command.sweep.is_some() || command.change_task.is_some() {
         return Err("only the shard's leader can propose a sweep".to_owned());
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardError, ForwardSettings, Forwarder, Why};
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, step::Kind};
+use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::Instant;
 
@@ -67,6 +67,7 @@ impl Leader {
             Why::Contended => FaultCode::Contended,
             Why::Overloaded => FaultCode::Busy,
             Why::DiskFull => FaultCode::DiskFull,
+            Why::Restoring => FaultCode::Restoring,
             Why::Invalid => FaultCode::Invalid,
             Why::UnknownCollection => FaultCode::UnknownCollection,
             Why::Internal | Why::OutdatedNode => FaultCode::Internal,
@@ -88,12 +89,6 @@ impl Leader {
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }
-}
-
-/// Entries that release locks are never refused, because reads wait for them.
-fn releases_locks(command: &wire::Command) -> bool {
-    let kind = command.units.first().and_then(|unit| unit.step.as_ref()?.kind.as_ref());
-    matches!(kind, Some(Kind::Resolve(_) | Kind::Inquire(_)))
 }
 
 impl Host for Leader {
@@ -118,7 +113,7 @@ impl Host for Leader {
     }
 
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
-        let urgent = releases_locks(command);
+        let urgent = state::txn::releases_locks(command);
         if !urgent {
             self.admit(command)?;
         }
@@ -137,7 +132,7 @@ impl Host for Leader {
         if Instant::now() >= deadline {
             return Err(late().with_outcome(Outcome::NotApplied));
         }
-        match tokio::time::timeout_at(deadline, self.shard.group.propose(proposal)).await {
+        match tokio::time::timeout_at(deadline, self.shard.group.propose_with(proposal, urgent)).await {
             // I9: proposed and not answered in time is neither done nor failed.
             Err(_) => Err(late()),
             Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),

@@ -96,7 +96,7 @@ pub fn unreadable(error: &StoreError) -> Fault {
 }
 
 /// Reads more of the shard than a thread that serves requests should.
-async fn scan<T: Send + 'static>(
+pub(crate) async fn scan<T: Send + 'static>(
     host: &impl Host,
     read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Fault> {

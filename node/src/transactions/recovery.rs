@@ -12,7 +12,7 @@ use super::{Host, background_deadline};
 use crate::crash;
 use crate::defect::{self, Defect};
 use crate::state::UNITS_MAX;
-use crate::state::txn::{Prepared, in_state, state_of, step_unit};
+use crate::state::txn::{Decision, Prepared, in_state, state_of, step_unit};
 
 /// The outcome of one prepare.
 pub(super) struct Resolution {
@@ -35,6 +35,10 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
         resolutions.iter().filter(|one| one.commit).map(|one| one.txn).collect();
     if defect::has(Defect::ForgetDecisionEarly) {
         host.machine().locks.finished.lock().extend(&finished);
+    }
+    if defect::has(Defect::CutWithOpenDecision) {
+        // Widens the race, as a slow network could.
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
     let calls = by_shard.into_iter().map(|(shard, units)| async move {
         let result = host.send(shard, wire::Steps { units, wait: false }, background_deadline()).await;
@@ -98,13 +102,7 @@ pub async fn close_records(host: &impl Host) -> Result<(), Fault> {
         if decision.participants.is_empty() && txn.expires_ms < now_ms {
             forget.insert(txn);
         } else if !locks.running.lock().contains(&txn) && !forget.contains(&txn) {
-            let resolution = |to: &wire::Participant| Resolution {
-                txn,
-                shard: ShardId(to.shard),
-                entry: to.entry,
-                commit: true,
-            };
-            resolutions.extend(decision.participants.iter().map(resolution));
+            resolutions.extend(commits_of(decision));
         }
     }
     if !forget.is_empty() {
@@ -113,6 +111,27 @@ pub async fn close_records(host: &impl Host) -> Result<(), Fault> {
     }
     report(host.id(), &resolve(host, &resolutions).await);
     Ok(())
+}
+
+/// Has all participants resolve the transactions that are committed here. Returns whether they did.
+pub async fn deliver_commits(host: &impl Host) -> bool {
+    let locks = &host.machine().locks;
+    let finished = BTreeSet::from_iter(locks.finished.lock().iter().copied());
+    let mut resolutions = Vec::new();
+    for decision in locks.table().decisions.values().filter(|decision| !finished.contains(&decision.txn)) {
+        resolutions.extend(commits_of(decision));
+    }
+    resolve(host, &resolutions).await.len() == resolutions.len()
+}
+
+fn commits_of(decision: &Decision) -> impl Iterator<Item = Resolution> {
+    let txn = decision.txn;
+    decision.participants.iter().map(move |to| Resolution {
+        txn,
+        shard: ShardId(to.shard),
+        entry: to.entry,
+        commit: true,
+    })
 }
 
 fn report(shard: ShardId, replies: &[wire::UnitReply]) {

@@ -71,6 +71,8 @@ pub enum Why {
     Internal,
     /// The shard knows the write's sequence as answered or given up long ago.
     Forgotten,
+    /// A collection is being restored.
+    Restoring,
     /// The request needs a newer version on the node that `detail` names.
     OutdatedNode,
     /// Transactions kept a document locked.
@@ -104,6 +106,7 @@ impl ForwardError {
             Why::Overloaded | Why::DiskFull => ProblemType::Overloaded.into(),
             Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded.into(),
             Why::UnknownCollection => ProblemType::CollectionNotFound.into(),
+            Why::Restoring => ProblemKind::RESTORING,
             Why::Invalid => ProblemType::BadRequest.into(),
             Why::OutdatedNode => ProblemKind::OUTDATED_NODE,
             Why::Contended => ProblemKind::CONTENDED,

@@ -6,6 +6,7 @@
 
 pub mod admission;
 pub mod backoff;
+pub mod backup;
 pub mod changes;
 pub mod channel;
 mod data;

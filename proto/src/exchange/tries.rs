@@ -308,6 +308,9 @@ impl<'a> Tries<'a> {
                 ForwardError { detail: fault.detail.clone(), ..self.expired() }
             }
             FaultCode::DeadlineExceeded => self.expired(),
+            FaultCode::Restoring => {
+                ForwardError { retry_after: Some(RETRY_AFTER), ..self.error(Why::Restoring, &fault.detail) }
+            }
             FaultCode::Invalid => self.error(Why::Invalid, &fault.detail),
             FaultCode::OutdatedNode => self.error(Why::OutdatedNode, &fault.detail),
             FaultCode::Contended if self.tainted => self.error(Why::DeadlineExceeded, &fault.detail),

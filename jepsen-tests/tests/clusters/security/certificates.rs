@@ -10,6 +10,7 @@ use borough_client::Client;
 use borough_proto::exchange::channel::{ByteStream, ChannelSettings, Connect};
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role, parse_pem, provider};
 use borough_proto::wire::access_client::AccessClient;
+use borough_proto::wire::backup_client::BackupClient;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::data_client::DataClient;
 use borough_proto::wire::raft_client::RaftClient;
@@ -116,6 +117,8 @@ async fn allowed(channel: Channel) -> String {
         ("Status", cluster.status(wire::StatusRequest::default()).await.err()),
         ("Access", AccessClient::new(channel.clone()).change(wire::SecurityChange::default()).await.err()),
         ("Init", cluster.init(wire::InitRequest::default()).await.err()),
+        ("Backup", BackupClient::new(channel.clone()).call(wire::BackupRequest::default()).await.err()),
+        ("Barrier", BackupClient::new(channel.clone()).barrier(wire::BarrierRequest::default()).await.err()),
         ("Propose", cluster.propose(wire::CatalogCommand::default()).await.err()),
         ("Raft", RaftClient::new(channel).exchange(empty()).await.err()),
     ];
@@ -131,9 +134,9 @@ async fn a_certificate_allows_only_the_calls_of_its_role() -> Result<()> {
     let dir = dir.path();
     let (node, _) = start(dir).await?;
     for (name, methods) in [
-        ("node", "Watch Data Status Access Init Propose Raft"),
+        ("node", "Watch Data Status Access Init Backup Barrier Propose Raft"),
         ("router", "Watch Data Status Access"),
-        ("admin", "Watch Status Access Init"),
+        ("admin", "Watch Status Access Init Backup"),
         ("client-app", "Watch Data"),
         ("roleless", ""),
         ("expired", ""),

@@ -11,8 +11,8 @@ const _: () = assert!(format::CURRENT == 2, "give each command the format that i
 /// Whether nodes of format 1 would misread the command or what follows from it.
 fn needs_current_format(change: &Change) -> bool {
     match change {
-        Change::RaiseFormat(_) | Change::Security(_) => true,
         Change::SetChanges(set) => set.images.is_some(),
+        Change::RaiseFormat(_) | Change::Backup(_) | Change::Security(_) => true,
         Change::Index(change) => !change.delete,
         _ => false,
     }

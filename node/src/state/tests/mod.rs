@@ -3,6 +3,7 @@
 //! Public within the crate's tests, so that the same logs can be run against every engine.
 
 mod bounds;
+mod install;
 mod model;
 mod properties;
 mod reads;

@@ -1,0 +1,187 @@
+//! The nodes' side of backup and restore, step by step: chains, closed collections, rights and crashes.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_client::Client;
+use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire;
+use jepsen_tests::breakpoint::Breakpoint;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::wait::until;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn connect(cluster: &Cluster, token: Option<&str>) -> BackupClient {
+    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let forwarder = Forwarder::start(cluster.seeds(), ForwardSettings::default(), &tasks, &stop);
+    BackupClient::new(forwarder, token.map(|token| token.to_owned().into()), HEAL_LIMIT)
+}
+
+fn named(names: &[&str]) -> Vec<wire::CollectionInfo> {
+    names.iter().map(|&name| wire::CollectionInfo { name: name.to_owned(), ..Default::default() }).collect()
+}
+
+fn records(restore: &wire::Restore) -> Vec<wire::CopyRecord> {
+    let collection = restore.collections.first().copied().unwrap_or_default();
+    let record = wire::CopyRecord { collection, version: 1 << 40, body: "{}".into(), ..Default::default() };
+    (0..20).map(|id| wire::CopyRecord { id: id.to_string(), ..record.clone() }).collect()
+}
+
+fn is_refused<T>(result: &Result<T, BackupError>, text: &str) -> bool {
+    matches!(result, Err(BackupError::Refused(reason)) if reason.contains(text))
+}
+
+#[tokio::test]
+async fn chains_restores_and_rights() -> Result<()> {
+    let cluster = Cluster::start(Options { nodes: 1, shards: 2, ..Options::default() }).await?;
+    let client = connect(&cluster, None);
+    Box::pin(a_chain_is_reported_and_expires(&cluster, &client)).await?;
+    Box::pin(a_restoring_collection_is_closed(&cluster, &client)).await?;
+    Box::pin(a_restore_replaces_all_or_nothing(&cluster, &client)).await?;
+    Box::pin(only_admin_tokens_are_accepted(&cluster)).await
+}
+
+async fn a_chain_is_reported_and_expires(cluster: &Cluster, client: &BackupClient) -> Result<()> {
+    client.lease("place", "first", HOUR).await?;
+    ensure!(is_refused(&client.lease("place", "second", HOUR).await, "(first)"));
+    client.lease("place", "first", Duration::ZERO).await?;
+    client.lease("place", "second", HOUR).await?;
+
+    let (http, node) = (cluster.http(), cluster.nodes.first().context("node")?);
+    let start = client.start_chain("chain", HOUR).await?;
+    let time_ms = client.cut("chain").await?.time_ms - 5000;
+    client.renew_chain("chain", &start, HOUR, Some((7, time_ms))).await?;
+    let status = http.get("/admin/v1/cluster").expect(200).await?.json()?;
+    assert_eq!(status.get("backup"), Some(&json!({"chain": "chain", "cut": 7, "timeMs": time_ms})));
+    ensure!(node.metric("borough_cluster_backup_age_seconds").await? >= Some(5.0));
+    ensure!(node.metric("borough_cut_hold_duration_seconds_count").await? >= Some(2.0));
+    ensure!(records_changes(cluster).await?);
+    drop(client.renew_chain("chain", &start, Duration::from_millis(1), None).await);
+    ends(cluster, client).await
+}
+
+async fn records_changes(cluster: &Cluster) -> Result<bool> {
+    let node = cluster.nodes.first().context("node")?;
+    let before = node.metric("borough_changes_bytes").await?;
+    cluster.http().post("/v1/users", &json!({})).expect(201).await?;
+    Ok(node.metric("borough_changes_bytes").await? > before)
+}
+
+async fn ends(cluster: &Cluster, client: &BackupClient) -> Result<()> {
+    until(HEAL_LIMIT, "the chain and its recording to end", || async {
+        ensure!(matches!(client.cut("chain").await, Err(BackupError::ChainLost)));
+        ensure!(!records_changes(cluster).await?);
+        Ok(())
+    })
+    .await
+}
+
+async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClient) -> Result<()> {
+    let http = cluster.http();
+    client.start_chain("chain", HOUR).await?;
+    let restore = client.begin_restore("copy", named(&["copy"]), Vec::new()).await?;
+    assert_eq!(client.begin_restore("copy", named(&["copy"]), Vec::new()).await?, restore);
+    client.install(restore.id, 0, 5, records(&restore)).await?;
+    assert_eq!(client.progress(restore.id, 0).await?, 5);
+    let foreign = records(&wire::Restore { collections: vec![1], ..restore.clone() });
+    ensure!(is_refused(&client.install(restore.id, 0, 6, foreign).await, "another shard or collection"));
+    assert_eq!(client.cut("chain").await?.definitions.unwrap_or_default().collections.len(), 1);
+
+    until(HEAL_LIMIT, "the router's map", || http.get("/v1/copy/1").refused(ProblemKind::RESTORING)).await?;
+    let ops = ["users", "copy"].map(|name| json!({"collection": name, "id": name, "put": {}}));
+    for call in [
+        http.get("/v1/copy"),
+        http.get("/v1/copy:count"),
+        http.get("/v1/copy/1").header("cache-control", "max-stale=60"),
+        http.put("/v1/copy/1", &json!({})),
+        http.post("/v1/copy", &json!({})).key("key"),
+        http.post("/v1:transact", &json!({"ops": ops})),
+    ] {
+        call.refused(ProblemKind::RESTORING).await?;
+    }
+    let direct = Client::builder().direct(cluster.seeds()).deadline(Duration::from_secs(3)).build()?;
+    let error = direct.collection::<Value>("copy").get("1").await.err().context("a direct read succeeded")?;
+    assert_eq!(error.problem().and_then(ProblemKind::of), Some(ProblemKind::RESTORING), "{error}");
+
+    ensure!(is_refused(&client.raise(restore.id, u64::MAX, 0).await, "out of range"));
+    http.put("/v1/users/expiring?ttl=3600s", &json!({})).expect(201).await?;
+    client.raise(restore.id, 1 << 40, u64::MAX).await?;
+    client.finish_restore(restore.id).await?;
+    http.get("/v1/users/expiring").expect(200).await?;
+    http.put("/v1/copy/1", &json!({})).header("if-match", "\"10000000000\"").expect(200).await?;
+    ends(cluster, client).await
+}
+
+async fn a_restore_replaces_all_or_nothing(cluster: &Cluster, client: &BackupClient) -> Result<()> {
+    for (other, reason) in [("copy", "exists"), ("users", "same name"), ("No name", "not a valid")] {
+        ensure!(is_refused(&client.begin_restore("all", named(&["users", other]), vec![1]).await, reason));
+        ensure!(client.map().await?.collection("users").is_some_and(|info| info.id == 1));
+    }
+    ensure!(client.has_documents(1).await?);
+    let first = client.begin_restore("all", named(&["users", "new"]), vec![1]).await?;
+    cluster.http().delete("/admin/v1/collections/new").send().await?;
+    ensure!(is_refused(&client.finish_restore(first.id).await, "was deleted"));
+    ensure!(client.begin_restore("all", named(&["users", "new"]), Vec::new()).await?.id > first.id);
+    ensure!(is_refused(&client.install(first.id, 0, 1, records(&first)).await, "has ended"));
+    Ok(())
+}
+
+async fn only_admin_tokens_are_accepted(cluster: &Cluster) -> Result<()> {
+    let http = cluster.http();
+    let create = async |right: &str| {
+        let answer =
+            http.post("/admin/v1/tokens", &json!({"name": right, "rights": [right]})).expect(201).await?;
+        answer.json()?.get("token").and_then(Value::as_str).map(str::to_owned).context("no token")
+    };
+    let (admin, read) = (create("admin").await?, create("read").await?);
+    let require = http.call(jepsen_tests::http::Method::POST, "/admin/v1/auth:require");
+    ensure!(require.header("authorization", &format!("Bearer {admin}")).send().await?.status < 300);
+    for token in [None, Some("wrong\n"), Some(read.as_str())] {
+        ensure!(matches!(connect(cluster, token).has_documents(1).await, Err(BackupError::Denied(_))));
+    }
+    Ok(connect(cluster, Some(&admin)).has_documents(1).await.map(drop)?)
+}
+
+/// Kills the node that leads a shard when `work` brings it to `point`. The work must finish without it.
+async fn survives<T>(
+    cluster: &mut Cluster,
+    point: &str,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T> {
+    let leader = cluster.wait_whole(HEAL_LIMIT).await?.shards.first().and_then(|shard| shard.leader);
+    let (node, mut work) = (cluster.node_mut(leader.context("no leader")?)?, Box::pin(work));
+    ensure!(Breakpoint::set(node, point)?.hit_during(&mut work).await, "{point} was not reached");
+    node.kill()?;
+    let result = work.await?;
+    node.launch().await?;
+    Ok(result)
+}
+
+#[tokio::test]
+async fn a_cut_and_a_restore_survive_the_crash_of_a_leader() -> Result<()> {
+    // One shard, so that balancing never moves its leader.
+    let mut cluster = Cluster::start(Options { shards: 1, ..Options::default() }).await?;
+    let (client, http) = (connect(&cluster, None), cluster.http());
+    let start = client.start_chain("chain", HOUR).await?;
+    http.put("/v1/users/1", &json!({})).expect(201).await?;
+    let cut = survives(&mut cluster, "gate-closed", client.cut("chain")).await?;
+    http.put("/v1/users/2", &json!({})).expect(201).await?;
+    let through = cut.positions.unwrap_or_default().try_into()?;
+    let changes = client.changes("chain", 0..=u64::MAX, &start, &through).next_batch().await?;
+    assert_eq!(changes.into_iter().flatten().map(|record| record.id).collect::<Vec<_>>(), ["1"]);
+
+    let restore = client.begin_restore("copy", named(&["copy"]), Vec::new()).await?;
+    survives(&mut cluster, "page-installed", client.install(restore.id, 0, 1, records(&restore))).await?;
+    assert_eq!(client.progress(restore.id, 0).await?, 1);
+    client.raise(restore.id, 1 << 40, cut.time_ms).await?;
+    client.finish_restore(restore.id).await?;
+    let count = until(HEAL_LIMIT, "the collection", || http.get("/v1/copy:count").expect(200)).await?;
+    assert_eq!(count.json()?.get("count"), Some(&json!(20)));
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! Reads pages and changes for a backup from a shard that this node leads.
+
+use std::ops::RangeInclusive;
+
+use borough_proto::wire::{self, ChangeKind, Fault, FaultCode};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::chain_lost;
+use crate::raft::Generation;
+use crate::state::changes::Query;
+use crate::state::copy::{self, Selection};
+use crate::state::{self, View as _, install};
+use crate::store::StoreError;
+use crate::transactions::{Host, Leader, scan};
+
+/// A reply ends with the record that passes this.
+const PAGE_BYTES: u32 = 1 << 20;
+
+/// Reads linearizably. Also returns the position that was applied before the read.
+async fn read<T: Send + 'static>(
+    leader: &Leader,
+    read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
+) -> Result<(T, u64), Fault> {
+    let (group, generation) = (&leader.shard.group, leader.storage().number);
+    let deposed = || Fault::not_leader(group.leader_node());
+    let applied = group.read_index().await.map_err(|_| deposed())?;
+    let position = leader.machine().header().end_of(applied);
+    let result = scan(leader, read).await;
+    confirm_intact(leader, generation).await?;
+    Ok((result?, position))
+}
+
+/// A scan may have ended early if its replica was removed or replaced meanwhile.
+async fn confirm_intact(leader: &Leader, generation: u64) -> Result<(), Fault> {
+    let intact = leader.shard.group.read_index().await.is_ok() && leader.storage().number == generation;
+    if intact { Ok(()) } else { Err(Fault::not_leader(None)) }
+}
+
+/// A collection that is newer than this node's map is newer than the chain, so its documents come as changes.
+fn selection(leader: &Leader, hashes: RangeInclusive<u64>) -> Selection {
+    let map = leader.map();
+    let ids = map.wire().collections.iter().map(|info| info.id);
+    let mut collections: Vec<_> = ids.filter(|&id| map.restore_of(id).is_none()).collect();
+    collections.sort_unstable();
+    let shard = map.shard(leader.id()).map_or(hashes.clone(), |info| info.first..=info.last);
+    Selection { collections, hashes, shard, bytes_max: PAGE_BYTES as usize }
+}
+
+/// # Errors
+/// When this replica no longer leads or cannot be read.
+pub async fn page(
+    leader: &Leader,
+    hashes: RangeInclusive<u64>,
+    page: wire::ReadPage,
+) -> Result<wire::BackupReply, Fault> {
+    let (selection, now_ms) = (selection(leader, hashes), leader.now_ms());
+    let reading = read(leader, move |storage| {
+        let Some(collection) = page.probe else { return selection.page(&storage.space, &page.cursor) };
+        let first =
+            state::page(&storage.space, &wire::Scan { collection, limit: 1, ..Default::default() }, now_ms)?;
+        Ok((first.items.into_iter().map(|item| copy::document(collection, item)).collect(), None))
+    });
+    let ((records, cursor), number) = reading.await?;
+    let (more, cursor) = (cursor.is_some(), cursor.unwrap_or_default());
+    Ok(wire::BackupReply { records, more, cursor, number, ..Default::default() })
+}
+
+/// # Errors
+/// As [`page`], or `Invalid` positions.
+pub async fn changes(
+    leader: &Leader,
+    hashes: RangeInclusive<u64>,
+    read: wire::ReadChain,
+    deadline: Instant,
+) -> Result<wire::BackupReply, Fault> {
+    let wire::ReadChain { chain, after, through, resume } = read;
+    if !leader.map().wire().backup_chains.contains_key(&chain) {
+        return Ok(chain_lost());
+    }
+    let range = wire::HashRange { first: *hashes.start(), last: *hashes.end() };
+    let filter = Some(wire::ChangeFilter { all: true, ..Default::default() });
+    let read =
+        wire::ReadChanges { filter, after, through, limit: u32::MAX, limit_bytes: PAGE_BYTES, wait_ms: 0 };
+    let mut query =
+        Query::new(range, read).map_err(|error| Fault::new(FaultCode::Invalid, error.to_string()))?;
+    query.after.advance(range, resume);
+    let (end, generation) = (query.through.highest(range), leader.storage().number);
+    // The service has limited the number of reads already.
+    let page = leader.shard.poll_changes(query, Default::default(), &Semaphore::new(1), deadline).await;
+    confirm_intact(leader, generation).await?;
+    let page = page.map_err(|error| Fault::new(FaultCode::NotFresh, error.to_string()))?;
+    let Some(page) = page.ok().filter(|page| page.more || page.position >= end) else {
+        return Ok(chain_lost());
+    };
+    let selection = selection(leader, hashes);
+    let records = page.records.into_iter().map(|change| copy_of(&selection, change)).collect();
+    Ok(wire::BackupReply { records, more: page.more, number: page.position, ..Default::default() })
+}
+
+fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecord {
+    let kind = change.kind();
+    let wire::ChangeRecord { collection, id, sort, version, expires_ms, flags, after, key, .. } = change;
+    let (body, removed) = (after.unwrap_or_default(), kind.is_removal());
+    if kind == ChangeKind::Key {
+        return selection.idempotency(key, body);
+    }
+    wire::CopyRecord { collection, id, sort, version, expires_ms, flags, body, removed, idempotency: None }
+}
+
+/// How far a restore has come here.
+///
+/// # Errors
+/// As [`page`].
+pub async fn progress(leader: &Leader, slice: wire::Install) -> Result<wire::BackupReply, Fault> {
+    let (number, _) =
+        read(leader, move |storage| install::progress(&slice, |key| storage.space.get(key))).await?;
+    Ok(wire::BackupReply { number, ..Default::default() })
+}

@@ -1,0 +1,67 @@
+//! Checks the steps of a restore and proposes them to a shard that this node leads.
+
+use std::collections::BTreeMap;
+
+use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
+use borough_proto::wire::{self, Fault, FaultCode};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::time::Instant;
+
+use crate::crash;
+use crate::defect::{self, Defect};
+use crate::state::install::{FLOOR_MAX, is_installable};
+use crate::transactions::{Host, Leader};
+
+fn invalid(detail: &str) -> Fault {
+    Fault::new(FaultCode::Invalid, detail)
+}
+
+/// A restore in the map also proves that the cluster is at the data format of these entries.
+fn restore(leader: &Leader, id: u64) -> Result<wire::Restore, Fault> {
+    let found = leader.map().wire().restores.iter().find(|restore| restore.id == id).cloned();
+    found.ok_or_else(|| invalid("the restore has ended, or its collections were deleted"))
+}
+
+/// # Errors
+/// `Invalid` for records that do not belong here, or why the entry was not applied.
+pub async fn install(leader: &Leader, install: wire::Install, deadline: Instant) -> Result<(), Fault> {
+    let (restore, map) = (restore(leader, install.fill)?, leader.map());
+    if !(1..FILL_ENDED).contains(&install.step) || install.encoded_len() > INSTALL_BYTES_MAX {
+        return Err(invalid("a batch of the restore is too large or has an invalid step"));
+    }
+    let belongs = |record: &wire::CopyRecord| {
+        let here = || map.shard_of_id(&record.id).is_some_and(|info| info.id == leader.id().get());
+        record.idempotency.is_some() || (restore.collections.contains(&record.collection) && here())
+    };
+    if !install.records.iter().all(|record| is_installable(record) && belongs(record)) {
+        return Err(invalid("a record is malformed, or belongs to another shard or collection"));
+    }
+    let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
+    leader.propose(&mut command, deadline).await?;
+    crash::reached("page-installed");
+    if defect::has(Defect::InstallOldPage) {
+        deliver_late_copy(leader, command, deadline).await?;
+    }
+    Ok(())
+}
+
+/// Repeats each batch after the next one, as a slow network could.
+async fn deliver_late_copy(leader: &Leader, command: wire::Command, deadline: Instant) -> Result<(), Fault> {
+    static PREVIOUS: Mutex<BTreeMap<u32, wire::Command>> = Mutex::new(BTreeMap::new());
+    let Some(mut previous) = PREVIOUS.lock().insert(leader.id().get(), command) else { return Ok(()) };
+    leader.propose(&mut previous, deadline).await.map(drop)
+}
+
+/// # Errors
+/// `Invalid` for a floor that would harm the shard, or why the entry was not applied.
+pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Result<(), Fault> {
+    restore(leader, raise.fill)?;
+    if raise.floor > FLOOR_MAX {
+        return Err(invalid("the backup's versions are out of range"));
+    }
+    // A backup from a cluster whose clock was ahead must not expire the documents of other collections.
+    let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };
+    let mut command = wire::Command { raise: Some(Box::new(raise)), ..Default::default() };
+    leader.propose(&mut command, deadline).await.map(drop)
+}

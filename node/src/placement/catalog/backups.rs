@@ -1,0 +1,148 @@
+//! Backup chains, their writers' leases, and unfinished restores in the catalog. Every change may be repeated.
+
+use borough_proto::wire::{self, backup_change::Action};
+
+use super::{changed, put_collection, refuse};
+
+/// Chains, leases and restores, each (I8).
+const COUNT_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 1024;
+
+pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> wire::CatalogReply {
+    let wire::BackupChange { stamp_ms, name, keep_ms, action } = change;
+    let expires_ms = stamp_ms.saturating_add(keep_ms);
+    expire(catalog, stamp_ms);
+    let result = match action {
+        _ if name.len() > NAME_BYTES_MAX => Err(format!("the name is longer than {NAME_BYTES_MAX} bytes")),
+        Some(Action::Lease(holder)) => {
+            lease(catalog, name, wire::BackupLease { holder, expires_ms }, stamp_ms)
+        }
+        Some(Action::StartChain(_)) => {
+            start_chain(catalog, name, expires_ms);
+            Ok(())
+        }
+        Some(Action::RenewChain(last)) => {
+            catalog.chain_expires_ms.entry(name).and_modify(|held| *held = expires_ms);
+            if last.time_ms > 0 {
+                catalog.last_backup = Some(last);
+            }
+            Ok(())
+        }
+        Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin),
+        Some(Action::FinishRestore(id)) => finish_restore(catalog, id),
+        None => Ok(()),
+    };
+    expire(catalog, stamp_ms);
+    result.map_or_else(refuse, |()| changed())
+}
+
+fn expire(catalog: &mut wire::Catalog, now_ms: u64) {
+    catalog.chain_expires_ms.retain(|_, expires_ms| *expires_ms > now_ms);
+    catalog.backup_leases.retain(|_, lease| lease.expires_ms > now_ms);
+}
+
+fn lease(
+    catalog: &mut wire::Catalog,
+    name: String,
+    wanted: wire::BackupLease,
+    now_ms: u64,
+) -> Result<(), String> {
+    match catalog.backup_leases.get(&name) {
+        Some(held) if held.holder != wanted.holder => Err(format!(
+            "another backup ({}) is writing to this location; if it has stopped, retry in {} s",
+            held.holder,
+            (held.expires_ms - now_ms).div_ceil(1000)
+        )),
+        None if catalog.backup_leases.len() >= COUNT_MAX => {
+            Err(format!("the cluster has reached its limit of {COUNT_MAX} running backups"))
+        }
+        None if wanted.holder.len() > NAME_BYTES_MAX => {
+            Err(format!("the holder's name is longer than {NAME_BYTES_MAX} bytes"))
+        }
+        Some(_) | None => {
+            catalog.backup_leases.insert(name, wanted);
+            Ok(())
+        }
+    }
+}
+
+/// Abandoned chains must not block a backup, so the one that would expire first makes room.
+fn start_chain(catalog: &mut wire::Catalog, name: String, expires_ms: u64) {
+    let chains = &mut catalog.chain_expires_ms;
+    chains.remove(&name);
+    let first = chains.iter().min_by_key(|&(_, expires_ms)| expires_ms).map(|(name, _)| name.clone());
+    if let Some(first) = first.filter(|_| chains.len() >= COUNT_MAX) {
+        chains.remove(&first);
+    }
+    chains.insert(name, expires_ms);
+}
+
+/// How many collections of the restore were not deleted.
+fn remaining(restore: &wire::Restore, collections: &[wire::CollectionInfo]) -> usize {
+    // Ids are given out in ascending order.
+    collections.iter().filter(|info| restore.collections.binary_search(&info.id).is_ok()).count()
+}
+
+fn begin_restore(
+    catalog: &mut wire::Catalog,
+    name: String,
+    mut begin: wire::BeginRestore,
+) -> Result<(), String> {
+    let mut map = catalog.map.clone().ok_or("the cluster is not initialised")?;
+    if let Some(earlier) = map.restores.iter().find(|restore| restore.name == name) {
+        if remaining(earlier, &map.collections) == earlier.collections.len() {
+            return Ok(());
+        }
+        map.collections.retain(|info| !earlier.collections.contains(&info.id));
+    } else if map.restores.len() >= COUNT_MAX {
+        return Err(format!("{COUNT_MAX} restores are unfinished; finish one or delete its collections"));
+    }
+    let is_needed = |name: &str| begin.collections.iter().any(|wanted| wanted.name == name);
+    map.collections.retain(|info| !(begin.replaces.contains(&info.id) && is_needed(&info.name)));
+    if let Some(taken) = map.collections.iter().find(|info| is_needed(&info.name)) {
+        return Err(format!("collection {} already exists", taken.name));
+    }
+    let id = map.next_collection;
+    map.next_collection += 1;
+    map.epoch += 1;
+    let collections = (id + 1..).take(begin.collections.len()).collect();
+    map.restores.retain(|restore| restore.name != name);
+    map.restores.push(wire::Restore { id: id.into(), name, collections });
+    // On a copy, so that a refusal deletes nothing.
+    let mut draft = wire::Catalog { map: Some(map), ..Default::default() };
+    for wanted in begin.collections.drain(..) {
+        match put_collection(&mut draft, wanted) {
+            reply if reply.changed => {}
+            reply if reply.refused.is_empty() => return Err("two collections have the same name".to_owned()),
+            reply => return Err(reply.refused),
+        }
+    }
+    catalog.map = draft.map;
+    Ok(())
+}
+
+fn finish_restore(catalog: &mut wire::Catalog, id: u64) -> Result<(), String> {
+    let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
+    let Some(restore) = map.restores.iter().find(|restore| restore.id == id) else { return Ok(()) };
+    if remaining(restore, &map.collections) < restore.collections.len() {
+        return Err("a collection was deleted during the restore; run it again".to_owned());
+    }
+    map.restores.retain(|restore| restore.id != id);
+    map.epoch += 1;
+    // Installed documents leave no change records, so the next incremental backup would lack them.
+    catalog.chain_expires_ms.clear();
+    Ok(())
+}
+
+/// Runs after every command. The map lists the chains, and a restore ends with its last collection.
+pub(super) fn reconcile(catalog: &mut wire::Catalog) {
+    let Some(map) = catalog.map.as_mut() else { return };
+    let restores = map.restores.len();
+    map.restores.retain(|restore| restore.collections.is_empty() || remaining(restore, &map.collections) > 0);
+    if map.restores.len() < restores || !map.backup_chains.keys().eq(catalog.chain_expires_ms.keys()) {
+        map.epoch += 1;
+        let started =
+            |name: &String| (name.clone(), map.backup_chains.get(name).copied().unwrap_or(map.epoch));
+        map.backup_chains = catalog.chain_expires_ms.keys().map(started).collect();
+    }
+}

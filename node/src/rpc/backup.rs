@@ -1,0 +1,149 @@
+//! The gRPC adapter of backup and restore.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
+use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
+use borough_proto::{ShardId, token};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::authorize::{Peer, Trust};
+use crate::backup::{chains, cut::Cuts, phases, source, target};
+use crate::clock::now_ms;
+use crate::control::meta_leader;
+use crate::node::Node;
+use crate::transactions::Leader;
+
+/// How long a call waits for the caller's version of the map.
+const MAP_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Pages that are read at once (I8).
+const READS_MAX: usize = 4;
+
+/// Serves `borough.v1.Backup`.
+pub struct BackupService {
+    node: Arc<Node>,
+    cuts: Cuts,
+    reads: Semaphore,
+}
+
+impl BackupService {
+    pub fn new(node: Arc<Node>) -> Self {
+        drop(metrics::histogram!(phases::HOLD_SECONDS));
+        Self { node, cuts: Cuts::default(), reads: Semaphore::new(READS_MAX) }
+    }
+
+    /// The caller's name. A certificate's role was checked already.
+    fn administrator<T>(&self, request: &Request<T>) -> Result<String, Status> {
+        if let Some(Trust::Certified { subject, .. }) =
+            request.extensions().get::<Arc<Peer>>().map(|peer| &peer.trust)
+        {
+            return Ok(subject.clone());
+        }
+        let map = self.node.map.get();
+        if !map.security().tokens_required {
+            return Ok("anonymous".to_owned());
+        }
+        let sent = request.metadata().get_bin(TOKEN_HEADER).and_then(|value| value.to_bytes().ok());
+        let digest = token::digest(&String::from_utf8_lossy(&sent.unwrap_or_default()));
+        let admin = map.security().tokens.iter().find(|info| {
+            *info.sha256 == digest
+                && info.rights.iter().any(|right| right == "admin")
+                && info.expires_ms.is_none_or(|expires_ms| expires_ms > token::now_ms())
+        });
+        admin.map(|info| info.name.clone()).ok_or_else(|| {
+            Status::permission_denied(
+                "backup and restore need the admin certificate, or a token from `borough token create --right admin`",
+            )
+        })
+    }
+
+    async fn serve(
+        &self,
+        request: wire::BackupRequest,
+        deadline: Instant,
+    ) -> Result<wire::BackupReply, Fault> {
+        let wire::BackupRequest { first, last, call, .. } = request;
+        let (leader, done) = (|| self.leader(first, last), |()| wire::BackupReply::default());
+        let _permit = match call {
+            Some(Call::Page(_) | Call::Changes(_)) => self.reads.acquire().await.ok(),
+            _ => None,
+        };
+        match call {
+            None => Ok(done(())),
+            Some(Call::Catalog(change)) => {
+                self.propose(Change::Backup(wire::BackupChange { stamp_ms: now_ms(), ..change }), deadline)
+                    .await
+            }
+            Some(Call::CreateIndex(index)) => {
+                let change = wire::IndexChange { index: Some(index), delete: false, stamp_ms: now_ms() };
+                self.propose(Change::Index(change), deadline).await
+            }
+            Some(Call::SetChanges(set)) => self.propose(Change::SetChanges(set), deadline).await,
+            Some(Call::Cut(chain)) => self.cuts.take(&self.node, &chain).await,
+            Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
+            Some(Call::Page(page)) => source::page(&leader()?, first..=last, page).await,
+            Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
+            Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
+            Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
+            Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
+        }
+    }
+
+    fn leader(&self, first: u64, last: u64) -> Result<Leader, Fault> {
+        let map = self.node.map.get();
+        let info = map.shard_of_hash(first).filter(|info| last <= info.last);
+        let shard = info.and_then(|info| self.node.shard(ShardId(info.id)));
+        let missing = || Fault::new(FaultCode::WrongEpoch, "the node has no replica of the hash range");
+        Leader::new(&self.node, shard.ok_or_else(missing)?)
+    }
+
+    async fn propose(&self, change: Change, deadline: Instant) -> Result<wire::BackupReply, Fault> {
+        let reply =
+            meta_leader::propose(&self.node, wire::CatalogCommand { change: Some(change) }, deadline).await;
+        let reply = reply.map_err(|error| Fault::new(FaultCode::OutcomeUnknown, error.to_string()))?;
+        Ok(wire::BackupReply { catalog: Some(reply), ..Default::default() })
+    }
+}
+
+fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
+    let Some(Call::Catalog(change)) = &request.get_ref().call else { return };
+    let action = match change.action {
+        Some(wire::backup_change::Action::StartChain(_)) => "backup",
+        Some(wire::backup_change::Action::BeginRestore(_)) => "restore",
+        _ => return,
+    };
+    let peer = request.extensions().get::<Arc<Peer>>().map(|peer| peer.addr).or(request.remote_addr());
+    let peer = peer.map(tracing::field::display);
+    tracing::info!(target: "audit", actor, action, object = change.name, peer, "backup or restore requested");
+}
+
+#[tonic::async_trait]
+impl wire::backup_server::Backup for BackupService {
+    async fn call(
+        &self,
+        request: Request<wire::BackupRequest>,
+    ) -> Result<Response<wire::BackupReply>, Status> {
+        let (deadline, epoch) = (Instant::now() + CALL_MAX, request.get_ref().epoch);
+        let mut maps = self.node.map.watch();
+        if tokio::time::timeout(MAP_WAIT_MAX, maps.wait_for(|map| map.epoch() >= epoch)).await.is_err() {
+            return Err(Status::unavailable("its cluster map is out of date"));
+        }
+        audit(&self.administrator(&request)?, &request);
+        let served =
+            tokio::time::timeout_at(deadline, Box::pin(self.serve(request.into_inner(), deadline))).await;
+        let reply = served.map_err(|_| Status::deadline_exceeded("timed out"))?;
+        Ok(Response::new(
+            reply.unwrap_or_else(|fault| wire::BackupReply { fault: Some(fault), ..Default::default() }),
+        ))
+    }
+
+    async fn barrier(
+        &self,
+        request: Request<wire::BarrierRequest>,
+    ) -> Result<Response<wire::BarrierReply>, Status> {
+        Ok(Response::new(phases::serve(&self.node, request.get_ref()).await))
+    }
+}

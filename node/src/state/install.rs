@@ -1,0 +1,91 @@
+//! Installs copied records, with the copy's progress in the same batch (I4), and raises positions above their versions.
+
+use borough_proto::{limits, wire};
+use bytes::Bytes;
+use prost::Message;
+
+use super::record::{CLAIM, Record};
+use super::{Apply, View, damaged, dedup, keys};
+use crate::defect::{self, Defect};
+use crate::store::StoreError;
+
+/// Leaves the upper half of all positions to later writes (I10).
+pub const FLOOR_MAX: u64 = u64::MAX / 2;
+
+/// Whether a write could have produced the record.
+pub fn is_installable(record: &wire::CopyRecord) -> bool {
+    if let Some(idempotency) = &record.idempotency {
+        return dedup::is_well_formed(idempotency);
+    }
+    (1..=limits::ID_BYTES_MAX).contains(&record.id.len())
+        && record.sort.as_ref().is_none_or(|sort| (1..=limits::SORT_BYTES_MAX).contains(&sort.len()))
+        && record.body.len() <= limits::DOCUMENT_BYTES_MAX
+        && (record.removed || record.body.trim_ascii().starts_with(b"{"))
+        && record.flags < CLAIM
+        && record.version <= FLOOR_MAX
+}
+
+/// Without a slice: the record of a fill that has ended, and the prefix of its slices.
+fn progress_key(fill: u64, slice: Option<u64>) -> Bytes {
+    let numbers = [fill].into_iter().chain(slice).flat_map(u64::to_be_bytes);
+    [keys::FILL].into_iter().chain(numbers).collect()
+}
+
+/// The last step of the slice that `install` names, or `u64::MAX` once its fill has ended.
+///
+/// # Errors
+/// Those of `get`, or `Damaged`.
+pub fn progress(
+    install: &wire::Install,
+    get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
+) -> Result<u64, StoreError> {
+    let step = get(&progress_key(install.fill, Some(install.slice)))?;
+    if get(&progress_key(install.fill, None))?.is_some() {
+        return Ok(u64::MAX);
+    }
+    u64::decode(step.unwrap_or_default()).map_err(|error| damaged("restore progress", &error))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn install(&mut self, install: &wire::Install) -> Result<(), StoreError> {
+        if install.step <= progress(install, |key| self.overlay.get(key))?
+            && !defect::has(Defect::InstallOldPage)
+        {
+            return Ok(());
+        }
+        self.overlay
+            .put(progress_key(install.fill, Some(install.slice)), install.step.encode_to_vec().into());
+        for (number, record) in (0..).zip(&install.records).filter(|(_, record)| is_installable(record)) {
+            match &record.idempotency {
+                Some(idempotency) => self.install_key(number, idempotency)?,
+                None => self.install_document(record)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn install_document(&mut self, copy: &wire::CopyRecord) -> Result<(), StoreError> {
+        let key = keys::document_key(copy.collection, &copy.id, copy.sort.as_deref());
+        let held = self.stored(&key)?;
+        if held.as_ref().is_none_or(|held| held.version < copy.version) {
+            let &wire::CopyRecord { flags, version, expires_ms, .. } = copy;
+            let new = (!copy.removed).then(|| Record { flags, version, expires_ms, body: copy.body.clone() });
+            self.replace(key, held.as_ref(), new.as_ref())?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn raise(&mut self, raise: &wire::Raise) -> Result<(), StoreError> {
+        if !defect::has(Defect::ReuseVersions) {
+            let first_free = (raise.floor.min(FLOOR_MAX) >> super::SLOT_MAX.count_ones()) + 1;
+            self.header.lift = self.header.lift.max(first_free.saturating_sub(self.entry));
+        }
+        self.header.time_ms = self.header.time_ms.max(raise.time_ms);
+        let ended = progress_key(raise.fill, None);
+        for slice in self.overlay.first(keys::prefixed(&ended), usize::MAX, |key, _| Ok(key))? {
+            self.overlay.remove(slice);
+        }
+        self.overlay.put(ended, Bytes::new());
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! The calls of a backup: start a chain, read its pages, then take cuts and read the changes between them.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::{BackupClient, BackupError, millis};
+use crate::positions::Positions;
+use crate::wire::{self, backup_change::Action, backup_request::Call};
+
+impl BackupClient {
+    /// Takes or renews the lease `name`. A `ttl` of zero releases it.
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] while somebody else holds it.
+    pub async fn lease(&self, name: &str, holder: &str, ttl: Duration) -> Result<(), BackupError> {
+        self.change(name, ttl, Action::Lease(holder.to_owned())).await.map(drop)
+    }
+
+    /// Makes all shards record changes after the returned positions. The chain ends unless it is renewed within `keep`.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn start_chain(&self, chain: &str, keep: Duration) -> Result<Positions, BackupError> {
+        self.change(chain, keep, Action::StartChain(true)).await?;
+        let steps = self.hold(chain, None, keep).await?;
+        Positions::try_from(steps).map_err(|error| BackupError::Unavailable(error.to_string()))
+    }
+
+    /// Keeps the changes after `positions` for another `keep`. `stored` is the number and time of a finished cut.
+    ///
+    /// # Errors
+    /// [`BackupError::ChainLost`] if the chain has ended.
+    pub async fn renew_chain(
+        &self,
+        chain: &str,
+        positions: &Positions,
+        keep: Duration,
+        stored: Option<(u64, u64)>,
+    ) -> Result<(), BackupError> {
+        let (cut, time_ms) = stored.unwrap_or_default();
+        let last = wire::LastBackup { chain: chain.to_owned(), cut, time_ms };
+        self.change(chain, keep, Action::RenewChain(last)).await?;
+        self.hold(chain, Some(positions.into()), keep).await.map(drop)
+    }
+
+    /// Stops recording for a chain, if it still exists.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn end_chain(&self, chain: &str) -> Result<(), BackupError> {
+        self.change(chain, Duration::ZERO, Action::RenewChain(wire::LastBackup::default())).await.map(drop)
+    }
+
+    async fn hold(
+        &self,
+        chain: &str,
+        positions: Option<wire::Positions>,
+        keep: Duration,
+    ) -> Result<Vec<(u64, u64)>, BackupError> {
+        let hold = wire::HoldChain { chain: chain.to_owned(), positions, keep_ms: millis(keep) };
+        self.call_shards(|_| Some(Call::Hold(hold.clone()))).await
+    }
+
+    /// A moment during this call, in all shards.
+    ///
+    /// # Errors
+    /// [`BackupError::Unavailable`] names the shard without a leader, or the setting to raise.
+    pub async fn cut(&self, chain: &str) -> Result<wire::Cut, BackupError> {
+        Ok(self.call(None, Call::Cut(chain.to_owned())).await?.cut.unwrap_or_default())
+    }
+
+    /// The documents and idempotency records of a hash range, while they change.
+    pub fn pages(&self, hashes: RangeInclusive<u64>) -> Records {
+        self.pages_from(hashes, Vec::new())
+    }
+
+    /// Continues at a [`Records::cursor`], with whose hash the range must start.
+    pub fn pages_from(&self, hashes: RangeInclusive<u64>, cursor: Vec<u8>) -> Records {
+        self.records(hashes, Call::Page(wire::ReadPage { cursor: cursor.into(), probe: None }))
+    }
+
+    /// The changes of a hash range between two cuts, in order for each id.
+    pub fn changes(
+        &self,
+        chain: &str,
+        hashes: RangeInclusive<u64>,
+        after: &Positions,
+        through: &Positions,
+    ) -> Records {
+        let (after, through) = (Some(after.into()), Some(through.into()));
+        self.records(
+            hashes,
+            Call::Changes(wire::ReadChain { chain: chain.to_owned(), after, through, resume: 0 }),
+        )
+    }
+
+    pub(super) fn records(&self, hashes: RangeInclusive<u64>, call: Call) -> Records {
+        Records { client: self.clone(), first: Some(*hashes.start()), last: *hashes.end(), call }
+    }
+}
+
+/// Reads a hash range shard by shard.
+pub struct Records {
+    client: BackupClient,
+    first: Option<u64>,
+    last: u64,
+    call: Call,
+}
+
+impl Records {
+    /// Where a read of pages continues, or `None` at its end.
+    pub fn cursor(&self) -> Option<(u64, Vec<u8>)> {
+        let Call::Page(page) = &self.call else { return None };
+        self.first.filter(|&first| first <= self.last).map(|first| (first, page.cursor.to_vec()))
+    }
+
+    /// About a megabyte of records, or `None` at the end. After an error it continues where it stopped.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn next_batch(&mut self) -> Result<Option<Vec<wire::CopyRecord>>, BackupError> {
+        while let Some(first) = self.first.filter(|&first| first <= self.last) {
+            let map = self.client.map().await?;
+            let last = map.shard_of_hash(first).map_or(self.last, |shard| shard.last.min(self.last));
+            let mut reply = self.client.call(Some((first, last)), self.call.clone()).await?;
+            if !reply.more {
+                self.first = last.checked_add(1);
+                (reply.cursor, reply.number) = Default::default();
+            }
+            if let Call::Page(page) = &mut self.call {
+                page.cursor = reply.cursor;
+            } else if let Call::Changes(changes) = &mut self.call {
+                changes.resume = reply.number;
+            }
+            if !reply.records.is_empty() {
+                return Ok(Some(reply.records));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,116 @@
+//! The calls of a restore, in the order of their use.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::{BackupClient, BackupError};
+use crate::NodeId;
+use crate::wire::{self, backup_change::Action, backup_request::Call};
+
+/// How long the end of a restore waits for a node to hear of it.
+const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
+
+impl BackupClient {
+    /// Whether a collection has an unexpired document.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn has_documents(&self, collection: u32) -> Result<bool, BackupError> {
+        let probe = wire::ReadPage { probe: Some(collection), ..Default::default() };
+        Ok(self.records(0..=u64::MAX, Call::Page(probe)).next_batch().await?.is_some())
+    }
+
+    /// Creates the collections, closed to other callers, or returns the unfinished restore with this name.
+    /// The result has their ids in the same order.
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] if a name belongs to a collection that is not in `replaces`.
+    pub async fn begin_restore(
+        &self,
+        name: &str,
+        collections: Vec<wire::CollectionInfo>,
+        replaces: Vec<u32>,
+    ) -> Result<wire::Restore, BackupError> {
+        let begin = Action::BeginRestore(wire::BeginRestore { collections, replaces });
+        let map = self.change(name, Duration::ZERO, begin).await?;
+        let restore = map.wire().restores.iter().find(|restore| restore.name == name).cloned();
+        restore.ok_or_else(|| BackupError::Refused("the restore was ended by another command".to_owned()))
+    }
+
+    /// The step of a slice at which to continue: all earlier ones are installed. 0 at first, and
+    /// [`FILL_ENDED`](super::FILL_ENDED) once `raise` has begun.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn progress(&self, restore: u64, slice: u64) -> Result<u64, BackupError> {
+        let ask = wire::Install { fill: restore, slice, ..Default::default() };
+        let steps = self.call_shards(|_| Some(Call::Progress(ask.clone()))).await?;
+        Ok(steps.into_iter().map(|(_, step)| step).max().unwrap_or(0))
+    }
+
+    /// Installs records in their shards. A slice's steps start above 0, grow, and are sent one at a time. A repeated
+    /// step must have the same records. A document's page must be installed before its changes.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn install(
+        &self,
+        restore: u64,
+        slice: u64,
+        step: u64,
+        records: Vec<wire::CopyRecord>,
+    ) -> Result<(), BackupError> {
+        let (map, mut by_shard) = (self.map().await?, BTreeMap::<u32, Vec<_>>::new());
+        for record in records {
+            let (first, last) = record.hashes().into_inner();
+            let from = map.shards().iter().skip(map.position_of_hash(first).unwrap_or(0));
+            for shard in from.take_while(|shard| shard.first <= last) {
+                by_shard.entry(shard.id).or_default().push(record.clone());
+            }
+        }
+        let install = |records| Call::Install(wire::Install { fill: restore, slice, step, records });
+        self.call_shards(|shard| by_shard.remove(&shard.id).map(install)).await.map(drop)
+    }
+
+    /// Ends the installation. New versions will be above `floor`, and the shards' time reaches `time_ms`
+    /// unless that is in the future.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn raise(&self, restore: u64, floor: u64, time_ms: u64) -> Result<(), BackupError> {
+        self.call_shards(|_| Some(Call::Raise(wire::Raise { fill: restore, floor, time_ms }))).await.map(drop)
+    }
+
+    /// Starts building an index unless it exists. The map shows when it is ready.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn create_index(&self, index: wire::IndexInfo) -> Result<(), BackupError> {
+        self.change_catalog(Call::CreateIndex(index)).await.map(drop)
+    }
+
+    /// Turns a collection's change feed on.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn set_changes(&self, collection: u32, images: wire::Images) -> Result<(), BackupError> {
+        let set = wire::SetChanges { collection, images: Some(images.into()) };
+        self.change_catalog(Call::SetChanges(set)).await.map(drop)
+    }
+
+    /// Opens the collections. This ends the cluster's backup chains, which lack the restored documents.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn finish_restore(&self, restore: u64) -> Result<(), BackupError> {
+        let map = self.change("", Duration::ZERO, Action::FinishRestore(restore)).await?;
+        let request = wire::BackupRequest { epoch: map.epoch(), ..Default::default() };
+        let calls: Vec<_> =
+            map.nodes().iter().map(|node| self.send(NodeId(node.id), request.clone())).collect();
+        // A node that is down learns it when it returns.
+        drop(tokio::time::timeout(ANNOUNCE_MAX, join_all(calls)).await);
+        Ok(())
+    }
+}
