@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+mod backup;
 mod bench;
 mod data;
 mod diagnose;
@@ -11,9 +12,11 @@ mod generate;
 mod indexes;
 mod security;
 mod service;
+mod time;
 mod transfer;
 mod watch;
 
+pub use backup::{BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RestoreArgs};
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
 pub use data::{
@@ -135,6 +138,10 @@ pub enum Command {
     Count(CountArgs),
     Import(ImportArgs),
     Export(ExportArgs),
+    /// Take, list and verify backups
+    #[command(subcommand, after_help = "Example:\n  borough backup run --to /var/backups/borough")]
+    Backup(BackupCommand),
+    Restore(RestoreArgs),
     /// Measure throughput, latency and failures under load
     ///
     /// Writes every document once, warms up, then measures for --seconds. By default each connection waits
@@ -317,7 +324,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 55, "a command was added or lost");
+        assert_eq!(count, 60, "a command was added or lost");
     }
 
     #[test]

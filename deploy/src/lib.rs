@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 
+mod backup;
 mod bench;
 mod cert;
 mod check;
@@ -64,7 +65,11 @@ fn start(cli: Cli) -> Result<(), Failure> {
     let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_));
     logging::init(&cli.log, if is_service { logging::SERVICE } else { logging::COMMAND })?;
     open_files::raise_limit();
-    let handles_signals = is_service || matches!(cli.command, Command::Dev(_) | Command::Import(_));
+    let handles_signals = is_service
+        || matches!(
+            cli.command,
+            Command::Dev(_) | Command::Import(_) | Command::Backup(cli::BackupCommand::Run(_))
+        );
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
@@ -156,6 +161,8 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::List(args) => failing(documents::list(args)),
         Command::Import(args) => failing(import::run(args)),
         Command::Export(args) => failing(export::run(args)),
+        Command::Backup(command) => failing(backup::run(command)),
+        Command::Restore(args) => failing(backup::restore(args)),
         Command::Generate(command) => failing(async { generate::run(command) }),
     }
 }

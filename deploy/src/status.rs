@@ -51,7 +51,16 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     }
     let status = serde_json::from_slice(json).context("cannot parse the cluster status")?;
     Ok(match window {
-        Some(size) => compact::render(&status, args.shards, size.columns),
+        Some(size) => {
+            compact::render(&status, args.shards, size.columns) + &last_backup(json).unwrap_or_default()
+        }
         None => full::render(&status),
     })
+}
+
+fn last_backup(json: &[u8]) -> Option<String> {
+    let status: serde_json::Value = serde_json::from_slice(json).ok()?;
+    let number = |name| status.get("backup")?.get(name)?.as_u64();
+    let age = indicatif::HumanDuration(borough_backup::age(number("timeMs")?));
+    Some(format!("backup: {age} ago (cut {})\n", number("cut")?))
 }

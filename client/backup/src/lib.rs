@@ -1,1 +1,35 @@
-//! Backup and restore for Borough.
+//! Backup and restore for Borough. They run as a client of the nodes; `docs/backup.md` describes the files.
+//!
+//! A *cut* is one moment across all shards. A *chain* is a full backup and the increments that follow it, each of
+//! which ends with a cut. Errors are written for operators, and name the cause and the remedy.
+
+mod chain;
+mod connection;
+mod event;
+pub mod format;
+mod plan;
+mod restore;
+mod retention;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod worker;
+
+pub use chain::Chain;
+pub use connection::{Connection, connect};
+pub use event::{CutSummary, Event, Observer, Phase};
+pub use plan::{Documents, Point, read_documents};
+pub use restore::{RestoreOptions, Restored, restore};
+pub use storage::{Storage, StorageOptions};
+pub use verify::{Report, verify};
+pub use worker::{BackupOptions, Part, Worker};
+
+fn now_ms() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
+}
+
+/// The time since `time_ms` by this machine's clock, or zero if it is in the future.
+pub fn age(time_ms: u64) -> std::time::Duration {
+    std::time::Duration::from_millis(now_ms().saturating_sub(time_ms))
+}

@@ -78,6 +78,9 @@ class Kubernetes(NetworkTest):
     def test_base_equals_the_single_file(self) -> None:
         self.assertCountEqual(self.render("base"), yaml.safe_load_all((K8S / "borough.yaml").read_text()))
 
+    def test_backup_is_valid(self) -> None:
+        self.assertIn("CronJob", [item["kind"] for item in self.render("overlays/backup")])
+
     def test_single(self) -> None:
         self.apply("overlays/single")
         self.check_cluster(self.machines["borough-router"], nodes=1)

@@ -124,12 +124,12 @@ fn column(text: &str) -> Result<(String, ColumnType), &'static str> {
     Ok((name.trim().to_owned(), ColumnType::from_str(kind.trim(), true).map_err(|_| expected)?))
 }
 
-/// Write a collection, or a backup of all collections, to standard output
+/// Write a collection, or all collections, to standard output
 ///
 /// By default each line is one document, with its key added if the document lacks it. That form omits expiry times and
-/// collection options. For a backup use --full or --all, which `borough import` restores exactly.
+/// collection options. To keep them use --full or --all, which `borough import` restores exactly.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough export posts --full > posts.backup")]
+#[command(after_help = "Example:\n  borough export posts --full > posts.export")]
 pub struct ExportArgs {
     /// Collection to export
     #[arg(required_unless_present = "all")]

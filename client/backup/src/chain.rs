@@ -1,0 +1,134 @@
+//! Finds the chains in a location and reads their cuts.
+//!
+//! Cut numbers run on from chain to chain. A chain's name starts with its first one, so order needs no clock.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use anyhow::{Result, ensure};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+
+use crate::Storage;
+use crate::format::{Cut, Damage, Head, decode_json, sha256};
+
+/// A chain this long is followed by a full backup. It bounds the memory for the list of its files.
+pub(crate) const CUTS_MAX: u64 = 100_000;
+const PARALLEL_READS: usize = 16;
+
+/// A cut and the SHA-256 of its file.
+type Checked = (Cut, String);
+
+/// A full backup and its increments.
+#[derive(Debug, Clone)]
+pub struct Chain {
+    pub name: String,
+    /// The cuts that it should have. Empty until the full backup is finished.
+    pub cuts: Range<u64>,
+    pub(crate) head: Result<Head, Damage>,
+}
+
+impl Chain {
+    /// Oldest first. Fails if there are none.
+    pub async fn list(storage: &Storage) -> Result<Vec<Self>> {
+        let mut chains = Self::all(storage).await?;
+        chains.retain(|chain| !chain.is_deleted());
+        ensure!(
+            !chains.is_empty(),
+            "no backups in {storage}; use the location given to `borough backup run --to`"
+        );
+        Ok(chains)
+    }
+
+    pub(crate) async fn all(storage: &Storage) -> Result<Vec<Self>> {
+        let mut chains = Vec::new();
+        for (first, name) in names(storage).await? {
+            chains.push(Self::load(storage, first, name).await?);
+        }
+        Ok(chains)
+    }
+
+    pub(crate) async fn newest(storage: &Storage) -> Result<Option<Self>> {
+        let Some((first, name)) = names(storage).await?.pop_last() else { return Ok(None) };
+        Self::load(storage, first, name).await.map(Some)
+    }
+
+    async fn load(storage: &Storage, first: u64, name: String) -> Result<Self> {
+        let head = Damage::split(storage.read_json::<Head>(&head_file(&name)).await)?;
+        let possible = |number: &u64| (first..first + CUTS_MAX).contains(number);
+        let last = match &head {
+            Ok(head) => head.last_cut.filter(possible),
+            Err(_) => (storage.list(&format!("{name}/cuts")).await?.iter())
+                .filter_map(|file| file.name.rsplit('/').next()?.strip_suffix(".json")?.parse().ok())
+                .filter(possible)
+                .max(),
+        };
+        let mut chain = Self { name, cuts: first..last.map_or(first, |last| last + 1), head };
+        // A worker may have stopped between writing a cut and the head.
+        while storage.size(&chain.cut_file(chain.cuts.end)).await?.is_some() {
+            chain.cuts.end += 1;
+        }
+        Ok(chain)
+    }
+
+    pub(crate) fn new_name(first: u64) -> String {
+        format!(
+            "{first:06}-{}-{:08x}",
+            jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"),
+            rand::random::<u32>()
+        )
+    }
+
+    pub(crate) fn last(&self) -> Option<u64> {
+        self.cuts.clone().next_back()
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.head.as_ref().is_ok_and(|head| head.deleted)
+    }
+
+    /// What is wrong with the file that records the chain's last cut.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.head.as_ref().err()
+    }
+
+    pub(crate) fn cut_file(&self, number: u64) -> String {
+        format!("{}/cuts/{number:06}.json", self.name)
+    }
+
+    pub(crate) async fn cut(&self, storage: &Storage, number: u64) -> Result<Checked> {
+        let file = self.cut_file(number);
+        let bytes = storage.read(&file).await?;
+        let cut: Cut = decode_json(&file, &bytes)?;
+        ensure!(
+            cut.chain == self.name && cut.number == number,
+            Damage::new(&file, format!("damaged: holds cut {} of chain {}", cut.number, cut.chain))
+        );
+        Ok((cut, sha256(&bytes)))
+    }
+
+    /// Reads cuts in order. The outer error is a failure of the storage.
+    pub fn read<'a>(
+        &'a self,
+        storage: &'a Storage,
+        numbers: impl Iterator<Item = u64> + Send + 'a,
+    ) -> BoxStream<'a, Result<Result<Checked, Damage>>> {
+        let reads = futures::stream::iter(numbers).map(|number| self.cut(storage, number));
+        reads.buffered(PARALLEL_READS).map(Damage::split).boxed()
+    }
+}
+
+pub(crate) fn head_file(chain: &str) -> String {
+    format!("{chain}.json")
+}
+
+/// The first cut and the name of each chain. Other files in the location are left alone.
+async fn names(storage: &Storage) -> Result<BTreeSet<(u64, String)>> {
+    let parse = |entry: String| {
+        let name = entry.strip_suffix(".json").unwrap_or(&entry);
+        let [first, time, random] = name.split('-').collect::<Vec<_>>().try_into().ok()?;
+        let is_chain = time.len() == 16 && time.ends_with('Z') && u32::from_str_radix(random, 16).is_ok();
+        is_chain.then_some((first.parse::<u32>().ok()?.into(), name.to_owned()))
+    };
+    Ok(storage.top_level().await?.into_iter().filter_map(parse).collect())
+}

@@ -1,0 +1,40 @@
+//! Connects to a cluster's nodes as an administrator.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use borough_proto::exchange::backup::BackupClient;
+use borough_proto::exchange::pool::{Caller, PoolSettings};
+use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::secret::Secret;
+use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+/// A client that works until this is dropped.
+pub struct Connection {
+    pub client: BackupClient,
+    _stop: DropGuard,
+}
+
+/// Connects in the background. `cert_dir` holds the admin certificate. Each call retries for `patience`.
+pub fn connect(
+    nodes: Vec<String>,
+    cert_dir: Option<&Path>,
+    token: Option<Secret>,
+    patience: Duration,
+) -> Result<Connection> {
+    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let mut pool = PoolSettings { caller: Caller::Client, ..PoolSettings::default() };
+    if let Some(dir) = cert_dir {
+        let config = ClusterTlsConfig::in_dir(dir, Role::Admin);
+        if let Some(tls) =
+            ClusterTls::enable(&mut pool.channel, &config, Role::Admin).context("--cert-dir")?
+        {
+            tasks.spawn(stop.clone().run_until_cancelled_owned(tls.watch()));
+        }
+    }
+    let forwarder = Forwarder::start(nodes, ForwardSettings { pool, ..Default::default() }, &tasks, &stop);
+    Ok(Connection { client: BackupClient::new(forwarder, token, patience), _stop: stop.drop_guard() })
+}

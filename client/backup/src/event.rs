@@ -1,0 +1,66 @@
+//! What a backup, a verification or a restore reports while it runs.
+
+use borough_proto::http_api::format_time;
+use serde::{Serialize, Serializer};
+
+use crate::format::Cut;
+
+pub type Observer<'a> = &'a (dyn Fn(Event) + Sync);
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum Event {
+    /// A phase with this many steps begins.
+    Phase(Phase, usize),
+    /// A hash range, a file or an index is done.
+    Step,
+    /// This many more records were copied.
+    Records(usize),
+    /// A cut is stored and can be restored.
+    Cut(CutSummary),
+    /// Something that the operator should know.
+    Notice(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Phase {
+    Documents,
+    Changes,
+    Verify,
+    Restore,
+    Indexes,
+}
+
+/// A cut. `records` and `bytes` count what it added to its chain.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct CutSummary {
+    pub cut: u64,
+    pub chain: String,
+    #[serde(rename = "time", serialize_with = "rfc3339")]
+    pub time_ms: u64,
+    pub full: bool,
+    pub collections: Vec<String>,
+    pub records: u64,
+    pub bytes: u64,
+}
+
+impl From<&Cut> for CutSummary {
+    fn from(cut: &Cut) -> Self {
+        Self {
+            cut: cut.number,
+            chain: cut.chain.clone(),
+            time_ms: cut.time_ms,
+            full: cut.previous.is_none(),
+            collections: cut.collections.iter().map(|collection| collection.name.clone()).collect(),
+            records: cut.files().map(|file| file.records).fold(0, u64::saturating_add),
+            bytes: cut.files().map(|file| file.bytes).fold(0, u64::saturating_add),
+        }
+    }
+}
+
+pub(crate) fn rfc3339<S: Serializer>(time_ms: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&format_time(*time_ms))
+}

@@ -1,0 +1,126 @@
+//! The backup format: JSON files that carry their own checksum, and data files whose checksums they list.
+//!
+//! A change that an older reader must not ignore needs a new [`VERSION`].
+
+mod collection;
+pub mod data;
+
+use anyhow::Result;
+use borough_proto::positions::Positions;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+pub use collection::{Collection, Index};
+pub use data::DataFile;
+
+pub const VERSION: u32 = 1;
+/// No file is larger, compressed or not.
+pub const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// A file that is missing or is not what was written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
+#[error("{file}: {problem}")]
+#[non_exhaustive]
+pub struct Damage {
+    pub file: String,
+    pub problem: String,
+}
+
+impl Damage {
+    pub(crate) fn new(file: &str, problem: impl Into<String>) -> Self {
+        Self { file: file.to_owned(), problem: problem.into() }
+    }
+
+    pub(crate) fn missing(file: &str) -> Self {
+        Self::new(file, "missing")
+    }
+
+    /// Separates damage from failures of the storage, which say nothing about the file.
+    pub(crate) fn split<T>(result: Result<T>) -> Result<Result<T, Self>> {
+        result.map(Ok).or_else(|error| error.downcast().map(Err))
+    }
+}
+
+/// `CHAIN.json`, rewritten after each cut. It reveals the loss of the last cut or of the whole folder.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Head {
+    pub cluster: String,
+    pub started_ms: u64,
+    /// Changes are recorded after these positions.
+    pub start: Positions,
+    /// The hash ranges that the full backup copies, both ends inclusive.
+    pub ranges: Vec<(u64, u64)>,
+    pub last_cut: Option<u64>,
+    /// Files may be missing because the chain is being deleted.
+    pub deleted: bool,
+}
+
+/// `CHAIN/cuts/NUMBER.json`, written after the files that it lists.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Cut {
+    pub chain: String,
+    pub number: u64,
+    pub time_ms: u64,
+    /// The SHA-256 of the previous cut's file; none for a full backup.
+    pub previous: Option<String>,
+    /// `changes` holds everything after these positions, up to `positions`.
+    pub after: Positions,
+    pub positions: Positions,
+    pub collections: Vec<Collection>,
+    pub pages: Vec<DataFile>,
+    /// In the order in which they apply.
+    pub changes: Vec<DataFile>,
+}
+
+impl Cut {
+    pub fn files(&self) -> impl Iterator<Item = &DataFile> {
+        self.pages.iter().chain(&self.changes)
+    }
+}
+
+pub(crate) fn sha256(bytes: &[u8]) -> String {
+    ring::digest::digest(&ring::digest::SHA256, bytes)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+fn envelope(content: &str) -> Vec<u8> {
+    format!("{{\"format\":{VERSION},\"sha256\":\"{}\",\"content\":{content}}}\n", sha256(content.as_bytes()))
+        .into()
+}
+
+pub fn encode_json(content: &impl Serialize) -> Result<Vec<u8>> {
+    let bytes = envelope(&serde_json::to_string(content)?);
+    anyhow::ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the backup has too many files for one cut");
+    Ok(bytes)
+}
+
+/// Accepts only the exact bytes that [`encode_json`] wrote.
+pub fn decode_json<T: DeserializeOwned>(file: &str, bytes: &[u8]) -> Result<T, Damage> {
+    #[derive(Deserialize)]
+    struct Envelope<'a> {
+        format: u32,
+        #[serde(borrow)]
+        content: Option<&'a RawValue>,
+    }
+    let invalid = |error: serde_json::Error| {
+        Damage::new(file, if error.is_eof() { "truncated".to_owned() } else { format!("damaged: {error}") })
+    };
+    let Envelope { format, content } = serde_json::from_slice(bytes).map_err(invalid)?;
+    if format > VERSION {
+        let problem =
+            format!("has backup format {format}, but this version reads format {VERSION}; upgrade borough");
+        return Err(Damage::new(file, problem));
+    }
+    let content = content.map_or("", RawValue::get);
+    if envelope(content) != bytes {
+        return Err(Damage::new(file, "damaged: wrong checksum"));
+    }
+    serde_json::from_str(content).map_err(invalid)
+}

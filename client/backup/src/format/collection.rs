@@ -1,0 +1,65 @@
+//! Collections and indexes as a cut file defines them.
+
+use borough_proto::http_api::{self, IndexDefinition};
+use borough_proto::wire;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Collection {
+    /// Its id in the chain's records. A collection that is deleted and created again gets another.
+    pub id: u32,
+    pub name: String,
+    pub sort_key: bool,
+    pub default_ttl_ms: Option<u64>,
+    pub require_preconditions: bool,
+    changes: Option<Images>,
+    pub indexes: Vec<Index>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Index {
+    pub name: String,
+    pub definition: IndexDefinition,
+    pub ready: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Images {
+    None,
+    After,
+    Both,
+}
+
+impl Collection {
+    pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
+        // No `..`: a new option must not be left out of backups.
+        let wire::CollectionInfo { id, name, sort_key, default_ttl_ms, require_preconditions } = info.clone();
+        let images = map.changes.as_ref().and_then(|settings| settings.get_collections(id));
+        let changes = images.map(|images| match images {
+            wire::Images::None => Images::None,
+            wire::Images::After => Images::After,
+            wire::Images::Both => Images::Both,
+        });
+        let indexes = (map.indexes.iter().filter(|index| index.collection == id).map(http_api::Index::from))
+            .map(|index| Index { definition: index.definition(), ready: index.is_ready(), name: index.name })
+            .collect();
+        Self { id, name, sort_key, default_ttl_ms, require_preconditions, changes, indexes }
+    }
+
+    pub(crate) fn info(&self) -> wire::CollectionInfo {
+        let Self { id, sort_key, default_ttl_ms, require_preconditions, .. } = *self;
+        wire::CollectionInfo { id, name: self.name.clone(), sort_key, default_ttl_ms, require_preconditions }
+    }
+
+    pub(crate) fn changes(&self) -> Option<wire::Images> {
+        self.changes.map(|images| match images {
+            Images::None => wire::Images::None,
+            Images::After => wire::Images::After,
+            Images::Both => wire::Images::Both,
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! Data files: a gzip stream of length-prefixed `CopyRecord` messages.
+
+use std::io::{Read as _, Write as _};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::wire::CopyRecord;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::bufread::GzDecoder;
+use flate2::write::GzEncoder;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+use super::{Damage, FILE_BYTES_MAX, sha256};
+
+/// A file ends with the batch that takes it past either of these.
+const BYTES_TARGET: usize = 8 << 20;
+const RECORDS_TARGET: u64 = 50_000;
+const RECORDS_MAX: usize = 500_000;
+
+/// A data file as a cut lists it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DataFile {
+    pub name: String,
+    pub bytes: u64,
+    pub records: u64,
+    pub sha256: String,
+}
+
+impl DataFile {
+    pub(crate) fn check_size(&self, size: Option<u64>) -> Result<(), Damage> {
+        let size = size.ok_or_else(|| Damage::missing(&self.name))?;
+        if size == self.bytes {
+            return Ok(());
+        }
+        let problem = if size < self.bytes { "truncated" } else { "damaged" };
+        Err(Damage::new(&self.name, format!("{problem}: {size} bytes instead of {}", self.bytes)))
+    }
+
+    pub fn check(&self, bytes: &[u8]) -> Result<(), Damage> {
+        self.check_size(Some(bytes.len() as u64))?;
+        if sha256(bytes) != self.sha256 {
+            return Err(Damage::new(&self.name, "damaged: wrong checksum"));
+        }
+        Ok(())
+    }
+
+    /// Checks and decodes the file.
+    pub fn decode(&self, bytes: &[u8]) -> Result<Vec<CopyRecord>, Damage> {
+        self.check(bytes)?;
+        let records = decompress(bytes).and_then(parse).and_then(|records| {
+            ensure!(
+                records.len() as u64 == self.records,
+                "{} records instead of {}",
+                records.len(),
+                self.records
+            );
+            Ok(records)
+        });
+        records.map_err(|error| Damage::new(&self.name, format!("damaged: {error:#}")))
+    }
+}
+
+pub fn decompress(bytes: &[u8]) -> Result<Bytes> {
+    let mut plain = Vec::new();
+    GzDecoder::new(bytes).take(FILE_BYTES_MAX + 1).read_to_end(&mut plain)?;
+    ensure!(plain.len() as u64 <= FILE_BYTES_MAX, "expands to more than {} MiB", FILE_BYTES_MAX >> 20);
+    Ok(plain.into())
+}
+
+pub fn parse(mut plain: Bytes) -> Result<Vec<CopyRecord>> {
+    let mut records = Vec::new();
+    while !plain.is_empty() {
+        let number = records.len() + 1;
+        ensure!(number <= RECORDS_MAX, "too many records");
+        let record =
+            CopyRecord::decode_length_delimited(&mut plain).with_context(|| format!("record {number}"))?;
+        ensure!(record.idempotency.is_some() || !record.id.is_empty(), "record {number} has no id");
+        records.push(record);
+    }
+    Ok(records)
+}
+
+/// Collects the records of one file.
+#[derive(Default)]
+pub struct Builder {
+    plain: Vec<u8>,
+    records: u64,
+}
+
+impl Builder {
+    pub fn extend(&mut self, records: &[CopyRecord]) -> Result<()> {
+        self.records += records.len() as u64;
+        Ok(records.iter().try_for_each(|record| record.encode_length_delimited(&mut self.plain))?)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.plain.len() >= BYTES_TARGET || self.records >= RECORDS_TARGET
+    }
+
+    /// The name includes part of the checksum, so that no retry or other worker replaces it with other content.
+    pub fn finish(self, stem: &str) -> Result<(DataFile, Vec<u8>)> {
+        // Level 1 has no dynamic Huffman codes, so it does little for JSON.
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::new(2));
+        gzip.write_all(&self.plain)?;
+        let bytes = gzip.finish()?;
+        let sha256 = sha256(&bytes);
+        let name = format!("{stem}.{sha256:.12}.gz");
+        Ok((DataFile { name, bytes: bytes.len() as u64, records: self.records, sha256 }, bytes))
+    }
+}

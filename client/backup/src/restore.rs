@@ -1,0 +1,233 @@
+//! Restores a cut: verifies its files, creates closed collections, installs the records, builds the indexes, and
+//! opens the collections. Every step can be repeated, and the cluster keeps the progress.
+
+mod install;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::exchange::backup::BackupClient;
+use borough_proto::positions::HashRange;
+use borough_proto::wire;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use crate::format::{Collection, Cut, sha256};
+use crate::plan::{Plan, refuse_damage};
+use crate::retention::MARK_LIFETIME;
+use crate::verify::check_files;
+use crate::{Event, Observer, Phase, Point, Storage, now_ms};
+use install::Installer;
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    pub point: Point,
+    /// Restore only this collection.
+    pub collection: Option<String>,
+    /// The new name of `collection`.
+    pub rename: Option<String>,
+    /// Give documents the time to live that they had left at the cut.
+    pub remaining_expiry: bool,
+    /// Delete collections of the same name even if they have documents.
+    pub replace: bool,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Restored {
+    pub cut: u64,
+    #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
+    pub time_ms: u64,
+    pub collections: Vec<String>,
+}
+
+/// Restores a cut, or resumes the unfinished restore with the same options.
+pub async fn restore(
+    client: &BackupClient,
+    storage: &Storage,
+    options: &RestoreOptions,
+    observer: Observer<'_>,
+) -> Result<Restored> {
+    let (plan, unfinished) = choose(client, storage, options).await?;
+    let cut = &plan.cut;
+    let collections = select(cut, options)?;
+    let names = collections.iter().map(|collection| collection.name.clone()).collect();
+    let restored = Restored { cut: cut.number, time_ms: cut.time_ms, collections: names };
+    if collections.is_empty() {
+        return Ok(restored);
+    }
+    let job = Job { client, storage, options, observer, plan: &plan, collections };
+    match unfinished {
+        Some(_) => observer(Event::Notice(format!("resuming the restore of cut {}", cut.number))),
+        // Refuse now, not after the verification.
+        None => drop(job.replaced().await?),
+    }
+    let target = format!("{} {}", client.map().await?.cluster_id(), fingerprint(cut, options));
+    let mark = format!("{}/restores/{:.16}", cut.chain, sha256(target.as_bytes()));
+    // Errors are ignored because the backup may be read-only.
+    drop(storage.write(&mark, Vec::new()).await);
+    let mut work = Box::pin(job.run(unfinished));
+    let result = loop {
+        match tokio::time::timeout(MARK_LIFETIME / 4, &mut work).await {
+            Ok(result) => break result,
+            Err(_) => drop(storage.write(&mark, Vec::new()).await),
+        }
+    };
+    // The mark stays if there may be something to resume.
+    if result.is_ok() || client.map().await?.wire().restores.is_empty() {
+        drop(storage.delete(&mark).await);
+    }
+    result.map(|()| restored)
+}
+
+/// Identifies what a restore installs. Its name in the catalog is `CUT-START-FINGERPRINT`.
+fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
+    let RestoreOptions { collection, rename, remaining_expiry, .. } = options;
+    let inputs =
+        serde_json::json!([install::LAYOUT, cut.chain, cut.number, collection, rename, remaining_expiry]);
+    format!("{:.16}", sha256(inputs.to_string().as_bytes()))
+}
+
+fn parse_name(name: &str) -> Option<(u64, u64, &str)> {
+    let mut parts = name.split('-');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
+}
+
+/// The cut to restore, and the start time of the restore to resume. `Latest` resumes even if newer cuts exist by now.
+async fn choose(
+    client: &BackupClient,
+    storage: &Storage,
+    options: &RestoreOptions,
+) -> Result<(Plan, Option<u64>)> {
+    let (plan, map) = (Plan::at(storage, options.point).await?, client.map().await?);
+    for restore in &map.wire().restores {
+        let Some((number, started_ms, expected)) = parse_name(&restore.name) else { continue };
+        if fingerprint(&plan.cut, options) == expected {
+            return Ok((plan, Some(started_ms)));
+        }
+        // A cut that was already outdated when that restore began was chosen on purpose.
+        if options.point == Point::Latest
+            && let Ok(then) = Plan::at(storage, Point::Time(started_ms)).await
+            && then.cut.number == number
+            && fingerprint(&then.cut, options) == expected
+        {
+            return Ok((then, Some(started_ms)));
+        }
+    }
+    Ok((plan, None))
+}
+
+/// The collections to restore, under their new names.
+fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
+    let Some(name) = &options.collection else { return Ok(cut.collections.clone()) };
+    let mut found = cut.collections.iter().find(|found| found.name == *name).cloned().with_context(|| {
+        let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
+        format!(
+            "cut {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier cut \
+             with --cut or --time",
+            cut.number
+        )
+    })?;
+    found.name = options.rename.clone().unwrap_or(found.name);
+    Ok(vec![found])
+}
+
+struct Job<'a> {
+    client: &'a BackupClient,
+    storage: &'a Storage,
+    options: &'a RestoreOptions,
+    observer: Observer<'a>,
+    plan: &'a Plan,
+    collections: Vec<Collection>,
+}
+
+impl Job<'_> {
+    async fn run(&self, unfinished: Option<u64>) -> Result<()> {
+        let cut = &self.plan.cut;
+        refuse_damage(cut.number, &check_files(self.storage, self.plan, true, self.observer).await?)?;
+        let replaced = self.replaced().await?;
+        let started_ms = unfinished.unwrap_or_else(now_ms);
+        let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
+        let infos = self.collections.iter().map(Collection::info).collect();
+        let restore = self.client.begin_restore(&name, infos, replaced).await?;
+        self.fill(&restore, started_ms).await.with_context(|| {
+            format!("the restore of cut {} is unfinished; run the same command to resume it", cut.number)
+        })
+    }
+
+    /// The existing collections that must make way.
+    async fn replaced(&self) -> Result<Vec<u32>> {
+        let map = self.client.map().await?;
+        let (mut ids, mut occupied) = (Vec::new(), Vec::new());
+        for Collection { name, .. } in &self.collections {
+            let Some(existing) = map.collection(name) else { continue };
+            let restore = map.restore_of(existing.id);
+            if restore
+                .is_some_and(|restore| restore.name.ends_with(&fingerprint(&self.plan.cut, self.options)))
+            {
+                continue;
+            }
+            ids.push(existing.id);
+            if self.options.replace {
+                continue;
+            }
+            if let Some(other) = restore {
+                let (cut, ..) = parse_name(&other.name).unwrap_or_default();
+                occupied.push(format!("collection {name} belongs to an unfinished restore of cut {cut} (to resume it, repeat its flags)"));
+            } else if self.client.has_documents(existing.id).await? {
+                occupied.push(format!("collection {name} is not empty"));
+            }
+        }
+        ensure!(
+            occupied.is_empty(),
+            "{}; nothing was changed\nhint: overwrite with --replace, or restore a copy with --collection NAME --as NEW",
+            occupied.join(", ")
+        );
+        Ok(ids)
+    }
+
+    async fn fill(&self, restore: &wire::Restore, started_ms: u64) -> Result<()> {
+        let cut = &self.plan.cut;
+        Installer::new(self, restore, started_ms).run().await?;
+        self.client.raise(restore.id, cut.positions.highest(HashRange::ALL), cut.time_ms).await?;
+        let mut required = Vec::new();
+        for (collection, &id) in self.collections.iter().zip(&restore.collections) {
+            if let Some(images) = collection.changes() {
+                self.client.set_changes(id, images).await?;
+            }
+            for index in &collection.indexes {
+                let info = wire::IndexInfo {
+                    collection: id,
+                    name: index.name.clone(),
+                    ..index.definition.clone().into()
+                };
+                self.client.create_index(info).await?;
+                required.extend(index.ready.then_some((id, &index.name)));
+            }
+        }
+        (self.observer)(Event::Phase(Phase::Indexes, required.len()));
+        for (collection, name) in required {
+            self.wait_for_index(collection, name).await?;
+            (self.observer)(Event::Step);
+        }
+        Ok(self.client.finish_restore(restore.id).await?)
+    }
+
+    async fn wait_for_index(&self, collection: u32, name: &str) -> Result<()> {
+        loop {
+            let map = self.client.map().await?;
+            let index = map.indexes_of(collection).find(|index| index.name == name);
+            let index = index.with_context(|| format!("index {name} was deleted"))?;
+            match index.state() {
+                wire::IndexState::Ready => return Ok(()),
+                wire::IndexState::Building => sleep(POLL_EVERY).await,
+                wire::IndexState::Paused => {
+                    anyhow::bail!("index {name} is paused; run `borough cluster resume {}`", index.operation)
+                }
+            }
+        }
+    }
+}

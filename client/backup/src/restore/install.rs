@@ -1,0 +1,103 @@
+//! Sends the records of a cut to the shards: pages in parallel slices, then changes in order.
+//!
+//! Shards remember the last step of each slice, so a resumed restore must form the same batches.
+
+use std::collections::HashMap;
+
+use anyhow::Result;
+use borough_proto::wire::{self, CopyRecord};
+use futures::future::try_join_all;
+use prost::Message as _;
+
+use super::Job;
+use crate::format::DataFile;
+use crate::{Event, Phase};
+
+const PAGE_SLICES: usize = 8;
+const BATCH_BYTES: usize = 512 << 10;
+const BATCH_RECORDS: usize = 1000;
+/// A restore resumes only if these are unchanged.
+pub const LAYOUT: [usize; 3] = [PAGE_SLICES, BATCH_BYTES, BATCH_RECORDS];
+/// A step is the file's number, followed by this many bits for the batch.
+const BATCH_BITS: u32 = 20;
+
+pub struct Installer<'a> {
+    job: &'a Job<'a>,
+    restore: u64,
+    /// Collection ids in the backup and in the cluster.
+    ids: HashMap<u32, u32>,
+    expiry_shift_ms: u64,
+}
+
+impl<'a> Installer<'a> {
+    pub(super) fn new(job: &'a Job<'a>, restore: &wire::Restore, started_ms: u64) -> Self {
+        let ids = job.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect();
+        let elapsed_ms = started_ms.saturating_sub(job.plan.cut.time_ms);
+        Self {
+            job,
+            restore: restore.id,
+            ids,
+            expiry_shift_ms: if job.options.remaining_expiry { elapsed_ms } else { 0 },
+        }
+    }
+
+    pub async fn run(&self) -> Result<()> {
+        let plan = self.job.plan;
+        (self.job.observer)(Event::Phase(Phase::Restore, plan.files().count()));
+        // Neighbouring files belong to one shard, so each slice takes a run of them.
+        let runs = plan.pages.chunks(plan.pages.len().div_ceil(PAGE_SLICES).max(1));
+        let slices: Vec<_> = runs.zip(1..).map(|(files, slice)| self.install(slice, files)).collect();
+        try_join_all(slices).await?;
+        self.install(0, &plan.changes).await
+    }
+
+    async fn install(&self, slice: u64, files: &[DataFile]) -> Result<()> {
+        let Job { client, storage, observer, .. } = *self.job;
+        let resume_at = client.progress(self.restore, slice).await?;
+        for (file, number) in files.iter().zip(1_u64..) {
+            if number >= resume_at >> BATCH_BITS {
+                let batches = self.batches(storage.read_records(file).await?);
+                for (batch, step) in batches.into_iter().zip(number << BATCH_BITS..) {
+                    if step >= resume_at {
+                        let count = batch.len();
+                        client.install(self.restore, slice, step, batch).await?;
+                        observer(Event::Records(count));
+                    }
+                }
+            }
+            observer(Event::Step);
+        }
+        Ok(())
+    }
+
+    fn batches(&self, records: Vec<CopyRecord>) -> Vec<Vec<CopyRecord>> {
+        let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+        for record in records.into_iter().filter_map(|record| self.translate(record)) {
+            let size = record.encoded_len();
+            bytes += size;
+            match batches.last_mut() {
+                Some(batch) if bytes <= BATCH_BYTES && batch.len() < BATCH_RECORDS => batch.push(record),
+                _ => {
+                    batches.push(vec![record]);
+                    bytes = size;
+                }
+            }
+        }
+        batches
+    }
+
+    /// The record as the cluster should hold it, unless it is not part of this restore.
+    fn translate(&self, mut record: CopyRecord) -> Option<CopyRecord> {
+        if record.idempotency.is_some() {
+            return self.job.options.collection.is_none().then_some(record);
+        }
+        record.collection = *self.ids.get(&record.collection)?;
+        // What had expired at the cut stays expired: its unique values may belong to another document.
+        if record.expires_ms.is_some_and(|at| at <= self.job.plan.cut.time_ms) {
+            record.removed = true;
+            record.body.clear();
+        }
+        record.expires_ms = record.expires_ms.map(|at| at.saturating_add(self.expiry_shift_ms));
+        Some(record)
+    }
+}

@@ -1,0 +1,82 @@
+//! Deletes old chains, and the files that interrupted runs left behind.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use crate::chain::head_file;
+use crate::format::{Damage, Head};
+use crate::plan::Plan;
+use crate::{Chain, Event, Observer, Report, Storage, age};
+
+/// How long a file in `CHAIN/restores` protects its chain.
+pub const MARK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// Deletes the chains whose last cut is older than `keep`, once the newest chain has been verified.
+pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) -> Result<()> {
+    let mut chains = Chain::all(storage).await?;
+    let Some(newest) = chains.pop().filter(|chain| chain.last().is_some()) else { return Ok(()) };
+    let mut verified = false;
+    for chain in chains {
+        if !is_expired(storage, &chain, keep).await? {
+            continue;
+        }
+        if !std::mem::replace(&mut verified, true) {
+            let mut report = Report::default();
+            report.add(storage, &newest, false, observer).await?;
+            if let Some(damage) = report.problems.first() {
+                bail!(
+                    "old chains are kept because the newest is damaged: {damage}\nhint: run a backup with --full"
+                );
+            }
+            // A restore may have started meanwhile.
+            if !is_expired(storage, &chain, keep).await? {
+                continue;
+            }
+        }
+        delete(storage, &chain.name).await?;
+        observer(Event::Notice(format!("deleted chain {}, which was older than --keep", chain.name)));
+    }
+    Ok(())
+}
+
+/// A chain whose age cannot be read is left to the operator.
+async fn is_expired(storage: &Storage, chain: &Chain, keep: Duration) -> Result<bool> {
+    let Some(last) = chain.last().filter(|_| !chain.is_deleted()) else { return Ok(chain.head.is_ok()) };
+    if !Damage::split(chain.cut(storage, last).await)?.is_ok_and(|(cut, _)| age(cut.time_ms) > keep) {
+        return Ok(false);
+    }
+    Ok(storage.list(&format!("{}/restores", chain.name)).await?.iter().all(|mark| mark.age > MARK_LIFETIME))
+}
+
+/// Marks the chain first, so that an interrupted deletion does not look like damage.
+pub async fn delete(storage: &Storage, chain: &str) -> Result<()> {
+    storage.write_json(&head_file(chain), &Head { deleted: true, ..Head::default() }).await?;
+    storage.delete_folder(chain).await?;
+    storage.delete(&head_file(chain)).await
+}
+
+/// Checks the cuts and the sizes of their files, then deletes data files that no cut lists. Needs the lease.
+pub async fn check_and_clean(storage: &Storage, chain: &Chain) -> Result<()> {
+    let mut unlisted = HashMap::new();
+    // An unfinished full backup still needs its pages.
+    let folders = if chain.cuts.is_empty() { &["changes"][..] } else { &["changes", "pages", "progress"] };
+    for folder in folders {
+        let files = storage.list(&format!("{}/{folder}", chain.name)).await?;
+        unlisted.extend(files.into_iter().map(|file| (file.name, file.bytes)));
+    }
+    if let Some(last) = chain.last() {
+        let mut plan = Plan::of(storage, chain, last).await?;
+        plan.damage.pop().map_or(Ok(()), Err)?;
+        plan.files().try_for_each(|file| file.check_size(unlisted.remove(&file.name)))?;
+    }
+    // If the lease ran out during the listing, these may be the files of another worker's cut.
+    if storage.size(&chain.cut_file(chain.cuts.end)).await?.is_none() {
+        for name in unlisted.into_keys() {
+            // Leftovers are harmless, and the credentials may forbid deleting.
+            drop(storage.delete(&name).await);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,262 @@
+//! Where backup files are kept: a directory or a bucket. Writes are atomic, and durable when they return.
+
+mod files;
+#[cfg(feature = "s3")]
+mod s3;
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::local::LocalFileSystem;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+
+use crate::age;
+use crate::format::{Damage, FILE_BYTES_MAX};
+
+/// How to open a [`Storage`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct StorageOptions {
+    /// Create a missing directory. Buckets are never created.
+    pub create: bool,
+    /// The URL of an S3-compatible server.
+    pub endpoint: Option<String>,
+    /// Allow asking the cloud's metadata service for credentials.
+    pub instance_role: bool,
+}
+
+/// A backup location. File names are relative to it.
+#[derive(Clone)]
+pub struct Storage {
+    store: Arc<dyn ObjectStore>,
+    location: String,
+    directory: Option<PathBuf>,
+}
+
+pub(crate) struct Entry {
+    pub name: String,
+    pub bytes: u64,
+    pub age: Duration,
+}
+
+impl fmt::Display for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location)
+    }
+}
+
+impl Storage {
+    /// Opens a directory, a `file://` URL or `s3://BUCKET/PREFIX`.
+    pub fn open(location: &str, options: &StorageOptions) -> Result<Self> {
+        const EXPECTED: &str = "expected a directory, file:///PATH or s3://BUCKET/PREFIX";
+        let (scheme, rest) = location.split_once(":/").unwrap_or(("", location));
+        let path = match scheme.to_ascii_lowercase().as_str() {
+            "s3" => return Self::bucket(rest.trim_matches('/'), options),
+            "file" => (url::Url::parse(location).ok().and_then(|url| url.to_file_path().ok()))
+                .context("a file URL needs an absolute path, as in file:///var/backups")?,
+            "" => PathBuf::from(location),
+            _ => bail!("{scheme}:// is not supported; {EXPECTED} (with --endpoint for your own server)"),
+        };
+        ensure!(!location.trim().is_empty(), "the location is empty; {EXPECTED}");
+        ensure!(options.endpoint.is_none(), "--endpoint needs a location of the form s3://BUCKET/PREFIX");
+        if options.create {
+            create_directory(&path).map_err(|error| explain("create", location, error))?;
+        }
+        Self::directory(&path)
+    }
+
+    /// Opens an existing directory.
+    pub fn directory(path: &Path) -> Result<Self> {
+        let location = path.display().to_string();
+        let opened = fs::read_dir(path).and_then(|_| path.canonicalize());
+        let path = opened.map_err(|error| explain("open", &location, error))?;
+        let store = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true);
+        Ok(Self { store: Arc::new(store), location, directory: Some(path) })
+    }
+
+    #[cfg(feature = "s3")]
+    fn bucket(path: &str, options: &StorageOptions) -> Result<Self> {
+        Ok(Self { store: s3::open(path, options)?, location: format!("s3://{path}"), directory: None })
+    }
+
+    #[cfg(not(feature = "s3"))]
+    fn bucket(_: &str, _: &StorageOptions) -> Result<Self> {
+        bail!("this build has no S3 support; use a release package, or build with `--features s3`")
+    }
+
+    /// The same for every spelling of one location.
+    pub(crate) fn identity(&self) -> String {
+        self.directory.as_ref().map_or_else(|| self.location.clone(), |path| path.display().to_string())
+    }
+
+    /// The store would treat a vanished directory as empty, and recreate it on whatever disk is mounted there now.
+    async fn check_directory(&self) -> Result<()> {
+        let Some(path) = &self.directory else { return Ok(()) };
+        tokio::fs::metadata(path).await.map(drop).map_err(|error| explain("open", &self.location, error))
+    }
+
+    fn error(&self, verb: &str, name: &str, error: impl Into<anyhow::Error>) -> anyhow::Error {
+        explain(verb, &format!("{}/{name}", self.location.trim_end_matches('/')), error)
+    }
+
+    pub(crate) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.check_directory().await?;
+        let written = self.store.put(&name.into(), bytes.into()).await;
+        written.map(drop).map_err(|error| self.error("write", name, error))
+    }
+
+    /// Fails with [`Damage`] if the file is missing or too large.
+    pub(crate) async fn read(&self, name: &str) -> Result<Bytes> {
+        let file = self.optional(name, self.store.get(&name.into()).await).await?;
+        let file = file.ok_or_else(|| Damage::missing(name))?;
+        ensure!(file.meta.size <= FILE_BYTES_MAX, Damage::new(name, "damaged: larger than any backup file"));
+        file.bytes().await.map_err(|error| self.error("read", name, error))
+    }
+
+    pub(crate) async fn size(&self, name: &str) -> Result<Option<u64>> {
+        Ok(self.optional(name, self.store.head(&name.into()).await).await?.map(|meta| meta.size))
+    }
+
+    async fn optional<T>(&self, name: &str, result: object_store::Result<T>) -> Result<Option<T>> {
+        match result {
+            Ok(found) => Ok(Some(found)),
+            Err(object_store::Error::NotFound { source, .. })
+                if !source.to_string().contains("NoSuchBucket") =>
+            {
+                self.check_directory().await.map(|()| None)
+            }
+            Err(error) => Err(self.error("read", name, error)),
+        }
+    }
+
+    /// The names of the files and folders at the top level.
+    pub(crate) async fn top_level(&self) -> Result<Vec<String>> {
+        self.check_directory().await?;
+        let found =
+            self.store.list_with_delimiter(None).await.map_err(|error| self.error("list", "", error))?;
+        let files = found.objects.into_iter().map(|file| file.location);
+        Ok(files.chain(found.common_prefixes).map(String::from).collect())
+    }
+
+    /// All files under `folder`, in any order.
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Entry>> {
+        let entries = self.store.list(Some(&folder.into())).map_ok(|file| {
+            let modified_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or_default();
+            Entry { name: file.location.into(), bytes: file.size, age: age(modified_ms) }
+        });
+        entries.try_collect().await.map_err(|error| self.error("list", folder, error))
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
+        match self.store.delete(&name.into()).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.error("delete", name, error)),
+        }
+    }
+
+    pub(crate) async fn delete_folder(&self, folder: &str) -> Result<()> {
+        if let Some(path) = &self.directory {
+            // Also removes the temporary files of interrupted writes, which listings hide.
+            return match tokio::fs::remove_dir_all(path.join(folder)).await {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    Err(self.error("delete", folder, error))
+                }
+                _ => Ok(()),
+            };
+        }
+        let names = self.store.list(Some(&folder.into())).map_ok(|file| file.location).boxed();
+        let deleted = self.store.delete_stream(names).map_ok(drop).try_collect::<()>().await;
+        deleted.map_err(|error| self.error("delete", folder, error))
+    }
+}
+
+/// Creates missing directories durably, and readable only by their owner.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|path| !path.exists()).count();
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
+}
+
+/// The cause of a storage error and its remedy.
+fn explain(verb: &str, path: &str, error: impl Into<anyhow::Error>) -> anyhow::Error {
+    use io::ErrorKind as Kind;
+    let error = error.into();
+    let cause = error.root_cause().to_string();
+    // The rest of an S3 error body can repeat the request's session token.
+    let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let code = element("Code").unwrap_or_default();
+    let kind = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+    let remedy = match (kind, code) {
+        (Some(Kind::PermissionDenied), _) => "give this user access to the directory",
+        (Some(Kind::ReadOnlyFilesystem), _) => "mount the file system read-write",
+        (Some(Kind::StorageFull | Kind::QuotaExceeded), _) => FULL,
+        (Some(Kind::NotFound), _) => "check the path, and that its disk is mounted",
+        (Some(Kind::AlreadyExists | Kind::NotADirectory), _) => "the location must be a directory",
+        (_, "NoSuchBucket") => "create the bucket, or check its name and the endpoint",
+        (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken") => {
+            "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
+        }
+        (_, "RequestTimeTooSkewed") => "correct this machine's clock",
+        _ if code.contains("Quota") || code.contains("Full") || cause.contains("507 Insufficient") => FULL,
+        _ if cause.contains("403 Forbidden") => {
+            "allow these credentials to list, get, put and delete objects there"
+        }
+        _ if cause.contains("region") => "set AWS_REGION to the bucket's region",
+        _ if cause.contains("certificate") => "to trust a private CA, set AWS_CA_BUNDLE to its PEM file",
+        _ if path.starts_with("s3://") => "check the endpoint, and that the server is running",
+        _ => "check the disk",
+    };
+    let summary = match code {
+        "" => cause.clone(),
+        code => format!("{code}: {}", element("Message").unwrap_or_default()),
+    };
+    anyhow!("cannot {verb} {path}: {summary:.300}\nhint: {remedy}")
+}
+
+const FULL: &str = "free some space or raise the quota; the backup then resumes where it stopped";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_have_a_cause_and_a_remedy() {
+        let s3 = |status: &str, code: &str| anyhow!("{status}: <Code>{code}</Code><Token>secret</Token>");
+        for (error, cause, remedy) in [
+            (io::Error::from_raw_os_error(13).into(), "Permission denied", "give this user access"),
+            (io::Error::from_raw_os_error(28).into(), "No space", "free some space"),
+            (s3("403 Forbidden", "AccessDenied"), "AccessDenied", "allow these credentials"),
+            (s3("403 Forbidden", "QuotaExceeded"), "QuotaExceeded", "raise the quota"),
+        ] {
+            let text = explain("write", "x", error).to_string();
+            assert!(text.contains(cause) && text.contains(remedy) && !text.contains("secret"), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn spellings_name_one_directory_which_is_not_recreated_after_it_vanishes() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().display();
+        let open =
+            |location: &str| Storage::open(location, &StorageOptions { create: true, ..Default::default() });
+        let storage = open(&format!("{root}/a b/ü#%")).unwrap();
+        storage.write("x/y", vec![1]).await.unwrap();
+        for location in [format!("{root}/a b/ü#%/"), format!("FILE://{root}/a%20b/ü%23%25")] {
+            assert_eq!(open(&location).unwrap().identity(), storage.identity());
+            assert_eq!(open(&location).unwrap().list("x").await.unwrap()[0].name, "x/y");
+        }
+        for (location, cause) in [("", "empty"), ("gs://b", "not supported"), ("file://b/c", "absolute")] {
+            assert!(open(location).err().unwrap().to_string().contains(cause), "{location}");
+        }
+        fs::remove_dir_all(dir.path().join("a b")).unwrap();
+        assert!(storage.write("x/y", vec![1]).await.unwrap_err().to_string().contains("mounted"));
+        assert!(!storage.read("x/y").await.unwrap_err().is::<Damage>());
+    }
+}

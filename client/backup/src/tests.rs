@@ -1,0 +1,174 @@
+//! Verification, choice of cuts and retention, on chains in a real directory.
+
+use std::fs;
+use std::io::Write as _;
+use std::time::Duration;
+
+use borough_proto::positions::Positions;
+use borough_proto::wire::{self, CopyRecord};
+use tempfile::TempDir;
+
+use crate::chain::head_file;
+use crate::format::data::{Builder, decompress};
+use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, decode_json, encode_json, sha256};
+use crate::{Chain, Point, Storage, read_documents, retention, verify};
+
+struct Backup {
+    dir: TempDir,
+    storage: Storage,
+}
+
+impl Backup {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self { storage: Storage::directory(dir.path()).unwrap(), dir }
+    }
+
+    /// Three cuts. Cut N is taken at second N and has one document, at version N.
+    async fn add_chain(&self, first: u64) -> Chain {
+        let head = Head { last_cut: Some(first + 2), ..Head::default() };
+        let chain = Chain { name: Chain::new_name(first), cuts: first..first + 3, head: Ok(head.clone()) };
+        let mut previous = None;
+        for number in chain.cuts.clone() {
+            let mut cut = Cut {
+                chain: chain.name.clone(),
+                number,
+                time_ms: number * 1000,
+                previous,
+                after: Positions::uniform(number - 1),
+                positions: Positions::uniform(number),
+                collections: vec![Collection::new(
+                    &wire::CollectionInfo::default(),
+                    &wire::ClusterMap::default(),
+                )],
+                ..Cut::default()
+            };
+            let mut records = Builder::default();
+            records.extend(&[CopyRecord { id: "a".into(), version: number, ..Default::default() }]).unwrap();
+            let stem = format!("{}/changes/{number}", chain.name);
+            self.storage.write_records(&stem, records, &mut cut.changes).await.unwrap();
+            self.storage.write_json(&chain.cut_file(number), &cut).await.unwrap();
+            previous = Some(sha256(&encode_json(&cut).unwrap()));
+        }
+        self.storage.write_json(&head_file(&chain.name), &head).await.unwrap();
+        chain
+    }
+
+    async fn damaged(&self) -> Vec<String> {
+        let report = verify(&self.storage, false, &drop).await.unwrap();
+        report.problems.into_iter().map(|damage| damage.file).collect()
+    }
+
+    async fn version_at(&self, point: Point) -> Result<u64, String> {
+        let documents = read_documents(&self.storage, point).await.map_err(|error| format!("{error:#}"))?;
+        Ok(documents.values().next().unwrap().version)
+    }
+
+    async fn prune(&self, keep: Duration) -> anyhow::Result<Vec<u64>> {
+        retention::prune(&self.storage, keep, &drop).await?;
+        Ok(Chain::all(&self.storage).await?.iter().map(|chain| chain.cuts.start).collect())
+    }
+}
+
+#[tokio::test]
+async fn any_missing_truncated_or_altered_file_is_named_and_refused() {
+    let backup = Backup::new();
+    backup.add_chain(1).await;
+    let files = backup.storage.list("").await.unwrap();
+    assert_eq!(files.len(), 7);
+    for file in files {
+        let path = backup.dir.path().join(&file.name);
+        let good = fs::read(&path).unwrap();
+        let mut flipped = good.clone();
+        flipped[good.len() / 2] ^= 1;
+        let longer = [&good[..], b"\n"].concat();
+        for bad in [None, Some(&good[..0]), Some(&good[..good.len() - 1]), Some(&flipped), Some(&longer)] {
+            bad.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
+            assert_eq!(backup.damaged().await, [file.name.as_str()]);
+            assert!(backup.version_at(Point::Latest).await.unwrap_err().contains(&file.name));
+        }
+        fs::write(&path, good).unwrap();
+    }
+    assert!(backup.damaged().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_lost_folder_and_a_misplaced_cut_are_found_and_earlier_cuts_stay_usable() {
+    let backup = Backup::new();
+    let (old, new, root) = (backup.add_chain(1).await, backup.add_chain(4).await, backup.dir.path());
+    fs::copy(root.join(old.cut_file(2)), root.join(old.cut_file(3))).unwrap();
+    fs::remove_dir_all(root.join(&new.name)).unwrap();
+    assert_eq!(backup.damaged().await, [old.cut_file(3), new.cut_file(4), new.cut_file(5), new.cut_file(6)]);
+    assert_eq!(backup.version_at(Point::Cut(2)).await, Ok(2));
+    let other = Cut { time_ms: 7, ..old.cut(&backup.storage, 1).await.unwrap().0 };
+    backup.storage.write_json(&old.cut_file(1), &other).await.unwrap();
+    assert!(backup.version_at(Point::Cut(2)).await.unwrap_err().contains("does not continue"));
+}
+
+#[tokio::test]
+async fn a_time_selects_the_last_cut_at_or_before_it_even_if_the_head_lags() {
+    let backup = Backup::new();
+    backup.add_chain(1).await;
+    for name in [backup.add_chain(4).await.name, Chain::new_name(7)] {
+        backup.storage.write_json(&head_file(&name), &Head::default()).await.unwrap();
+    }
+    for number in 1..=6 {
+        for point in [Point::Cut(number), Point::Time(number * 1000), Point::Time(number * 1000 + 999)] {
+            assert_eq!(backup.version_at(point).await, Ok(number), "{point:?}");
+        }
+    }
+    assert_eq!(backup.version_at(Point::Latest).await, Ok(6));
+    for point in [Point::Time(999), Point::Cut(7)] {
+        assert!(backup.version_at(point).await.unwrap_err().contains("has no cut"));
+    }
+}
+
+#[tokio::test]
+async fn only_old_unused_chains_are_deleted_and_only_if_the_newest_is_intact() {
+    let backup = Backup::new();
+    let chains = [backup.add_chain(1).await, backup.add_chain(4).await, backup.add_chain(7).await];
+    let mark = format!("{}/restores/x", chains[1].name);
+    for file in [&mark, "2026-01-01/notes"] {
+        backup.storage.write(file, Vec::new()).await.unwrap();
+    }
+    assert_eq!(backup.prune(Duration::MAX).await.unwrap(), [1, 4, 7]);
+    assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), [4, 7]);
+    for file in [mark, chains[2].cut_file(8)] {
+        backup.storage.delete(&file).await.unwrap();
+    }
+    assert!(backup.prune(Duration::ZERO).await.unwrap_err().to_string().contains("000008.json: missing"));
+    assert_eq!(backup.version_at(Point::Cut(6)).await, Ok(6));
+    assert!(backup.dir.path().join("2026-01-01/notes").exists());
+}
+
+#[tokio::test]
+async fn cleaning_deletes_only_unlisted_files_of_an_intact_chain() {
+    let backup = Backup::new();
+    let (chain, storage) = (backup.add_chain(1).await, &backup.storage);
+    let changes = format!("{}/changes", chain.name);
+    storage.write(&format!("{changes}/leftover.gz"), vec![1]).await.unwrap();
+    retention::check_and_clean(storage, &chain).await.unwrap();
+    assert!(backup.damaged().await.is_empty());
+    storage.delete(&chain.cut_file(2)).await.unwrap();
+    assert!(retention::check_and_clean(storage, &chain).await.is_err());
+    assert_eq!(storage.list(&changes).await.unwrap().len(), 3);
+}
+
+#[test]
+fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
+    let good = encode_json(&Cut::default()).unwrap();
+    assert_eq!(decode_json("f", &good), Ok(Cut::default()));
+    for bit in 0..good.len() * 8 {
+        let mut bad = good.clone();
+        bad[bit / 8] ^= 1 << (bit % 8);
+        assert!(decode_json::<Cut>("f", &bad).is_err(), "bit {bit}");
+    }
+    assert!(decode_json::<Cut>("f", br#"{"format":2}"#).unwrap_err().problem.contains("upgrade"));
+}
+
+#[test]
+fn decompression_stops_at_the_size_limit() {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(&vec![0; FILE_BYTES_MAX as usize + 1]).unwrap();
+    assert!(decompress(&gzip.finish().unwrap()).unwrap_err().to_string().contains("more than 64 MiB"));
+}

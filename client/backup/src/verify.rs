@@ -1,0 +1,78 @@
+//! Finds missing, truncated and damaged files.
+
+use anyhow::{Result, ensure};
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+
+use crate::format::{Damage, DataFile};
+use crate::plan::Plan;
+use crate::{Chain, Event, Observer, Phase, Storage};
+
+const PARALLEL_FILES: usize = 4;
+
+/// What was checked. `files` and `bytes` count data files.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Report {
+    pub cuts: u64,
+    pub files: usize,
+    pub bytes: u64,
+    pub problems: Vec<Damage>,
+}
+
+/// Reads every file of every cut. `deep` also decodes the records. Fails if there is nothing to restore.
+pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Result<Report> {
+    let mut report = Report::default();
+    for chain in Chain::list(storage).await? {
+        report.add(storage, &chain, deep, observer).await?;
+    }
+    ensure!(
+        report.cuts > 0 || !report.problems.is_empty(),
+        "{storage} has no finished backup; `borough backup run` resumes the unfinished one"
+    );
+    Ok(report)
+}
+
+impl Report {
+    pub(crate) async fn add(
+        &mut self,
+        storage: &Storage,
+        chain: &Chain,
+        deep: bool,
+        observer: Observer<'_>,
+    ) -> Result<()> {
+        self.problems.extend(chain.damage().cloned());
+        let Some(last) = chain.last() else { return Ok(()) };
+        let mut plan = Plan::of(storage, chain, last).await?;
+        self.cuts += chain.cuts.end - chain.cuts.start;
+        self.files += plan.files().count();
+        self.bytes = plan.files().map(|file| file.bytes).fold(self.bytes, u64::saturating_add);
+        self.problems.append(&mut plan.damage);
+        self.problems.extend(check_files(storage, &plan, deep, observer).await?);
+        Ok(())
+    }
+}
+
+pub(crate) async fn check_files(
+    storage: &Storage,
+    plan: &Plan,
+    deep: bool,
+    observer: Observer<'_>,
+) -> Result<Vec<Damage>> {
+    observer(Event::Phase(Phase::Verify, plan.files().count()));
+    let checks = futures::stream::iter(plan.files()).map(|file| check(storage, file, deep));
+    let (mut checks, mut damage) = (checks.buffered(PARALLEL_FILES).boxed(), Vec::new());
+    while let Some(checked) = checks.try_next().await? {
+        damage.extend(checked.err());
+        observer(Event::Step);
+    }
+    Ok(damage)
+}
+
+async fn check(storage: &Storage, file: &DataFile, deep: bool) -> Result<Result<(), Damage>> {
+    Damage::split(if deep {
+        storage.read_records(file).await.map(drop)
+    } else {
+        storage.check_checksum(file).await
+    })
+}

@@ -1,0 +1,191 @@
+//! One backup run: continues the newest chain if it can, and starts a new one otherwise.
+//!
+//! All state is in the storage and the cluster, so any worker can continue where another stopped.
+
+mod cut;
+mod lease;
+mod pages;
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use borough_proto::exchange::backup::{BackupClient, BackupError};
+
+use crate::chain::{CUTS_MAX, head_file};
+use crate::format::{Damage, Head};
+use crate::{Chain, CutSummary, Event, Observer, Storage, age, now_ms, retention};
+use lease::Lease;
+pub use pages::Part;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct BackupOptions {
+    /// Start a new chain in the first run.
+    pub full: bool,
+    pub full_every: Duration,
+    /// Delete chains whose last cut is older.
+    pub keep: Option<Duration>,
+    /// How long the cluster keeps recording changes for the next run.
+    pub record_for: Duration,
+    /// Stop recording after the run.
+    pub one_off: bool,
+    pub part: Part,
+}
+
+impl Default for BackupOptions {
+    fn default() -> Self {
+        Self {
+            full: false,
+            full_every: 7 * DAY,
+            keep: None,
+            record_for: 3 * DAY,
+            one_off: false,
+            part: Part::ALL,
+        }
+    }
+}
+
+/// Backs up one cluster to one location.
+pub struct Worker<'a> {
+    client: &'a BackupClient,
+    storage: &'a Storage,
+    options: BackupOptions,
+    observer: Observer<'a>,
+    lease: Lease<'a>,
+    /// The last run succeeded, so the chain's files need no new check.
+    succeeded: bool,
+}
+
+impl<'a> Worker<'a> {
+    pub fn new(
+        client: &'a BackupClient,
+        storage: &'a Storage,
+        options: BackupOptions,
+        observer: Observer<'a>,
+    ) -> Self {
+        Self { client, storage, options, observer, lease: Lease::new(client, storage), succeeded: false }
+    }
+
+    /// Stores one cut. Parts other than the first only copy documents, and return `None`.
+    pub async fn run(&mut self) -> Result<Option<CutSummary>> {
+        if !self.options.part.is_first() {
+            Box::pin(self.assist()).await?;
+            (self.succeeded, self.options.full) = (true, false);
+            return Ok(None);
+        }
+        let result = self.lease.hold(self.observer, Box::pin(self.back_up())).await;
+        self.succeeded = result.is_ok();
+        let cut = result?;
+        self.options.full = false;
+        if let Some(keep) = self.options.keep {
+            Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
+        }
+        Ok(Some(cut))
+    }
+
+    /// After a run was dropped, lets the next worker start without waiting for the lease to expire.
+    pub async fn release(&self) {
+        self.lease.release().await;
+    }
+
+    fn notice(&self, text: String) {
+        (self.observer)(Event::Notice(text));
+    }
+
+    async fn back_up(&self) -> Result<CutSummary> {
+        if let Some(chain) = self.newest_chain().await?.filter(|chain| !self.is_closed(chain)) {
+            match Box::pin(self.continue_chain(&chain)).await {
+                Err(error) if is_lost(&error) || error.is::<Damage>() => {
+                    self.notice(format!("starting a new chain with a full backup: {error}"));
+                }
+                result => return result,
+            }
+        }
+        let chain = Box::pin(self.start_chain()).await?;
+        match Box::pin(self.add_cut(&chain)).await {
+            Err(error) if is_lost(&error) => bail!(
+                "the cluster dropped changes made during the full backup\nhint: run it again; unless a restore \
+                 ended meanwhile, first raise limits.changes-held-bytes-max or share the work with --part"
+            ),
+            result => result,
+        }
+    }
+
+    async fn newest_chain(&self) -> Result<Option<Chain>> {
+        let (newest, map) = (Chain::newest(self.storage).await?, self.client.map().await?);
+        if let Some(Chain { head: Ok(head), .. }) = &newest {
+            // Otherwise an empty replacement cluster would bury, and with --keep delete, the backup that it needs.
+            ensure!(
+                head.deleted || head.cluster == map.cluster_id(),
+                "{} holds backups of cluster {}, but this is cluster {}\nhint: give each cluster its own directory or prefix",
+                self.storage,
+                head.cluster,
+                map.cluster_id()
+            );
+        }
+        Ok(newest)
+    }
+
+    /// Whether it is time for the next full backup.
+    fn is_closed(&self, chain: &Chain) -> bool {
+        let is_old = chain.head.as_ref().is_ok_and(|head| age(head.started_ms) >= self.options.full_every);
+        let cuts = chain.cuts.end - chain.cuts.start;
+        chain.is_deleted() || (cuts > 0 && (self.options.full || is_old || cuts >= CUTS_MAX))
+    }
+
+    async fn continue_chain(&self, chain: &Chain) -> Result<CutSummary> {
+        let head = chain.head.clone()?;
+        ensure!(
+            self.client.map().await?.wire().backup_chains.contains_key(&chain.name),
+            BackupError::ChainLost
+        );
+        if !self.succeeded {
+            retention::check_and_clean(self.storage, chain).await?;
+        }
+        if chain.cuts.is_empty() {
+            self.client.renew_chain(&chain.name, &head.start, self.options.record_for, None).await?;
+            self.notice(format!("resuming the full backup of chain {}", chain.name));
+        }
+        self.add_cut(chain).await
+    }
+
+    async fn start_chain(&self) -> Result<Chain> {
+        let old = self.newest_chain().await?;
+        let first = old.as_ref().map_or(1, |old| old.cuts.end.max(old.cuts.start + 1));
+        let name = Chain::new_name(first);
+        let head = self.start_recording(&name).await;
+        if head.is_err() {
+            // If this fails too, the chain expires.
+            drop(self.client.end_chain(&name).await);
+        }
+        let chain = Chain { name, cuts: first..first, head: Ok(head?) };
+        if let Some(old) = old {
+            self.client.end_chain(&old.name).await?;
+            if old.cuts.is_empty() && old.head.is_ok() {
+                retention::delete(self.storage, &old.name).await?;
+            }
+        }
+        Ok(chain)
+    }
+
+    async fn start_recording(&self, chain: &str) -> Result<Head> {
+        let map = self.client.map().await?;
+        let start = self.client.start_chain(chain, self.options.record_for).await?;
+        let ranges = map.shards().iter().map(|shard| (shard.first, shard.last)).collect();
+        let head = Head {
+            cluster: map.cluster_id().to_owned(),
+            started_ms: now_ms(),
+            start,
+            ranges,
+            ..Head::default()
+        };
+        self.storage.write_json(&head_file(chain), &head).await?;
+        Ok(head)
+    }
+}
+
+fn is_lost(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(BackupError::ChainLost))
+}

@@ -1,0 +1,97 @@
+//! Takes a cut, copies the changes up to it, and commits it by writing its file.
+
+use std::mem::take;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::exchange::backup::BackupError;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::Worker;
+use crate::chain::head_file;
+use crate::format::data::Builder;
+use crate::format::{Collection, Cut, DataFile, Head};
+use crate::{Chain, CutSummary, Event, Phase};
+
+const PARALLEL_RANGES: usize = 4;
+
+impl Worker<'_> {
+    pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
+        let head = chain.head.clone()?;
+        let mut cut = Cut { chain: chain.name.clone(), number: chain.cuts.end, ..Cut::default() };
+        if let Some(last) = chain.last() {
+            let (previous, checksum) = chain.cut(self.storage, last).await?;
+            (cut.after, cut.previous) = (previous.positions, Some(checksum));
+        } else {
+            // All pages are read before the cut is taken, so none holds a later write.
+            (cut.after, cut.pages) = (head.start.clone(), self.copy_pages(chain, &head).await?);
+        }
+        let taken = self.client.cut(&chain.name).await?;
+        let (positions, map) =
+            taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
+        (cut.time_ms, cut.positions) = (taken.time_ms, positions.try_into()?);
+        cut.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
+        cut.changes = self.copy_changes(&cut, head.ranges.clone()).await?;
+        self.commit(chain, head, &cut).await?;
+        (self.observer)(Event::Cut((&cut).into()));
+        self.release_changes(&cut).await?;
+        Ok((&cut).into())
+    }
+
+    /// The ranges share files, so that a small increment is one file. The changes of an id stay in order.
+    async fn copy_changes(&self, cut: &Cut, ranges: Vec<(u64, u64)>) -> Result<Vec<DataFile>> {
+        (self.observer)(Event::Phase(Phase::Changes, ranges.len()));
+        let read = |(first, last)| {
+            let changes = self.client.changes(&cut.chain, first..=last, &cut.after, &cut.positions);
+            let batches = stream::try_unfold(changes, move |mut changes| async move {
+                let batch = changes.next_batch().await?;
+                (self.observer)(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));
+                anyhow::Ok(batch.map(|batch| (batch, changes)))
+            });
+            batches.boxed()
+        };
+        let mut batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
+        let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
+        let (mut records, mut files) = (Builder::default(), Vec::new());
+        while let Some(batch) = batches.try_next().await? {
+            records.extend(&batch)?;
+            if records.is_full() {
+                self.storage.write_records(&stem, take(&mut records), &mut files).await?;
+            }
+        }
+        self.storage.write_records(&stem, records, &mut files).await?;
+        Ok(files)
+    }
+
+    async fn commit(&self, chain: &Chain, head: Head, cut: &Cut) -> Result<()> {
+        // The storage may have been emptied or replaced since the files were written.
+        for file in cut.files() {
+            file.check_size(self.storage.size(&file.name).await?)?;
+        }
+        self.lease.renew().await?;
+        let file = chain.cut_file(cut.number);
+        ensure!(
+            self.storage.size(&file).await?.is_none(),
+            "another worker wrote {file}; run the backup again"
+        );
+        self.storage.write_json(&file, cut).await?;
+        self.storage
+            .write_json(&head_file(&chain.name), &Head { last_cut: Some(cut.number), ..head })
+            .await?;
+        if cut.previous.is_none() {
+            // Leftovers are harmless, and the credentials may forbid deleting.
+            drop(self.storage.delete_folder(&format!("{}/progress", chain.name)).await);
+        }
+        Ok(())
+    }
+
+    /// Records the backup in the catalog, and lets the cluster drop the changes that are stored now.
+    async fn release_changes(&self, cut: &Cut) -> Result<(), BackupError> {
+        let stored = Some((cut.number, cut.time_ms));
+        match self.client.renew_chain(&cut.chain, &cut.positions, self.options.record_for, stored).await {
+            // The cut is complete all the same. The next run starts a new chain.
+            Err(BackupError::ChainLost) => Ok(()),
+            Ok(()) if self.options.one_off => self.client.end_chain(&cut.chain).await,
+            result => result,
+        }
+    }
+}

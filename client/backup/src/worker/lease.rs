@@ -1,0 +1,78 @@
+//! Lets one worker at a time write cuts to a location. The lease is in the catalog, because not every
+//! S3-compatible server honours conditional writes.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use borough_proto::exchange::backup::{BackupClient, BackupError};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::format::sha256;
+use crate::{Event, Observer, Storage};
+
+const TTL: Duration = Duration::from_secs(15);
+const RENEW_EVERY: Duration = Duration::from_secs(3);
+const RETRY_EVERY: Duration = Duration::from_millis(500);
+
+pub struct Lease<'a> {
+    client: &'a BackupClient,
+    name: String,
+    holder: String,
+}
+
+impl<'a> Lease<'a> {
+    pub fn new(client: &'a BackupClient, storage: &Storage) -> Self {
+        let name = format!("{:.16}", sha256(storage.identity().as_bytes()));
+        Self { client, name, holder: format!("process-{}-{:08x}", std::process::id(), rand::random::<u32>()) }
+    }
+
+    /// Runs `work` under the lease, and drops it if the lease is lost.
+    pub async fn hold<T>(&self, observer: Observer<'_>, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.acquire(observer).await?;
+        let lost = async {
+            loop {
+                sleep(RENEW_EVERY).await;
+                if let Err(error) = self.renew().await {
+                    return anyhow::Error::new(error).context("cannot renew the backup lease");
+                }
+            }
+        };
+        let result = tokio::select! {
+            result = work => result,
+            error = lost => Err(error),
+        };
+        self.release().await;
+        result
+    }
+
+    /// Outwaits the lease of a worker that was killed.
+    async fn acquire(&self, observer: Observer<'_>) -> Result<()> {
+        borough_proto::format::check_nodes(self.client.map().await?.wire()).map_err(BackupError::Refused)?;
+        let deadline = Instant::now() + TTL * 2;
+        let mut notice = Some("waiting for another backup to this location to end");
+        loop {
+            match self.renew().await {
+                Err(BackupError::Refused(_)) if Instant::now() < deadline => {}
+                Err(BackupError::Refused(why)) => {
+                    bail!("{why}\nhint: wait for the other backup to finish, or stop it")
+                }
+                result => return Ok(result?),
+            }
+            if let Some(text) = notice.take() {
+                observer(Event::Notice(text.to_owned()));
+            }
+            sleep(RETRY_EVERY).await;
+        }
+    }
+
+    pub async fn renew(&self) -> Result<(), BackupError> {
+        Box::pin(self.client.lease(&self.name, &self.holder, TTL)).await
+    }
+
+    /// If this fails, the lease expires.
+    pub async fn release(&self) {
+        drop(
+            timeout(RENEW_EVERY, Box::pin(self.client.lease(&self.name, &self.holder, Duration::ZERO))).await,
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! `borough backup` and `borough restore`.
+
+mod inspect;
+mod metrics;
+mod nodes;
+mod output;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use borough_backup::{BackupOptions, Point, RestoreOptions, Storage, StorageOptions, Worker};
+use borough_proto::http_api::format_time;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::TaskTracker;
+
+use crate::cli::{BackupArgs, BackupCommand, BucketArgs, Expiry, RestoreArgs};
+use crate::hints::explain;
+use crate::shutdown;
+use metrics::Metrics;
+use output::Output;
+
+const CONTINUOUS: Duration = Duration::from_secs(10);
+/// The first pause after a failed run. It doubles up to `RETRY_MAX`.
+const RETRY_FIRST: Duration = Duration::from_secs(5);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+pub async fn run(command: BackupCommand) -> Result<()> {
+    match command {
+        BackupCommand::Run(args) => Box::pin(back_up(&args)).await,
+        BackupCommand::List { source, all } => inspect::list(&source, all).await,
+        BackupCommand::Verify { source, deep } => inspect::verify(&source, deep).await,
+    }
+}
+
+fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
+    let mut options = StorageOptions::default();
+    options.create = create;
+    options.endpoint.clone_from(&bucket.endpoint);
+    options.instance_role = bucket.instance_role;
+    Storage::open(location, &options)
+}
+
+async fn back_up(args: &BackupArgs) -> Result<()> {
+    let tasks = TaskTracker::new();
+    let stop = shutdown::on_signal(&tasks)?;
+    let storage = open(&args.to, &args.bucket, true)?;
+    let connection = nodes::connect(&args.cluster).await?;
+    let (output, metrics) = (Output::new(args.json)?, Metrics::default());
+    if let Some(addr) = args.metrics_listen {
+        output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks).await?));
+    }
+    let every = args.every.or(args.continuous.then_some(CONTINUOUS));
+    let mut options = BackupOptions::default();
+    options.full = args.full;
+    options.full_every = args.full_every;
+    options.keep = args.keep;
+    options.one_off = args.one_off;
+    options.part = args.part;
+    options.record_for = options.record_for.max(every.unwrap_or_default() * 2);
+    let observer = |event| {
+        metrics.record(&event);
+        output.show(event);
+    };
+    let mut worker = Worker::new(&connection.client, &storage, options, &observer);
+    let work = async {
+        let Some(every) = every else { return worker.run().await.map(drop) };
+        // Other parts must notice a full backup whenever the first part starts one.
+        repeat(&mut worker, if args.part.is_first() { every } else { CONTINUOUS }, &output, &metrics).await
+    };
+    if let Some(result) = stop.run_until_cancelled(work).await {
+        return result;
+    }
+    worker.release().await;
+    ensure!(every.is_some(), "interrupted; run the same command to resume the backup");
+    Ok(())
+}
+
+async fn repeat(worker: &mut Worker<'_>, every: Duration, output: &Output, metrics: &Metrics) -> ! {
+    let mut retry = RETRY_FIRST;
+    loop {
+        let mut next = Instant::now() + every;
+        if let Err(error) = worker.run().await {
+            let pause = retry.min(every);
+            metrics.record_failure();
+            output.failure(&format!("backup failed, retrying in {pause:?}: {}", explain(&error)));
+            (next, retry) = (Instant::now() + pause, RETRY_MAX.min(retry * 2));
+        } else {
+            retry = RETRY_FIRST;
+        }
+        output.clear();
+        sleep_until(next).await;
+    }
+}
+
+pub async fn restore(args: RestoreArgs) -> Result<()> {
+    let storage = open(&args.source.from, &args.source.bucket, false)?;
+    let connection = nodes::connect(&args.cluster).await?;
+    let output = Output::new(args.source.json)?;
+    let mut options = RestoreOptions::default();
+    options.point = args.cut.map(Point::Cut).or(args.time.map(Point::Time)).unwrap_or_default();
+    options.collection = args.collection;
+    options.rename = args.rename;
+    options.remaining_expiry = args.expiry == Expiry::Remaining;
+    options.replace = args.replace;
+    let observer = |event| output.show(event);
+    let restored =
+        Box::pin(borough_backup::restore(&connection.client, &storage, &options, &observer)).await?;
+    let names = if restored.collections.is_empty() {
+        "no collections".into()
+    } else {
+        restored.collections.join(", ")
+    };
+    let text = format!("restored cut {} of {}: {names}", restored.cut, format_time(restored.time_ms));
+    output.result("restored", &restored, &text)
+}

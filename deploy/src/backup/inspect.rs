@@ -1,0 +1,79 @@
+//! `borough backup list` and `borough backup verify`, which need no cluster.
+
+use anyhow::{Result, ensure};
+use borough_backup::{Chain, CutSummary};
+use borough_proto::http_api::format_time;
+use futures::TryStreamExt as _;
+use indicatif::{HumanBytes, HumanCount};
+
+use super::open;
+use super::output::{Output, counted, kind};
+use crate::cli::BackupSource;
+use crate::exit::{print, say};
+use crate::terminal::{self, new_table};
+
+const RECENT_CUTS: u64 = 20;
+
+pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
+    let storage = open(&source.from, &source.bucket, false)?;
+    let mut table = new_table(&["cut", "time", "kind", "collections", "records", "size"], 3..6);
+    let mut problems = Vec::new();
+    for chain in Chain::list(&storage).await? {
+        problems.extend(chain.damage().map(ToString::to_string));
+        let (first, end) = (chain.cuts.start, chain.cuts.end);
+        let recent = if all || source.json { first } else { end.saturating_sub(RECENT_CUTS) };
+        if chain.cuts.is_empty() {
+            say(&format!("the full backup of chain {} is unfinished", chain.name));
+        } else if recent > first + 1 {
+            say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
+        }
+        let mut cuts = chain.read(&storage, (first..end).filter(move |&cut| cut == first || cut >= recent));
+        while let Some(read) = cuts.try_next().await? {
+            match read.map(|(cut, _)| CutSummary::from(&cut)) {
+                Ok(cut) if source.json => print(&(serde_json::to_string(&cut)? + "\n"))?,
+                Ok(cut) => _ = table.add_row(row(&cut)),
+                Err(damage) => problems.push(damage.to_string()),
+            }
+        }
+    }
+    if !source.json {
+        print(&terminal::fit(table, terminal::size().map_or(u16::MAX, |size| size.columns)))?;
+    }
+    ensure!(
+        problems.is_empty(),
+        "the backup is damaged; run `borough backup verify`\n{}",
+        problems.join("\n")
+    );
+    Ok(())
+}
+
+fn row(cut: &CutSummary) -> [String; 6] {
+    [
+        cut.cut.to_string(),
+        format_time(cut.time_ms),
+        kind(cut).to_owned(),
+        cut.collections.len().to_string(),
+        HumanCount(cut.records).to_string(),
+        HumanBytes(cut.bytes).to_string(),
+    ]
+}
+
+pub async fn verify(source: &BackupSource, deep: bool) -> Result<()> {
+    let (storage, output) = (open(&source.from, &source.bucket, false)?, Output::new(source.json)?);
+    let report = borough_backup::verify(&storage, deep, &|event| output.show(event)).await?;
+    let text = format!(
+        "{}checked {} and {} ({}): {}",
+        report.problems.iter().map(|damage| format!("{damage}\n")).collect::<String>(),
+        counted(report.cuts, "cut"),
+        counted(report.files as u64, "data file"),
+        HumanBytes(report.bytes),
+        counted(report.problems.len() as u64, "problem"),
+    );
+    // A closed stdout must not turn damage into success.
+    let printed = output.result("verified", &report, &text);
+    ensure!(
+        report.problems.is_empty(),
+        "the backup is damaged\nhint: replace these files from a copy, or start a new chain with `borough backup run --full`"
+    );
+    printed
+}

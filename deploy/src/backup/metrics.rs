@@ -1,0 +1,72 @@
+//! The `/metrics` page of `borough backup run`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use anyhow::{Context as _, Result};
+use borough_backup::Event;
+use tokio::net::TcpListener;
+use tokio_util::task::TaskTracker;
+
+#[derive(Default)]
+pub struct Metrics(Arc<Values>);
+
+#[derive(Default)]
+struct Values {
+    last_cut_seconds: AtomicU64,
+    cuts: AtomicU64,
+    full: AtomicU64,
+    failures: AtomicU64,
+    records: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Metrics {
+    pub fn record(&self, event: &Event) {
+        if let Event::Records(count) = event {
+            self.0.records.fetch_add(*count as u64, Relaxed);
+        } else if let Event::Cut(cut) = event {
+            self.0.last_cut_seconds.store(cut.time_ms / 1000, Relaxed);
+            self.0.cuts.fetch_add(1, Relaxed);
+            self.0.full.fetch_add(cut.full.into(), Relaxed);
+            self.0.bytes.fetch_add(cut.bytes, Relaxed);
+        }
+    }
+
+    pub fn record_failure(&self) {
+        self.0.failures.fetch_add(1, Relaxed);
+    }
+
+    /// Serves until the runtime ends. Returns the bound address.
+    pub async fn serve(&self, addr: SocketAddr, tasks: &TaskTracker) -> Result<SocketAddr> {
+        let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
+        let (bound, values) = (listener.local_addr()?, Arc::clone(&self.0));
+        let page = axum::routing::get(move || std::future::ready(values.render()));
+        tasks.spawn(axum::serve(listener, axum::Router::new().route("/metrics", page)).into_future());
+        Ok(bound)
+    }
+}
+
+impl Values {
+    fn render(&self) -> String {
+        let metrics = [
+            (
+                "last_cut_timestamp_seconds",
+                "gauge",
+                &self.last_cut_seconds,
+                "Unix time of the last stored cut",
+            ),
+            ("cuts_total", "counter", &self.cuts, "Cuts stored"),
+            ("full_total", "counter", &self.full, "Full backups finished"),
+            ("failures_total", "counter", &self.failures, "Runs that failed"),
+            ("records_total", "counter", &self.records, "Records read from the cluster"),
+            ("bytes_total", "counter", &self.bytes, "Compressed bytes in the stored cuts"),
+        ];
+        let lines = metrics.map(|(name, kind, value, help)| {
+            let name = format!("borough_backup_{name}");
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.load(Relaxed))
+        });
+        lines.concat()
+    }
+}

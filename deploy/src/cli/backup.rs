@@ -1,0 +1,160 @@
+//! Arguments of `borough backup` and `borough restore`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use borough_backup::Part;
+use borough_proto::http_api::valid_collection_name;
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::time::{duration, instant};
+use super::{CertDir, Target};
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Back up the cluster while it serves requests
+    ///
+    /// The first run copies everything, and later runs copy only the changes. Each ends with a cut: one moment
+    /// across all shards that you can restore. An interrupted run resumes. The nodes' gRPC addresses must be
+    /// reachable from this machine.
+    #[command(after_help = "Example:\n  borough backup run --to /var/backups/borough --every 1h --keep 30d")]
+    Run(Box<BackupArgs>),
+    /// List the cuts that can be restored
+    #[command(after_help = "Example:\n  borough backup list --from /var/backups/borough")]
+    List {
+        #[command(flatten)]
+        source: BackupSource,
+        /// List every cut, not only the first and the last 20 of each chain (--json always does)
+        #[arg(long)]
+        all: bool,
+    },
+    /// Check every file against its checksum
+    ///
+    /// Names each missing, truncated or damaged file, and exits with 1 if there is one. Needs no cluster.
+    #[command(after_help = "Example:\n  borough backup verify --from /var/backups/borough --deep")]
+    Verify {
+        #[command(flatten)]
+        source: BackupSource,
+        /// Also decompress and decode every record
+        #[arg(long)]
+        deep: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// A directory, file:///PATH or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL")]
+    pub to: String,
+    /// Keep running, and take a cut at this interval, such as 15m or 1h
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub every: Option<Duration>,
+    /// Keep running, and take a cut every 10 seconds
+    #[arg(long, conflicts_with = "every")]
+    pub continuous: bool,
+    /// Stop recording changes afterwards. The next backup to this location is a full one
+    #[arg(long, conflicts_with_all = ["every", "continuous"])]
+    pub one_off: bool,
+    /// Start with a full backup even if an incremental one is possible
+    #[arg(long)]
+    pub full: bool,
+    /// Take a full backup when the last one is this old
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "7d")]
+    pub full_every: Duration,
+    /// Delete chains whose last cut is older, except the newest [default: delete none]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub keep: Option<Duration>,
+    /// Share full backups among N workers. Worker 1 takes the cuts
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    pub part: Part,
+    /// Serve /metrics at this address
+    #[arg(long, value_name = "ADDR")]
+    pub metrics_listen: Option<SocketAddr>,
+    /// Print JSON, one object per line
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub bucket: BucketArgs,
+    #[command(flatten)]
+    pub cluster: NodeAccess,
+}
+
+/// Restore collections from a backup
+///
+/// Verifies the files first, and changes nothing if one is damaged. The cluster may have any number of nodes and
+/// shards. A collection is unavailable until it is restored. If interrupted, run the same command again.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  borough restore --from /var/backups/borough --collection users --as old-users"
+)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    pub source: BackupSource,
+    /// The cut to restore, as shown by `backup list` [default: the latest]
+    #[arg(long, value_name = "N")]
+    pub cut: Option<u64>,
+    /// Restore the last cut at or before this time: '2026-03-01 14:30' (UTC), RFC 3339, Unix time or '10m ago'
+    #[arg(long, value_parser = instant, conflicts_with = "cut")]
+    pub time: Option<u64>,
+    /// Restore only this collection
+    #[arg(long, value_name = "NAME")]
+    pub collection: Option<String>,
+    /// Restore the collection under this name
+    #[arg(long = "as", value_name = "NAME", requires = "collection", value_parser = collection_name)]
+    pub rename: Option<String>,
+    /// When restored documents expire
+    #[arg(long, default_value = "absolute", ignore_case = true)]
+    pub expiry: Expiry,
+    /// Delete collections of the same name even if they hold documents
+    #[arg(long)]
+    pub replace: bool,
+    #[command(flatten)]
+    pub cluster: NodeAccess,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Expiry {
+    /// At their original time
+    Absolute,
+    /// After the time they had left at the cut
+    Remaining,
+}
+
+#[derive(Debug, Args)]
+pub struct BackupSource {
+    /// A directory, file:///PATH or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// Print JSON, one object per line
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub bucket: BucketArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct BucketArgs {
+    /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or else Amazon S3]
+    #[arg(long, value_name = "URL")]
+    pub endpoint: Option<String>,
+    /// Get S3 credentials from the cloud's metadata service if the AWS_* variables have none
+    #[arg(long)]
+    pub instance_role: bool,
+}
+
+/// How to reach the nodes.
+#[derive(Debug, Args)]
+pub struct NodeAccess {
+    /// gRPC addresses of some nodes [default: ask the router]
+    #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
+    pub nodes: Vec<String>,
+    #[command(flatten)]
+    pub target: Target,
+    #[command(flatten)]
+    pub certs: CertDir,
+}
+
+fn collection_name(text: &str) -> Result<String, &'static str> {
+    let name = valid_collection_name(text).then(|| text.to_owned());
+    name.ok_or("expected a collection name: a lowercase letter, then lowercase letters, digits, - and _")
+}

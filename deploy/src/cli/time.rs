@@ -1,0 +1,94 @@
+//! Parses durations and points in time as people write them.
+
+use std::time::Duration;
+
+use jiff::fmt::rfc2822::DateTimeParser;
+use jiff::tz::Offset;
+use jiff::{Span, SpanRelativeTo, Timestamp, civil};
+
+const DURATION_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+
+/// A unit is required: `--keep 30` must not mean 30 seconds, nor `--keep 6M` six minutes.
+pub fn duration(text: &str) -> Result<Duration, &'static str> {
+    let text = text.trim();
+    let span = text.to_ascii_lowercase().parse::<Span>().ok().filter(|_| !text.ends_with('M'));
+    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+    let duration = signed.and_then(|signed| Duration::try_from(signed).ok());
+    let duration = duration.filter(|duration| !duration.is_zero() && *duration <= DURATION_MAX);
+    duration.ok_or("expected a positive duration with a unit, such as 30s, 15m, 1.5h, 7d or 2w")
+}
+
+/// Milliseconds since the Unix epoch. A time without an offset is in UTC.
+pub fn instant(text: &str) -> Result<u64, &'static str> {
+    timestamp(text.trim(), Timestamp::now()).and_then(|time| u64::try_from(time.as_millisecond()).ok()).ok_or(
+        "expected a time such as '2026-03-01 14:30' (UTC), 2026-03-01T14:30:00+01:00, 1772375400 or '10m ago'",
+    )
+}
+
+fn timestamp(text: &str, now: Timestamp) -> Option<Timestamp> {
+    let lower = text.to_ascii_lowercase();
+    if lower == "now" {
+        return Some(now);
+    }
+    if lower.ends_with("ago") {
+        return now.checked_sub(duration(text.get(..text.len() - 3)?).ok()?).ok();
+    }
+    let digits = text.trim_start_matches('@');
+    match (digits.parse(), digits.len()) {
+        (Ok(seconds), 10) => return Timestamp::from_second(seconds).ok(),
+        (Ok(millis), 13) => return Timestamp::from_millisecond(millis).ok(),
+        _ => {}
+    }
+    let in_utc = |time| Offset::UTC.to_timestamp(time).ok();
+    let bare = lower.trim_end_matches("utc").trim_end_matches("gmt").trim_end();
+    let iso = bare.replace('/', "-").replace(" +", "+").replace(" -", "-").replace(" z", "z");
+    // A civil time would silently drop a [zone].
+    let without_offset = || in_utc(iso.parse().ok().filter(|_| !iso.contains('['))?);
+    // RFC 2822 reads unknown names such as CET as UTC.
+    let known_zone = bare.ends_with(|last: char| last.is_ascii_digit());
+    (iso.parse().ok())
+        .or_else(without_offset)
+        .or_else(|| DateTimeParser::new().parse_timestamp(text).ok().filter(|_| known_zone))
+        .or_else(|| in_utc(civil::DateTime::strptime("%a %b %e %T UTC %Y", text).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usual_spellings_of_a_time_agree() {
+        let now = "2026-03-01T16:00:00Z".parse().unwrap();
+        for text in [
+            "2026-03-01T14:30:00.000Z",
+            "2026-03-01t14:30z",
+            "2026-03-01 14:30",
+            "2026/03/01 14:30:00 UTC",
+            "2026-03-01 15:30:00 +0100",
+            "2026-03-01 09:30:00-05",
+            "20260301T143000Z",
+            "Sun, 01 Mar 2026 14:30:00 GMT",
+            "Sun Mar  1 14:30:00 UTC 2026",
+            "@1772375400",
+            "1772375400000",
+            "1.5h ago",
+            "90 Minutes Ago",
+        ] {
+            assert_eq!(timestamp(text, now).map(Timestamp::as_second), Some(1_772_375_400), "{text}");
+        }
+        assert_eq!(instant(" 2026-03-01\r\n"), Ok(1_772_323_200_000));
+        for text in ["", "42", "03/01/2026", "2026-02-30", "2026-03-01 14:30 CET", "1 Mar 2026 14:30 CET"] {
+            assert!(instant(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_duration_needs_an_unambiguous_unit() {
+        for text in ["7d", "7D", "1w", "168h", "7 days", "6d 24h"] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(7 * 86_400)), "{text}");
+        }
+        for text in ["30", "6M", "0s", "-1h", "999999d"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
+}
