@@ -1,8 +1,19 @@
 //! Compiles the `.proto` files without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["backup", "index", "command", "data", "changes", "cluster", "raft", "security", "traffic"]
-        .map(|name| format!("proto/borough/v1/{name}.proto"));
+    let files = [
+        "backup",
+        "index",
+        "command",
+        "data",
+        "changes",
+        "cluster",
+        "raft",
+        "security",
+        "subscription_service",
+        "traffic",
+    ]
+    .map(|name| format!("proto/borough/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     // Maps are ordered, because the catalog is replicated as bytes (I5). `Bytes` shares a document's bytes
@@ -15,6 +26,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Command.raise")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.UnitReply.step")
+        .boxed(".borough.v1.UnitReply.leases")
+        .boxed(".borough.v1.Command.subscription_task")
+        .boxed(".borough.v1.DataReply.result.subscription")
         .boxed(".borough.v1.Command.index_task")
         .boxed(".borough.v1.Command.change_task")
         .type_attribute(".borough.v1.Txn", "#[derive(PartialOrd, Ord)]")

@@ -17,6 +17,7 @@ use crate::transport::check_collection;
 use crate::transport::rest::Outgoing;
 
 mod changes;
+mod subscriptions;
 mod tokens;
 
 /// Administration; made by [`Client::admin`](crate::Client::admin). It needs a router, also for clients

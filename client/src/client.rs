@@ -11,6 +11,7 @@ use crate::collection::{Collection, Sorted};
 use crate::document::Json;
 use crate::partition::Partition;
 use crate::session::SessionState;
+use crate::subscription::Subscription;
 use crate::transaction::{DocumentKey, Snapshot, Transact};
 use crate::transport::rest::Rest;
 use crate::transport::{Call, Transport};
@@ -147,6 +148,11 @@ impl Client {
     fn with_seen(&self, seen: Option<Seen>) -> Session {
         let session = Some(Arc::new(SessionState::new(seen)));
         Session { client: Self { core: Core { inner: Arc::clone(&self.core.inner), session } } }
+    }
+
+    /// A worker's handle to a subscription. [`Admin::put_subscription`] creates one.
+    pub fn subscription(&self, name: impl Into<String>) -> Subscription {
+        Subscription::new(self.core.clone(), name.into())
     }
 
     /// Collections and the state of the cluster.

@@ -53,6 +53,7 @@ mod partition;
 mod query;
 mod request;
 mod session;
+mod subscription;
 mod tls;
 mod transaction;
 mod transport;
@@ -76,6 +77,7 @@ pub use listing::{Keyed, Listing, Page};
 pub use partition::{Partition, Target};
 pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
+pub use subscription::{Job, Subscription};
 pub use transaction::{DocumentKey, Snapshot, Transact};
 pub use watch::Watch;
 // For `borough bench`, which opens its own connections. Not part of the stable API.

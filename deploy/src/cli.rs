@@ -12,6 +12,7 @@ mod generate;
 mod indexes;
 mod security;
 mod service;
+mod subscriptions;
 mod time;
 mod transfer;
 mod watch;
@@ -27,6 +28,7 @@ pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
+pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
 pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
 pub use watch::{WatchArgs, WatchStart};
 
@@ -119,6 +121,9 @@ pub enum Command {
     /// Create, list and delete indexes
     #[command(subcommand, after_help = "Example:\n  borough index list users")]
     Index(IndexCommand),
+    /// Manage subscriptions, which share a collection's changes among workers
+    #[command(subcommand, after_help = "Example:\n  borough subscription show mailer")]
+    Subscription(SubscriptionCommand),
     /// Read a document
     Get(GetArgs),
     /// Create or replace a document
@@ -324,7 +329,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 60, "a command was added or lost");
+        assert_eq!(count, 66, "a command was added or lost");
     }
 
     #[test]

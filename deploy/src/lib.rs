@@ -39,6 +39,7 @@ mod service;
 pub mod settings;
 mod shutdown;
 mod status;
+mod subscriptions;
 mod systemd;
 mod telemetry;
 mod terminal;
@@ -152,6 +153,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
+        Command::Subscription(command) => failing(subscriptions::run(command)),
         Command::Count(args) => failing(documents::count(args)),
         Command::Watch(args) => failing(watch::run(args)),
         Command::Get(args) => failing(documents::get(args)),

@@ -235,6 +235,10 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // What a run writes is little: newcomers would be sent the log alone, never a snapshot.
         env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_string()));
     }
+    if plan.workload == Workload::Queue {
+        // Jobs outlive their change records.
+        env.push(("BOROUGH_LIMITS__CHANGES_RETENTION".to_owned(), "1s".to_owned()));
+    }
     if plan.nemeses.contains(&Nemesis::BitFlip) {
         // A node that refuses its damaged directory is replaced within the run.
         env.push(("BOROUGH_RAFT__DOWN_AFTER".to_owned(), "8s".to_owned()));
@@ -334,6 +338,7 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
         | Workload::Session
         | Workload::Stale
         | Workload::Scan
+        | Workload::Queue
         | Workload::Transfer
         | Workload::Claims
         | Workload::Indexed => {}

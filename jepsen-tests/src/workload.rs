@@ -28,6 +28,7 @@ mod idempotent;
 mod indexed;
 mod kind;
 mod owned;
+mod queue;
 mod register;
 mod rest;
 mod scan;
@@ -116,6 +117,8 @@ pub struct Caller {
     longest: usize,
     /// Of `scan`: what it has added and not removed.
     added: Vec<String>,
+    /// Of `queue`: the ack ids that it holds.
+    leases: Vec<String>,
     /// Its documents in `claims` and `indexed`, by slot.
     owned: HashMap<usize, owned::Owned>,
     /// Writes under an idempotency key that were acknowledged, the last of them.
@@ -162,7 +165,7 @@ impl Site {
             | Workload::Idempotent
             | Workload::AppendAcross
             | Workload::Indexed => keys(cluster, workload, 1).await?,
-            Workload::Ttl | Workload::Session | Workload::Stale | Workload::Claims => {
+            Workload::Ttl | Workload::Session | Workload::Stale | Workload::Claims | Workload::Queue => {
                 keys(cluster, workload, 2).await?
             }
             // An audit reads all accounts, and a transaction has at most 100 operations.
@@ -180,6 +183,7 @@ impl Site {
             Workload::Idempotent => breaches = fill(first, &keys, &json!({"list": []})).await?,
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
             Workload::Claims => claims::prepare(first).await?,
+            Workload::Queue => queue::prepare(first).await?,
             Workload::Indexed => indexed::prepare(first).await?,
             Workload::Register
             | Workload::Ttl
@@ -220,6 +224,7 @@ impl Site {
             session: None,
             longest: 0,
             added: Vec::new(),
+            leases: Vec::new(),
             owned: HashMap::new(),
             sent: VecDeque::new(),
             answered: None,
@@ -298,6 +303,7 @@ impl Caller {
             Workload::Scan => scan::step(self).await,
             Workload::Transfer => Box::pin(transfer::step(self)).await,
             Workload::Claims => claims::step(self).await,
+            Workload::Queue => Box::pin(queue::step(self)).await,
             Workload::Indexed => indexed::step(self).await,
         }
     }
@@ -332,6 +338,7 @@ impl Caller {
             Workload::Scan => scan::scan(self).await,
             Workload::Transfer => transfer::audit(self).await,
             Workload::Claims => claims::last_read(self, key).await,
+            Workload::Queue => Box::pin(queue::last_read(self, key)).await,
             Workload::Indexed => indexed::last_read(self, key).await,
         }
     }

@@ -168,7 +168,7 @@ pub struct LimitsConfig {
     /// Change records of one shard, in bytes; the oldest go first.
     #[garde(range(min = 1 << 16))]
     pub changes_bytes_max: u64,
-    /// The same while a subscription or a backup needs the oldest, if this is larger.
+    /// The same while a backup needs the oldest, if this is larger. Also limits subscription backlogs.
     #[garde(range(min = 1 << 16))]
     pub changes_held_bytes_max: u64,
     /// How long change records are kept.

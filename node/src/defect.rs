@@ -28,6 +28,8 @@ pub enum Defect {
     OlderMaps,
     /// A process started from a copied data directory replaces the live node (I11).
     CopyWins,
+    /// A pull forgets the leases that end within half a second.
+    ForgetLease,
     /// Some writes get no change record.
     SkipChange,
     /// The change records of a unit that was rolled back are kept.
@@ -100,6 +102,7 @@ mod chosen {
         ("ignore-epoch", Defect::IgnoreEpoch),
         ("older-maps", Defect::OlderMaps),
         ("copy-wins", Defect::CopyWins),
+        ("forget-lease", Defect::ForgetLease),
         ("skip-change", Defect::SkipChange),
         ("tell-aborted", Defect::TellAborted),
         ("trim-silently", Defect::TrimSilently),

@@ -31,6 +31,7 @@ pub mod rpc;
 pub mod shard;
 pub mod state;
 pub mod store;
+mod subscriptions;
 pub mod traffic;
 pub mod transactions;
 pub mod wal;

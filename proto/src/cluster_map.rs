@@ -38,6 +38,7 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
     fn try_from(mut wire: wire::ClusterMap) -> Result<Self, MapError> {
         wire.shards.sort_by_key(|shard| shard.first);
         wire.indexes.sort_by_key(|index| index.id);
+        wire.subscriptions.sort_by_key(|info| info.id);
         let mut next = Some(0_u64);
         for shard in &wire.shards {
             if next != Some(shard.first) || shard.last < shard.first {
@@ -195,6 +196,14 @@ impl ClusterMap {
             .filter(|&id| self.collection_by_id(CollectionId(id)).is_none())
             .collect();
         let indexes = self.wire.indexes.iter().filter(|index| old.index(index.id) != Some(index));
+        let subscriptions =
+            self.wire.subscriptions.iter().filter(|info| old.subscription_by_id(info.id) != Some(info));
+        let removed_subscriptions = old
+            .wire
+            .subscriptions
+            .iter()
+            .map(|info| info.id)
+            .filter(|&id| self.subscription_by_id(id).is_none());
         let removed_indexes =
             old.wire.indexes.iter().map(|index| index.id).filter(|&id| self.index(id).is_none());
         wire::MapUpdate {
@@ -202,6 +211,8 @@ impl ClusterMap {
             format: self.wire.format,
             indexes: indexes.cloned().collect(),
             removed_indexes: removed_indexes.collect(),
+            subscriptions: subscriptions.cloned().collect(),
+            removed_subscriptions: removed_subscriptions.collect(),
             since: old.epoch(),
             backup_chains: self.wire.backup_chains.clone(),
             restores: self.wire.restores.clone(),
@@ -247,6 +258,8 @@ impl ClusterMap {
         replace(&mut wire.shards, update.shards, |shard| u64::from(shard.id));
         wire.collections.retain(|info| !update.removed_collections.contains(&info.id));
         replace(&mut wire.collections, update.collections, |info| u64::from(info.id));
+        wire.subscriptions.retain(|info| !update.removed_subscriptions.contains(&info.id));
+        replace(&mut wire.subscriptions, update.subscriptions, |info| info.id);
         wire.indexes.retain(|index| !update.removed_indexes.contains(&index.id));
         replace(&mut wire.indexes, update.indexes, |index| u64::from(index.id));
         wire.format = update.format;

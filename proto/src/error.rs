@@ -63,6 +63,7 @@ impl wire::Fault {
             | Code::UnknownCollection
             | Code::DiskFull
             | Code::Restoring
+            | Code::ChangesFull
             | Code::Invalid
             | Code::OutdatedNode
             | Code::Contended
@@ -105,6 +106,7 @@ impl wire::Fault {
             Code::DeadlineExceeded
             | Code::DiskFull
             | Code::Restoring
+            | Code::ChangesFull
             | Code::Invalid
             | Code::OutdatedNode
             | Code::Contended

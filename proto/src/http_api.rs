@@ -11,6 +11,7 @@ mod access;
 mod changes;
 mod index;
 mod record;
+mod subscription;
 mod transaction;
 
 pub use access::{
@@ -19,6 +20,10 @@ pub use access::{
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use record::{BatchRestore, Record, parse_time};
+pub use subscription::{
+    AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
+    PullRequest, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, WhenFull,
+};
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
 
 /// Header names of the contract, lower case.

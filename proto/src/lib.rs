@@ -34,6 +34,7 @@ pub mod reload;
 pub mod replicas;
 pub mod secret;
 pub mod session;
+pub mod subscription;
 #[cfg(feature = "exchange")]
 pub mod tls;
 #[cfg(feature = "exchange")]

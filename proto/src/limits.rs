@@ -50,6 +50,16 @@ pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 pub const SESSION_RETENTION: Duration = Duration::from_secs(3600);
 /// Longest deadline a caller may ask for.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+/// Most subscriptions of a cluster.
+pub const SUBSCRIPTIONS_MAX: usize = 256;
+/// Most subscriptions of a collection.
+pub const COLLECTION_SUBSCRIPTIONS_MAX: usize = 16;
+/// Most events of a pull, and most ack ids of a request.
+pub const PULL_EVENTS_MAX: usize = 1000;
+/// Longest lease. Extensions can follow each other without limit.
+pub const LEASE_MAX: Duration = Duration::from_secs(12 * 3600);
+/// Longest pause between two deliveries of an event.
+pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Most indexes of a collection.
 pub const INDEXES_MAX: usize = 16;
 /// Most unique indexes of a collection.

@@ -104,7 +104,11 @@ pub const ALL: &[Metric] = table! {
     Node Counter "borough_transaction_retries_total" [] "Extra rounds of writes that met a lock or a claim";
     Node Counter "borough_lock_waits_total" [] "Writes and prepares that waited for a lock";
     Node Gauge "borough_changes_bytes" [] "Change records in all replicas";
-    Node Counter "borough_changes_trimmed_total" [reason] "Change records removed: by age, by size, or while still held for a subscription or backup";
+    Node Counter "borough_changes_trimmed_total" [reason] "Change records removed: by age, by size, or while still held for a backup";
+    Node Gauge "borough_subscription_backlog_events" [] "Unacknowledged events in the shards that the node leads";
+    Node Gauge "borough_subscription_backlog_age_seconds" [] "Age of the oldest of those events";
+    Node Gauge "borough_subscription_missing_events" [] "Events that those shards have dropped; pulls fail until a seek";
+    Node Counter "borough_subscription_dead_letters_total" [] "Events moved to dead letters";
     Node Counter "borough_swept_documents_total" [] "Documents removed after they expired or their collection was deleted";
     Node Counter "borough_idempotency_evicted_total" [] "Idempotency records evicted before their 24 hours were up";
     Node Gauge "borough_clock_offset_seconds" [] "Wall clock minus the time used for expiry";

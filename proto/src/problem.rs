@@ -40,8 +40,10 @@ added! {
     OUT_OF_BOUNDS = "out-of-bounds", 409, "The result is out of bounds";
     OUTDATED_NODE = "outdated-node", 409, "A node must be upgraded first";
     POSITION_EXPIRED = "position-expired", 410, "The position has expired";
+    LEASE_EXPIRED = "lease-expired", 410, "The lease has ended";
     INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
     NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
+    CHANGES_FULL = "changes-full", 503, "A subscription is full";
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
     RESTORING = "restoring", 503, "The collection is being restored";
     CONTENDED = "contended", 503, "A document is busy";

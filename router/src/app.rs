@@ -24,7 +24,7 @@ use tracing::error;
 use crate::api::call::{Call, REQUEST_ID, check_sort, panicked};
 use crate::api::{
     admin, batch_get, batch_write, diagnostics, document, indexes, list, operations, preconditions, query,
-    refresh, tokens, transact, watch, write,
+    refresh, subscriptions, tokens, transact, watch, write,
 };
 use crate::audit;
 use crate::auth::Caller;
@@ -38,7 +38,7 @@ use crate::connections::Peer;
 use crate::http::answer::{SHARD, without_body};
 use crate::http::body;
 use crate::http::headers::{explain_weak_tag, valid_request_id};
-use crate::http::path::{SLASH_HINT, Target};
+use crate::http::path::{SLASH_HINT, Target, WorkerMethod};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 use crate::metrics::{Metrics, Route, refused};
@@ -67,6 +67,7 @@ pub struct App {
     pub admission: Admission,
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: refresh::Asked,
+    pub pulls: subscriptions::Pulls,
     /// The listener's permits, once it exists.
     pub free_connections: OnceLock<Arc<Semaphore>>,
     log: RequestLog,
@@ -101,6 +102,7 @@ impl App {
             answers,
             shared_reads: SharedReads::default(),
             refreshes: refresh::Asked::default(),
+            pulls: subscriptions::Pulls::default(),
             free_connections: OnceLock::new(),
             draining: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
@@ -392,6 +394,19 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             Box::pin(indexes::list(call, &name)).await
         }
         Target::Index { name, index } => Box::pin(indexes::one(call, body, &name, &index)).await,
+        Target::Worker { collection, method: custom } => {
+            post_only(method)?;
+            Box::pin(subscriptions::work(call, body, &collection, custom)).await
+        }
+        Target::Subscriptions => {
+            get_only(call.head)?;
+            Box::pin(subscriptions::list(call)).await
+        }
+        Target::Subscription { name } => Box::pin(subscriptions::one(call, body, &name)).await,
+        Target::Seek { name } => {
+            post_only(method)?;
+            Box::pin(subscriptions::seek(call, body, &name)).await
+        }
         Target::Cluster => {
             get_only(call.head)?;
             Box::pin(admin::cluster(call)).await
@@ -497,6 +512,8 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         Target::Transaction | Target::Transact { .. } => Route::Transact,
         Target::Add { .. } => Route::Add,
         Target::Count { .. } => Route::Count,
+        Target::Worker { method: WorkerMethod::Pull, .. } => Route::Pull,
+        Target::Worker { .. } => Route::Lease,
         Target::Cluster
         | Target::HotKeys
         | Target::Diagnostics
@@ -505,6 +522,9 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         | Target::Indexes { .. }
         | Target::Index { .. }
         | Target::Rebalances
+        | Target::Subscriptions
+        | Target::Subscription { .. }
+        | Target::Seek { .. }
         | Target::Tokens
         | Target::Token { .. }
         | Target::Whoami

@@ -9,6 +9,7 @@ use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
+use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -118,6 +119,20 @@ impl ClusterCalls {
             OperateResult::Ok | OperateResult::Unspecified => return Ok(reply),
         };
         Err(Refusal::new(kind, reply.refused).outcome(Outcome::NotApplied))
+    }
+
+    /// Creates, changes, seeks or deletes a subscription.
+    ///
+    /// # Errors
+    /// 503, or 504 when the outcome is not known.
+    pub async fn change_subscription(
+        &self,
+        change: wire::SubscriptionChange,
+        deadline: Instant,
+    ) -> Result<wire::CatalogReply, Refusal> {
+        let call =
+            async |channel: FencedChannel| SubscriptionsClient::new(channel).change(change.clone()).await;
+        self.call_on(true, deadline, call).await
     }
 
     /// Changes tokens or the security state. Sending it again is harmless.

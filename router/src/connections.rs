@@ -95,9 +95,13 @@ async fn serve_one(
     http.keep_alive(!overflow && !lacks_tls);
     let asked = CancellationToken::new();
     let first = asked.clone();
+    let hangup = connection.hangup();
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
+        if request.uri().path().ends_with(":pull") {
+            request.extensions_mut().insert(hangup.clone());
+        }
         let entry = entry.clone();
         async move {
             if lacks_tls {

@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 
 use crate::bare;
 use crate::capacity::Capacity;
-use crate::patience::PatientStream;
+use crate::patience::{Hangup, PatientStream};
 
 /// Lifetime of an overflow connection: enough for one request and its response.
 pub const OVERFLOW_TIME: Duration = Duration::from_secs(2);
@@ -178,6 +178,13 @@ impl Connection {
             other => other,
         };
         Ok(self)
+    }
+
+    pub fn hangup(&self) -> Hangup {
+        match &self.stream {
+            Either::Left(plain) => plain.hangup(),
+            Either::Right(tls) => tls.get_ref().0.hangup(),
+        }
     }
 
     pub fn is_tls(&self) -> bool {

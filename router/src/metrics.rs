@@ -36,7 +36,7 @@ macro_rules! routes {
 routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
     BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Watch = "watch",
-    Add = "add", Count = "count", Admin = "admin", Other = "other",
+    Add = "add", Count = "count", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
 }
 
 struct PerRoute {
@@ -58,7 +58,7 @@ pub struct Metrics {
 impl Route {
     /// Whether admission control measures and sheds its requests. A route that waits by design must not count.
     pub fn is_data(self) -> bool {
-        !matches!(self, Self::Watch | Self::Admin | Self::Other)
+        !matches!(self, Self::Watch | Self::Pull | Self::Admin | Self::Other)
     }
 }
 

@@ -30,6 +30,7 @@ mod headers;
 mod indexes;
 mod parameters;
 mod problems;
+mod subscriptions;
 mod tokens;
 mod watch;
 
@@ -69,6 +70,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         (name = "collections", description = "Lists, queries, counts and batches."),
         (name = "partitions", description = "Transactions and changes of documents that share an id."),
         (name = "transactions", description = "Transactions on any documents."),
+        (name = "subscriptions", description = "Worker groups and job queues."),
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
@@ -80,6 +82,8 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         collections::batch_get, collections::batch_write, collections::transact,
         collections::count_documents, collections::run_transaction, documents::add_to_document, documents::add_to_item,
         indexes::list_indexes, indexes::get_index, indexes::put_index, indexes::delete_index,
+        subscriptions::list, subscriptions::get, subscriptions::put, subscriptions::delete, subscriptions::seek,
+        subscriptions::pull, subscriptions::acknowledge, subscriptions::extend_lease,
         admin::cluster_status, admin::hot_keys, admin::diagnostics, admin::list_collections,
         admin::get_collection, admin::put_collection, admin::delete_collection,
         admin::rebalance, admin::list_operations, admin::get_operation,

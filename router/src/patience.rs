@@ -4,15 +4,34 @@
 use std::future::Future as _;
 use std::io;
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
+/// Lets a long poll notice that its client has gone. hyper does not read while a request is served.
+#[derive(Clone)]
+pub struct Hangup(Weak<Mutex<TcpStream>>);
+
+impl Hangup {
+    /// Returns when the peer closes its side or sends more, which is how a TLS close looks. Use it only on the
+    /// connection's task, after the body was read.
+    pub async fn wait(&self) {
+        std::future::poll_fn(|cx| {
+            let Some(tcp) = self.0.upgrade() else { return Poll::Ready(()) };
+            tcp.lock().poll_peek(cx, &mut ReadBuf::new(&mut [0])).map(drop)
+        })
+        .await;
+    }
+}
+
 pub struct PatientStream {
-    tcp: TcpStream,
+    /// Shared only with [`Hangup`], so never contended.
+    tcp: Arc<Mutex<TcpStream>>,
     stall_max: Duration,
     /// Runs while a write waits for the peer.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -20,13 +39,20 @@ pub struct PatientStream {
 
 impl PatientStream {
     pub fn new(tcp: TcpStream, stall_max: Duration) -> Self {
-        Self { tcp, stall_max, stalled: None }
+        Self { tcp: Arc::new(Mutex::new(tcp)), stall_max, stalled: None }
+    }
+
+    pub fn hangup(&self) -> Hangup {
+        Hangup(Arc::downgrade(&self.tcp))
     }
 
     /// The next byte, without consuming it; 0 at the end of the stream.
     pub async fn peek(&self) -> io::Result<u8> {
         let mut byte = 0;
-        self.tcp.peek(std::slice::from_mut(&mut byte)).await?;
+        std::future::poll_fn(|cx| {
+            self.tcp.lock().poll_peek(cx, &mut ReadBuf::new(std::slice::from_mut(&mut byte)))
+        })
+        .await?;
         Ok(byte)
     }
 
@@ -44,18 +70,14 @@ impl PatientStream {
 }
 
 impl AsyncRead for PatientStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_read(cx, buf)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.tcp.lock()).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for PatientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.tcp).poll_write(cx, buf);
+        let written = Pin::new(&mut *self.tcp.lock()).poll_write(cx, buf);
         self.in_time(cx, written)
     }
 
@@ -64,20 +86,20 @@ impl AsyncWrite for PatientStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.tcp).poll_write_vectored(cx, bufs);
+        let written = Pin::new(&mut *self.tcp.lock()).poll_write_vectored(cx, bufs);
         self.in_time(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.tcp.is_write_vectored()
+        self.tcp.lock().is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.tcp.lock()).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.tcp.lock()).poll_shutdown(cx)
     }
 }
 

@@ -31,7 +31,7 @@ impl RequestLog {
     /// Whether a finished request gets a log line.
     pub fn wants(&self, route: Route, problem: Option<&Problem>, took: Duration) -> bool {
         let failed = problem.is_some_and(|problem| problem.status >= 500);
-        let slow = took >= self.slow_after && route != Route::Watch;
+        let slow = took >= self.slow_after && !matches!(route, Route::Watch | Route::Pull);
         (failed || slow) && route != Route::Other && self.limiter.check().is_ok()
     }
 }

@@ -126,7 +126,9 @@ impl State {
                 });
                 data_reply::Result::Read(wire::ReadReply { items: items.collect() })
             }
-            data_request::Op::IndexScan(_) | data_request::Op::Steps(_) => {
+            data_request::Op::IndexScan(_)
+            | data_request::Op::Steps(_)
+            | data_request::Op::Subscription(_) => {
                 unreachable!("tested on real nodes")
             }
             data_request::Op::Scan(scan) => data_reply::Result::Scan(self.scan(request.shard, scan)),

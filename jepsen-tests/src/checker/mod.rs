@@ -16,6 +16,7 @@ pub mod equality;
 pub mod idempotent;
 pub mod indexed;
 pub mod linearizable;
+pub mod queue;
 pub mod scan;
 pub mod session;
 pub mod set;

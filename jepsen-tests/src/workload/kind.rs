@@ -16,11 +16,12 @@ pub enum Workload {
     AppendAcross,
     Claims,
     Indexed,
+    Queue,
     Mixed,
 }
 
 impl Workload {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Register,
         Self::Ttl,
         Self::Set,
@@ -34,6 +35,7 @@ impl Workload {
         Self::AppendAcross,
         Self::Claims,
         Self::Indexed,
+        Self::Queue,
         Self::Mixed,
     ];
 
@@ -52,6 +54,7 @@ impl Workload {
             Self::AppendAcross => "append-across",
             Self::Claims => "claims",
             Self::Indexed => "indexed",
+            Self::Queue => "queue",
             Self::Mixed => "mixed",
         }
     }
@@ -72,6 +75,7 @@ impl Workload {
             Self::AppendAcross => "transactions across shards are strict-serializable",
             Self::Claims => "a unique value has at most one owner, and is free when it has none",
             Self::Indexed => "queries and counts match the documents while indexes are created and dropped",
+            Self::Queue => "every job ends done or dead, and an id has one worker at a time, in order",
             Self::Mixed => "register, transfer, append-across, claims and indexed share one cluster",
         }
     }
@@ -92,7 +96,10 @@ impl Workload {
 
     /// Whether it runs transactions across shards, which need data format 2.
     pub fn spans_shards(self) -> bool {
-        matches!(self, Self::Transfer | Self::AppendAcross | Self::Claims | Self::Indexed | Self::Mixed)
+        matches!(
+            self,
+            Self::Transfer | Self::AppendAcross | Self::Claims | Self::Indexed | Self::Queue | Self::Mixed
+        )
     }
 
     /// Whether it moves on to new keys as time passes.
@@ -105,6 +112,7 @@ impl Workload {
         match self {
             Self::Append | Self::AppendAcross => "txn",
             Self::Scan | Self::Indexed => "scan",
+            Self::Queue => "pull",
             Self::Transfer => "audit",
             Self::Register
             | Self::Ttl

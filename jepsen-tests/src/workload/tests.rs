@@ -93,13 +93,14 @@ async fn answers_that_no_call_may_have_are_breaches() {
         assert!(!caller.last_read("k").await, "{workload:?}");
         is_told(
             &caller,
-            "no value in|no count in|no list in|without an id|no keyed in"
+            "no value in|no count in|no list in|without an id|no keyed in|no events in"
                 .split('|')
                 .nth(match workload {
                     Workload::Counter => 1,
                     Workload::Idempotent | Workload::Append | Workload::AppendAcross => 2,
                     Workload::Scan => 3,
                     Workload::Transfer => 4,
+                    Workload::Queue => 5,
                     _ => 0,
                 })
                 .unwrap(),

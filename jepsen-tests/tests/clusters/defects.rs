@@ -109,6 +109,12 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_a_forgotten_lease() -> anyhow::Result<()> {
+        found("forget-lease", Workload::Queue, &[Nemesis::None], &["overlapping leases"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
     async fn detects_ignored_epochs() -> anyhow::Result<()> {
         found("ignore-epoch", Workload::Set, &[Nemesis::Membership], &["answer at an older epoch"]).await
     }

@@ -33,6 +33,7 @@ mod replicas;
 mod rest_contract;
 mod security;
 mod size;
+mod subscriptions;
 mod transfer;
 mod unavailable;
 mod upgrade;

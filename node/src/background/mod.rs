@@ -9,6 +9,7 @@ pub mod peer_watch;
 pub mod raft_timers;
 pub mod recovery;
 pub mod report;
+pub mod subscriptions;
 
 use std::time::Duration;
 

@@ -13,6 +13,7 @@ use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
+use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -32,6 +33,7 @@ use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
 use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
+use crate::rpc::subscriptions::SubscriptionService;
 use crate::rpc::traffic::TrafficService;
 
 pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
@@ -43,6 +45,7 @@ pub(super) fn install_metrics() {
     for name in [
         "borough_elections_total",
         "borough_cache_warmed_total",
+        "borough_subscription_dead_letters_total",
         "borough_swept_documents_total",
         "borough_idempotency_evicted_total",
     ] {
@@ -145,6 +148,7 @@ where
         .add_service(ChangesServer::new(ChangesService::new(Arc::clone(node))))
         .add_service(raft)
         .add_service(backup)
+        .add_service(SubscriptionsServer::new(SubscriptionService(Arc::clone(node))))
         .add_service(cluster)
         .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 
 use super::RunError;
 use crate::background::{
-    changes, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report,
+    changes, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, subscriptions,
 };
 use crate::control::drive;
 use crate::node::Node;
@@ -43,6 +43,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("change feed", changes::run(shared()).map(Ok).boxed()),
+        ("subscription maintenance", subscriptions::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

@@ -12,6 +12,7 @@ pub mod format;
 pub mod indexes;
 pub mod operations;
 mod security;
+mod subscriptions;
 
 /// The collection that exists from the start.
 const FIRST_COLLECTION: &str = "users";
@@ -24,6 +25,11 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
         return refusal;
     }
+    if let Some(refusal) =
+        catalog.map.as_ref().and_then(|map| subscriptions::refusal(map, command.change.as_ref()?))
+    {
+        return refusal;
+    }
     let reply = match command.change {
         Some(Change::RaiseFormat(_)) => changed(),
         Some(Change::Index(change)) => indexes::change(catalog, change),
@@ -33,6 +39,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::PutCollection(put)) => put_collection(catalog, put.collection.unwrap_or_default()),
         Some(Change::DeleteCollection(delete)) => delete_collection(catalog, &delete.name),
         Some(Change::Security(change)) => security::apply(catalog, change),
+        Some(Change::Subscription(change)) => subscriptions::change(catalog, change),
         Some(Change::StartOperation(start)) => operations::start(catalog, start),
         Some(Change::BeginMove(begin)) => operations::begin_move(catalog, &begin),
         Some(Change::FinishMove(finish)) => operations::finish_move(catalog, &finish),
@@ -46,6 +53,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     };
     backups::reconcile(catalog);
     indexes::reconcile(catalog);
+    subscriptions::reconcile(catalog);
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }
 }

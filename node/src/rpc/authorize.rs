@@ -66,6 +66,7 @@ fn may_call(role: Role, path: &str) -> bool {
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"
         | "Access/Change" => &[Role::Router, Role::Admin],
+        "Subscriptions/Change" | "Subscriptions/Wait" => &[Role::Router],
         "Cluster/Init" | "Backup/Call" => &[Role::Admin],
         _ => &[],
     };

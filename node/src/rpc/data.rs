@@ -41,7 +41,7 @@ use relay::Relay;
 use together::{Left, Together};
 use track::Tracked;
 pub(super) use write::raise_format;
-use write::{serve_steps, serve_write};
+use write::{serve_steps, serve_subscription, serve_write};
 
 /// Answers waiting to be packed, for one stream.
 const REPLIES_QUEUED_MAX: usize = 1024;
@@ -318,7 +318,7 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
         Some(Op::Write(write)) => units(write).filter_map(|unit| unit.ops.first()).all(|op| here(&op.id)),
         Some(Op::Steps(steps)) => steps.units.iter().flat_map(|unit| &unit.ops).all(|op| here(&op.id)),
         Some(Op::Scan(scan)) => scan.partition.as_deref().is_none_or(here),
-        Some(Op::IndexScan(_)) | None => true,
+        Some(Op::IndexScan(_) | Op::Subscription(_)) | None => true,
     };
     if !all_here {
         return Err(refused(epoch, format!("an id in the request does not belong to shard {id}")));
@@ -339,7 +339,7 @@ fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
         Op::Write(write) => units(write).flat_map(|unit| &unit.ops).find_map(|op| closed(op.collection)),
         Op::Scan(scan) => closed(scan.collection),
         Op::IndexScan(scan) => closed(scan.collection),
-        Op::Steps(_) => None,
+        Op::Steps(_) | Op::Subscription(_) => None,
     }?;
     let detail =
         format!("collection {} is being restored; if `borough restore` has stopped, run it again", info.name);
@@ -392,6 +392,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
             Box::pin(serve_index_scan(&shard, scan, deadline)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
+        Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, call, deadline)).await,
         Some(Op::Steps(steps)) => Box::pin(serve_steps(node, shard, steps, deadline)).await,
         None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
     };
@@ -401,7 +402,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
                 Answer::Read(_) => node.groups.answered(false, arrived.elapsed()),
                 Answer::Write(_) => node.groups.answered(true, arrived.elapsed()),
                 // How long a listing takes says how much it listed.
-                Answer::Scan(_) | Answer::IndexScan(_) | Answer::Fault(_) => {}
+                Answer::Scan(_) | Answer::IndexScan(_) | Answer::Subscription(_) | Answer::Fault(_) => {}
             }
             Served { answer, epoch, index }
         }

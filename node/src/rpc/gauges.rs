@@ -9,6 +9,7 @@ use metrics::{counter, gauge};
 use crate::node::Node;
 use crate::placement::catalog::operations::is_open;
 use crate::placement::status;
+use crate::state::subscriptions::oldest_ms;
 use crate::store::Engine as _;
 use crate::{clock, health};
 
@@ -17,6 +18,7 @@ pub fn page(node: &Node) -> String {
     cluster(node);
     replicas(node);
     storage(node);
+    subscriptions(node);
     limits(node);
     node.traffic.admission.publish();
     recorder::render(&node.map.get())
@@ -67,6 +69,22 @@ fn replicas(node: &Node) {
     gauge!("borough_document_bytes").set(bytes as f64);
     let changes = shards.values().map(|shard| shard.machine.header().changes_bytes);
     gauge!("borough_changes_bytes").set(changes.sum::<u64>() as f64);
+}
+
+fn subscriptions(node: &Node) {
+    let (mut events, mut missing, mut age_ms) = (0, 0, 0);
+    for shard in node.shards.load().values().filter(|shard| shard.group.is_leader()) {
+        let queues = shard.machine.queues.borrow().clone();
+        for queue in queues.all().filter(|queue| !queue.removed) {
+            (events, missing) = (events + queue.events, missing + queue.missing);
+            if let Ok(Some(oldest_ms)) = oldest_ms(&shard.group.state.space().space, queue) {
+                age_ms = age_ms.max(clock::now_ms().saturating_sub(oldest_ms));
+            }
+        }
+    }
+    gauge!("borough_subscription_backlog_events").set(events as f64);
+    gauge!("borough_subscription_backlog_age_seconds").set(age_ms as f64 / 1e3);
+    gauge!("borough_subscription_missing_events").set(missing as f64);
 }
 
 fn storage(node: &Node) {

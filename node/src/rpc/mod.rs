@@ -11,4 +11,5 @@ pub mod fence;
 mod gauges;
 pub mod raft;
 mod replicas;
+pub mod subscriptions;
 pub mod traffic;

@@ -9,6 +9,7 @@ use borough_proto::{ReplicaId, wire};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
+use tokio::sync::watch;
 
 use super::Clock;
 use super::locks::Locks;
@@ -17,6 +18,7 @@ use crate::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
 use crate::state::index::Indexes;
+use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
 use crate::state::{self, Header, Memory};
 use crate::store::snapshot::VersionedSpace;
@@ -37,6 +39,8 @@ pub struct ShardMachine {
     pub locks: Locks,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
+    /// Published after the batch that changed them.
+    pub queues: watch::Sender<Arc<Queues>>,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
     /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
@@ -55,6 +59,7 @@ impl ShardMachine {
             counted: Mutex::default(),
             locks: Locks::default(),
             rules: ArcSwap::default(),
+            queues: watch::Sender::default(),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             last_write: AtomicU64::new(0),
@@ -115,6 +120,11 @@ impl Machine for ShardMachine {
         *self.memory.lock() = Memory::default();
         self.indexes.store(Arc::new(indexes));
         self.rules.store(Rules::load(space, &header)?);
+        self.queues.send_replace(Arc::new(if header.has_tables {
+            Queues::load(space)?
+        } else {
+            Queues::default()
+        }));
         self.locks.reset(table);
         *self.header.lock() = header;
         Ok(())
@@ -157,6 +167,11 @@ impl Machine for ShardMachine {
             && !Arc::ptr_eq(&self.rules.load(), rules)
         {
             self.rules.store(Arc::clone(rules));
+        }
+        if let Some(queues) = applied.memory.queues().filter(|_| applied.header.has_tables) {
+            self.queues.send_if_modified(|known| {
+                !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(queues)), queues)
+            });
         }
         *self.memory.lock() = applied.memory;
         self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);

@@ -15,6 +15,7 @@ use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
 use super::sessions::{Seen, Sessions};
+use super::subscriptions::Queues;
 use super::txn::{self, Event, Table};
 use super::{Header, View, keys};
 use crate::defect::{self, Defect};
@@ -27,12 +28,13 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) header: Header,
     pub(super) sessions: Sessions,
     pub(super) swept: Swept,
-    /// Whether `indexes`, `transactions` and `rules` were read from the view.
+    /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
     loaded: bool,
     pub(super) indexes: Arc<Indexes>,
     pub(super) transactions: Table,
     pub(super) events: Vec<Event>,
     pub(super) rules: Arc<Rules>,
+    pub(super) queues: Arc<Queues>,
     /// The cross-shard transaction that the current unit commits, for its change records.
     pub(super) transaction: Option<u64>,
     /// The log index of the current entry, and the position of the current unit's first operation in it.
@@ -49,12 +51,18 @@ pub struct Apply<'v, V: View + ?Sized> {
 pub struct Memory {
     sessions: Sessions,
     /// `None` until the first entry is applied.
-    tables: Option<(Arc<Indexes>, Table, Arc<Rules>)>,
+    tables: Option<Tables>,
 }
+
+type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
 
 impl Memory {
     pub fn indexes(&self) -> Option<&Arc<Indexes>> {
         self.tables.as_ref().map(|(indexes, ..)| indexes)
+    }
+
+    pub fn queues(&self) -> Option<&Arc<Queues>> {
+        self.tables.as_ref().map(|(_, _, queues, _)| queues)
     }
 
     pub fn rules(&self) -> Option<&Arc<Rules>> {
@@ -87,7 +95,7 @@ pub fn begin<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
 /// The same, with the memory that the batch before it has left, and which must have gone into that same `view`.
 pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> Apply<'_, V> {
     let (sessions, loaded) = (memory.sessions, memory.tables.is_some());
-    let (indexes, transactions, rules) = memory.tables.unwrap_or_default();
+    let (indexes, transactions, queues, rules) = memory.tables.unwrap_or_default();
     Apply {
         overlay: Overlay::new(view),
         header,
@@ -97,6 +105,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         indexes,
         transactions,
         events: Vec::new(),
+        queues,
         rules,
         transaction: None,
         entry: 0,
@@ -118,6 +127,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !std::mem::replace(&mut self.loaded, true) && self.header.has_tables {
             self.indexes = Arc::new(Indexes::load(self.overlay.view)?);
             self.transactions = Table::load(self.overlay.view)?;
+            self.queues = Arc::new(Queues::load(self.overlay.view)?);
         }
         self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         self.entry = index;
@@ -139,7 +149,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         let changes_bytes = self.header.changes_bytes;
-        let reply =
+        let mut reply =
             wire::CommandReply { units: self.apply_units(&command.units, earlier)?, stale_duplicate: false };
         if let Some(install) = &command.install {
             self.install(install)?;
@@ -153,6 +163,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(task) = command.index_task.as_ref().and_then(|task| task.task.as_ref()) {
             self.index_task(task)?;
         }
+        if let Some(task) = &command.subscription_task {
+            reply.units.push(self.subscription_task(task)?);
+        }
+        self.enqueue_changes()?;
         if let Some(task) = &command.change_task {
             self.change_task(task)?;
         }
@@ -168,13 +182,26 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.sessions.write_back(&mut self.overlay);
         // Always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
         self.overlay.put(Bytes::from_static(&keys::HEADER), self.header.encode_to_vec().into());
-        let Self { overlay, header, sessions, swept, loaded, indexes, transactions, rules, events, .. } =
-            self;
+        let Self {
+            overlay,
+            header,
+            sessions,
+            swept,
+            loaded,
+            indexes,
+            transactions,
+            queues,
+            rules,
+            events,
+            ..
+        } = self;
         let changes = overlay.into_changes();
         let touched =
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
-        let memory =
-            Memory { sessions: sessions.settled(), tables: loaded.then_some((indexes, transactions, rules)) };
+        let memory = Memory {
+            sessions: sessions.settled(),
+            tables: loaded.then_some((indexes, transactions, queues, rules)),
+        };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }
 
@@ -219,7 +246,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(reply)
     }
 
-    fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
+    pub(super) fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         if let Some(step) = &unit.step {
             let reply = self.step(unit, step);
             self.transaction = None;

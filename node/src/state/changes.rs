@@ -42,17 +42,17 @@ pub(super) fn kind_of(status: OpStatus) -> Option<ChangeKind> {
 }
 
 /// `suffix` tells apart the records of one position.
-fn record_key(position: u64, suffix: &[u8]) -> Bytes {
+pub(super) fn record_key(position: u64, suffix: &[u8]) -> Bytes {
     [&[keys::CHANGE][..], &position.to_be_bytes(), suffix].concat().into()
 }
 
 /// The keys of the records in (`after`, `through`].
-fn record_range(after: u64, through: u64) -> KeyRange {
+pub(super) fn record_range(after: u64, through: u64) -> KeyRange {
     let end = |position| record_key(position, &[u8::MAX]);
     (Bound::Included(end(after)), Bound::Included(end(through.max(after))))
 }
 
-fn decode<M: Message + Default>(value: Bytes) -> Result<M, StoreError> {
+pub(super) fn decode<M: Message + Default>(value: Bytes) -> Result<M, StoreError> {
     M::decode(value).map_err(|error| damaged("change feed record", &error))
 }
 

@@ -26,6 +26,7 @@ pub(super) const INDEX: u8 = b'n';
 pub(super) const ROW: u8 = b'v';
 pub(super) const VIOLATION: u8 = b'w';
 pub(super) const RELEASED: u8 = b'g';
+pub(super) const SUBSCRIPTION: u8 = b'q';
 pub(super) const COUNT: u8 = b'z';
 pub(super) const CHANGE: u8 = b'c';
 pub(super) const HOLD: u8 = b'h';

@@ -25,6 +25,7 @@
 //! | `c` | position | change record |
 //! | `f` | | which changes are recorded |
 //! | `h` | name | hold on change records |
+//! | `q` | kind, subscription, event | a subscription, an unacknowledged event, or a copy of its record |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
@@ -44,6 +45,7 @@ mod overlay;
 mod read;
 mod record;
 mod sessions;
+pub mod subscriptions;
 #[cfg(test)]
 pub mod tests;
 pub mod txn;
@@ -111,7 +113,7 @@ pub struct Header {
     pub idempotency_bytes: u64,
     #[prost(uint64, tag = "6")]
     pub sessions: u64,
-    /// The shard has ever held an index or a transaction record. Without any, loading skips their scans.
+    /// The shard has ever held an index, a subscription or a transaction record. Without any, loading skips their scans.
     #[prost(bool, tag = "7")]
     pub has_tables: bool,
     /// The shard has ever had a rule or a hold for change records.

@@ -109,6 +109,11 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         })
     }
 
+    /// The values that this batch has written in `range`, in key order.
+    pub fn written(&self, range: KeyRange) -> Vec<Bytes> {
+        self.changes.range::<Bytes, _>(range).filter_map(|(_, value)| value.clone()).collect()
+    }
+
     /// All changes in key order, the last one of each key.
     pub fn into_changes(self) -> Vec<(Bytes, Option<Bytes>)> {
         self.changes.into_iter().collect()

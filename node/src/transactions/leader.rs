@@ -66,6 +66,7 @@ impl Leader {
         let code = match error.why {
             Why::Contended => FaultCode::Contended,
             Why::Overloaded => FaultCode::Busy,
+            Why::ChangesFull => FaultCode::ChangesFull,
             Why::DiskFull => FaultCode::DiskFull,
             Why::Restoring => FaultCode::Restoring,
             Why::Invalid => FaultCode::Invalid,
@@ -77,6 +78,19 @@ impl Leader {
         Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied)
     }
 
+    /// # Errors
+    /// `ChangesFull` if one of `ops` would add to a full subscription that refuses writes.
+    pub fn admit_events<'a>(&self, ops: impl Iterator<Item = &'a wire::Op> + Clone) -> Result<(), Fault> {
+        let queues = self.shard.machine.queues.borrow();
+        let Some(name) = queues.refusing(ops, self.node.config.limits.changes_held_bytes_max) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "the backlog of subscription {name:?} is full; run more workers, or raise limits.changes-held-bytes-max"
+        );
+        Err(Fault::new(FaultCode::ChangesFull, detail))
+    }
+
     fn admit(&self, command: &wire::Command) -> Result<(), Fault> {
         if self.node.disk_full.load(Ordering::Relaxed) {
             let fault = Fault::new(
@@ -86,6 +100,7 @@ impl Leader {
             // Nobody else would take it before another one leads.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
+        self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }

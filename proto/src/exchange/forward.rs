@@ -22,6 +22,7 @@ use crate::{format, idempotency};
 
 mod many;
 mod overload;
+mod subscription;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +63,8 @@ pub enum Why {
     Overloaded,
     /// The disk is full: reads are served, writes are not.
     DiskFull,
+    /// A subscription's backlog is full, and it refuses writes.
+    ChangesFull,
     /// The deadline passed while a node was at work.
     DeadlineExceeded,
     /// The node's catalog has no such collection.
@@ -107,6 +110,7 @@ impl ForwardError {
             Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded.into(),
             Why::UnknownCollection => ProblemType::CollectionNotFound.into(),
             Why::Restoring => ProblemKind::RESTORING,
+            Why::ChangesFull => ProblemKind::CHANGES_FULL,
             Why::Invalid => ProblemType::BadRequest.into(),
             Why::OutdatedNode => ProblemKind::OUTDATED_NODE,
             Why::Contended => ProblemKind::CONTENDED,

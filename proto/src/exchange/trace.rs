@@ -174,7 +174,7 @@ pub fn operation(request: &wire::DataRequest) -> &'static str {
         Some(Op::Read(_)) => "read",
         Some(Op::Write(_)) => "write",
         Some(Op::Scan(_) | Op::IndexScan(_)) => "scan",
-        Some(Op::Steps(_)) | None => "other",
+        Some(Op::Steps(_) | Op::Subscription(_)) | None => "other",
     }
 }
 

@@ -311,6 +311,9 @@ impl<'a> Tries<'a> {
             FaultCode::Restoring => {
                 ForwardError { retry_after: Some(RETRY_AFTER), ..self.error(Why::Restoring, &fault.detail) }
             }
+            FaultCode::ChangesFull => {
+                ForwardError { retry_after: Some(RETRY_AFTER), ..self.error(Why::ChangesFull, &fault.detail) }
+            }
             FaultCode::Invalid => self.error(Why::Invalid, &fault.detail),
             FaultCode::OutdatedNode => self.error(Why::OutdatedNode, &fault.detail),
             FaultCode::Contended if self.tainted => self.error(Why::DeadlineExceeded, &fault.detail),

@@ -17,6 +17,7 @@ pub mod refresh;
 mod router_view;
 pub mod settle;
 mod snapshot;
+pub mod subscriptions;
 pub mod tokens;
 pub mod transact;
 pub mod watch;

@@ -4,7 +4,7 @@ use http::Method;
 
 use super::caller::{Caller, Ids, Right, Source};
 use super::denied::Denied;
-use crate::http::path::Target;
+use crate::http::path::{ANY_COLLECTION, Target};
 
 /// Checks what the path tells. Handlers check the collections and ids in a body with `Call::may_access`.
 ///
@@ -23,6 +23,10 @@ pub fn authorize(caller: Caller<'_>, target: &Target<'_>, method: &Method) -> Re
             caller.may(right, Some(collection), if reads { Ids::All } else { Ids::InBody })
         }
         Target::Count { collection } => caller.may(Right::Read, Some(collection), Ids::All),
+        Target::Worker { collection, .. } if collection == ANY_COLLECTION => {
+            caller.may(Right::Read, None, Ids::InBody)
+        }
+        Target::Worker { collection, .. } => caller.may(Right::Read, Some(collection), Ids::All),
         Target::Add { collection, id, .. } => caller.may(Right::Write, Some(collection), Ids::One(id)),
         Target::BatchGet { collection } => caller.may(Right::Read, Some(collection), Ids::InBody),
         Target::BatchWrite { collection } => caller.may(Right::Write, Some(collection), Ids::InBody),
@@ -42,6 +46,9 @@ pub fn authorize(caller: Caller<'_>, target: &Target<'_>, method: &Method) -> Re
         | Target::AdminCollections
         | Target::AdminCollection { .. }
         | Target::Rebalances
+        | Target::Subscriptions
+        | Target::Subscription { .. }
+        | Target::Seek { .. }
         | Target::Operations
         | Target::Operation { .. }
         | Target::OperationControl { .. }

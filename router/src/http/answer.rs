@@ -174,7 +174,12 @@ impl Gathered {
     /// # Errors
     /// 503 when there is no room for these besides the others.
     pub fn add<'a>(&self, documents: impl Iterator<Item = &'a wire::Document>) -> Result<(), Refusal> {
-        let bytes = documents.map(|document| document.body.len()).sum();
+        self.reserve(documents.map(|document| document.body.len()).sum())
+    }
+
+    /// # Errors
+    /// 503 when there is no room for this many more bytes.
+    pub fn reserve(&self, bytes: usize) -> Result<(), Refusal> {
         if self.0.more(bytes) { Ok(()) } else { Err(no_room()) }
     }
 

@@ -16,6 +16,9 @@ use super::refusal::Refusal;
 /// Added to the 404 for a path with too many segments.
 pub const SLASH_HINT: &str = "a `/` in an id or sort key must be percent-encoded as %2F";
 
+/// In the path of a [`WorkerMethod`], stands for the subscription's collection.
+pub const ANY_COLLECTION: &str = "-";
+
 /// A path, with its segments decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target<'a> {
@@ -75,6 +78,21 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
         index: Cow<'a, str>,
     },
+    /// `/v1/{collection}:pull`, `:acknowledge`, `:extendLease`
+    Worker {
+        collection: Cow<'a, str>,
+        method: WorkerMethod,
+    },
+    /// `/admin/v1/subscriptions`
+    Subscriptions,
+    /// `/admin/v1/subscriptions/{name}`
+    Subscription {
+        name: Cow<'a, str>,
+    },
+    /// `/admin/v1/subscriptions/{name}:seek`
+    Seek {
+        name: Cow<'a, str>,
+    },
     Cluster,
     HotKeys,
     Diagnostics,
@@ -117,6 +135,14 @@ pub enum Target<'a> {
     Metrics,
 }
 
+/// What a worker can do with a subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WorkerMethod {
+    Pull,
+    Acknowledge,
+    ExtendLease,
+}
+
 /// What can be done with a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeChange {
@@ -154,6 +180,7 @@ impl<'a> Target<'a> {
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),
             "/admin/v1/collections" => return Ok(Self::AdminCollections),
+            "/admin/v1/subscriptions" => return Ok(Self::Subscriptions),
             "/admin/v1/tokens" => return Ok(Self::Tokens),
             "/admin/v1/whoami" => return Ok(Self::Whoami),
             "/admin/v1/auth:require" => return Ok(Self::RequireTokens { guard: false }),
@@ -167,6 +194,9 @@ impl<'a> Target<'a> {
         }
         if let Some(name) = path.strip_prefix("/admin/v1/tokens/").filter(|name| !name.contains('/')) {
             return Ok(Self::Token { name: decode(name, "name")? });
+        }
+        if let Some(rest) = path.strip_prefix("/admin/v1/subscriptions/").filter(|rest| !rest.contains('/')) {
+            return Self::subscription(path, rest);
         }
         if let Some(rest) = path.strip_prefix("/admin/v1/nodes/").filter(|rest| !rest.contains('/')) {
             return Self::node(path, rest);
@@ -208,6 +238,18 @@ impl<'a> Target<'a> {
         }
     }
 
+    fn subscription(path: &str, segment: &'a str) -> Result<Self, Refusal> {
+        match segment.split_once(':') {
+            None if segment.is_empty() => Err(no_such_path(path).detail("remove the trailing slash")),
+            None => Ok(Self::Subscription { name: decode(segment, "name")? }),
+            Some((name, "seek")) => Ok(Self::Seek { name: decode(name, "name")? }),
+            Some(_) => {
+                Err(no_such_path(path)
+                    .detail("subscriptions support :seek; workers use /v1/{collection}:pull"))
+            }
+        }
+    }
+
     fn operation(path: &str, segment: &str) -> Result<Self, Refusal> {
         let Some((id, verb)) = segment.split_once(':') else {
             return Ok(Self::Operation { id: number(segment, "operation")? });
@@ -238,6 +280,7 @@ impl<'a> Target<'a> {
     }
 
     fn collection(path: &str, segment: &'a str) -> Result<Self, Refusal> {
+        let worker = |name, method| Ok(Self::Worker { collection: decode(name, "collection")?, method });
         match segment.split_once(':') {
             None if segment.is_empty() => Err(no_such_path(path)),
             None => Ok(Self::Collection { collection: decode(segment, "collection")? }),
@@ -245,8 +288,12 @@ impl<'a> Target<'a> {
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
+            Some((name, "pull")) => worker(name, WorkerMethod::Pull),
+            Some((name, "acknowledge")) => worker(name, WorkerMethod::Acknowledge),
+            Some((name, "extendLease")) => worker(name, WorkerMethod::ExtendLease),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count and :watch"
+                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :watch, :pull, \
+                 :acknowledge and :extendLease"
             ))),
         }
     }

@@ -67,7 +67,8 @@ pub fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
 
 fn describe(operation: &mut Operation) {
     let tagged = |tag: &str| operation.tags.iter().flatten().any(|own| own == tag);
-    let (process, admin, documents) = (tagged("process"), tagged("admin"), tagged("documents"));
+    let (process, admin, documents) =
+        (tagged("process"), tagged("admin") || tagged("subscriptions"), tagged("documents"));
     let id = operation.operation_id.clone().unwrap_or_default();
     for (status, response) in &mut operation.responses.responses {
         let RefOr::T(response) = response else { continue };

@@ -5,7 +5,7 @@ use borough_proto::wire::Control;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::path::{NodeChange, Target};
+use crate::http::path::{NodeChange, Target, WorkerMethod};
 
 fn document() -> Value {
     serde_json::to_value(Description::openapi()).unwrap()
@@ -28,6 +28,12 @@ fn template(target: &Target<'_>) -> &'static str {
         Target::Add { .. } => "/v1/{collection}/{id}/{sort}:add",
         Target::Indexes { .. } => "/admin/v1/collections/{name}/indexes",
         Target::Index { .. } => "/admin/v1/collections/{name}/indexes/{index}",
+        Target::Worker { method: WorkerMethod::Pull, .. } => "/v1/{collection}:pull",
+        Target::Worker { method: WorkerMethod::Acknowledge, .. } => "/v1/{collection}:acknowledge",
+        Target::Worker { method: WorkerMethod::ExtendLease, .. } => "/v1/{collection}:extendLease",
+        Target::Subscriptions => "/admin/v1/subscriptions",
+        Target::Subscription { .. } => "/admin/v1/subscriptions/{name}",
+        Target::Seek { .. } => "/admin/v1/subscriptions/{name}:seek",
         Target::Cluster => "/admin/v1/cluster",
         Target::HotKeys => "/admin/v1/hot-keys",
         Target::Diagnostics => "/admin/v1/diagnostics",
@@ -75,6 +81,12 @@ fn every_path_of_the_router_is_described_and_none_else() {
         "/v1/users:count",
         "/v1/users/a:add",
         "/v1/posts/a/s:add",
+        "/v1/users:pull",
+        "/v1/users:acknowledge",
+        "/v1/users:extendLease",
+        "/admin/v1/subscriptions",
+        "/admin/v1/subscriptions/a",
+        "/admin/v1/subscriptions/a:seek",
         "/admin/v1/collections/users/indexes",
         "/admin/v1/collections/users/indexes/byName",
         "/admin/v1/cluster",

@@ -74,7 +74,9 @@ impl FakeNode {
                 data_request::Op::Write(write) => {
                     data_reply::Result::Write(store.write(write.command.unwrap()))
                 }
-                data_request::Op::IndexScan(_) | data_request::Op::Steps(_) => {
+                data_request::Op::IndexScan(_)
+                | data_request::Op::Steps(_)
+                | data_request::Op::Subscription(_) => {
                     unreachable!("tested on real nodes")
                 }
                 data_request::Op::Scan(scan) => {

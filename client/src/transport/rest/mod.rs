@@ -54,7 +54,7 @@ fn target(operation: &str, key: &Key) -> Result<String> {
     }
 }
 
-fn ttl_text(ttl: Duration) -> String {
+pub(crate) fn ttl_text(ttl: Duration) -> String {
     format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 

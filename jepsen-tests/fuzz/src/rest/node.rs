@@ -111,7 +111,7 @@ impl Shard {
             Some(data_request::Op::IndexScan(_)) => {
                 data_reply::Result::IndexScan(wire::IndexScanReply::default())
             }
-            Some(data_request::Op::Steps(_)) | None => {
+            Some(data_request::Op::Steps(_) | data_request::Op::Subscription(_)) | None => {
                 *complaint = Some("a request without an operation".to_owned());
                 data_reply::Result::Fault(wire::Fault::new(wire::FaultCode::Invalid, "no operation"))
             }

@@ -50,6 +50,11 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
         ("get", "/v1/partitions/{id}:watch") => (Credentials, Value::Null),
         ("post", "") => (Write, json!({"id": 42})),
+        ("post", ":pull") => (ReadAll, json!({"subscription": "{collection}"})),
+        ("post", ":acknowledge") => (ReadAll, json!({"subscription": "{collection}", "ackIds": []})),
+        ("post", ":extendLease") => {
+            (ReadAll, json!({"subscription": "{collection}", "ackIds": [], "lease": "0s"}))
+        }
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
         ("post", ":batchWrite") => (Write, json!({"writes": [{"put": {"id": "42", "document": {}}}]})),
         ("post", "/v1/partitions/{id}:transact") => {
@@ -111,6 +116,9 @@ fn fill(text: &str, path: &str, [plain, sorted]: [&str; 2]) -> String {
 async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> {
     let (_cluster, router, admin) = start().await?;
     let callers = callers(&admin).await?;
+    for name in ["users", "products"] {
+        admin.ok(&format!("subscription create {name} --collection {name}")).await?;
+    }
     let public: Caller = ("anonymous", None, &[Read, ReadAll]);
     let description = router.http.get("/openapi.json").expect(200).await?.json()?;
     let mut rows = Vec::new();
@@ -122,6 +130,8 @@ async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> 
             }
         }
     }
+    let any_collection = "/v1/-:pull".to_owned();
+    rows.push((Method::POST, &any_collection, ReadAll, json!({"subscription": "{collection}"})));
     assert!(rows.len() > 50, "{rows:?}");
     for (method, path, need, body) in rows {
         let private = callers.iter().map(|caller| (caller, ["users", "posts"]));

@@ -76,7 +76,7 @@ impl Relay {
     ) -> Result<wire::DataReply, Fault> {
         self.update_addresses(node);
         request.unreachable.clear();
-        let (call, writes) = (request.call, matches!(request.op, Some(Op::Write(_))));
+        let (call, writes) = (request.call, matches!(request.op, Some(Op::Write(_) | Op::Subscription(_))));
         let deadline = deadline(&request, Instant::now());
         let result = tokio::select! {
             biased;

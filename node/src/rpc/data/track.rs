@@ -72,7 +72,9 @@ fn ending(reply: &wire::DataReply) -> Ending {
         FaultCode::NotLeader | FaultCode::WrongEpoch | FaultCode::NotFresh | FaultCode::ShuttingDown => {
             Ending::Redirected
         }
-        FaultCode::Busy | FaultCode::Contended | FaultCode::Restoring => Ending::Busy,
+        FaultCode::Busy | FaultCode::ChangesFull | FaultCode::Contended | FaultCode::Restoring => {
+            Ending::Busy
+        }
         FaultCode::DeadlineExceeded => Ending::Late,
         _ => Ending::Failed,
     }

@@ -1,4 +1,4 @@
-//! Checks writes and transaction steps, and hands them to the shard's leader.
+//! Checks writes, transaction steps and subscription calls, and hands them to the shard's leader.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use crate::control::meta_leader;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::state;
+use crate::subscriptions::Subscription;
 use crate::transactions::{self, Host, Leader, participant};
 
 pub(super) async fn serve_write(
@@ -32,6 +33,21 @@ pub(super) async fn serve_write(
         reply.units.iter_mut().flat_map(|unit| &mut unit.ops).for_each(|op| op.document.clear());
     }
     Ok((Answer::Write(reply), index))
+}
+
+pub(super) async fn serve_subscription(
+    node: &Arc<Node>,
+    shard: Shard,
+    call: wire::SubscriptionCall,
+    deadline: Instant,
+) -> Result<(Answer, u64), Fault> {
+    // A leader without a quorum must not attract pulls.
+    if matches!(call.call, Some(wire::subscription_call::Call::Peek(_))) {
+        super::barrier(&shard, None, deadline).await?;
+    }
+    let leader = &Leader::new(node, shard)?;
+    let reply = Subscription { node, leader, id: call.subscription, deadline }.serve(call).await?;
+    Ok((Answer::Subscription(Box::new(reply)), leader.shard.group.state.applied()))
 }
 
 pub(super) async fn serve_steps(

@@ -134,7 +134,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut removed = Vec::new();
         for entry in self.overlay.scan(record_range(header.changes_trimmed, u64::MAX)) {
             let (key, value) = entry?;
-            let (bytes, Age { position, stamp_ms }) = (bytes_u64(key.len() + value.len()), decode(value)?);
+            let (bytes, Age { position, stamp_ms }) =
+                (bytes_u64(key.len() + value.len()), decode(value.clone())?);
             let too_old = stamp_ms < before_ms;
             let (due, counter) = if position > held_after {
                 (header.changes_bytes > limits.held_bytes_max, &mut self.swept.changes_held)
@@ -151,10 +152,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
             *counter += 1;
             header.changes_bytes = header.changes_bytes.saturating_sub(bytes);
             (header.changes_trimmed, header.changes_trimmed_ms) = (position, stamp_ms);
-            removed.push(key);
+            removed.push((key, value));
         }
-        removed.into_iter().for_each(|key| self.overlay.remove(key));
         self.header = header;
+        for (key, value) in removed {
+            self.overlay.remove(key);
+            self.keep_unacknowledged(&value)?;
+        }
         Ok(())
     }
 }

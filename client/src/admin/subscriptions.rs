@@ -1,0 +1,81 @@
+//! Creating, inspecting, seeking and deleting subscriptions.
+
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{SubscriptionList, SubscriptionOptions, SubscriptionStatus};
+use http::Method;
+use serde_json::json;
+
+use super::Admin;
+use crate::error::{Error, Result};
+use crate::request::encode;
+use crate::transport::rest::{Outgoing, segment};
+
+impl Admin {
+    /// Creates a subscription to the changes from now on, or replaces its options and keeps its backlog.
+    /// Turns the collection's change feed on if it is off.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the name belongs to a subscription of another collection, or a node is too old.
+    pub async fn put_subscription(
+        &self,
+        name: &str,
+        options: &SubscriptionOptions,
+    ) -> Result<SubscriptionStatus> {
+        let (operation, target) = target("put", name)?;
+        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, options)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// A subscription with its backlog.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or when the request fails or times out.
+    pub async fn subscription(&self, name: &str) -> Result<SubscriptionStatus> {
+        let (operation, target) = target("get", name)?;
+        self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
+    }
+
+    /// All subscriptions, without their backlogs.
+    ///
+    /// # Errors
+    /// When the request fails or times out.
+    pub async fn subscriptions(&self) -> Result<Vec<SubscriptionStatus>> {
+        let out = Outgoing::read(Method::GET, "/admin/v1/subscriptions".to_owned());
+        Ok(self
+            .typed::<SubscriptionList>("list subscriptions".to_owned(), out, Outcome::NotApplied)
+            .await?
+            .items)
+    }
+
+    /// Discards the events before `time` (RFC 3339, `oldest` or `now`) and delivers the retained later ones again.
+    /// `None` keeps the backlog. Both resume a subscription that has dropped events.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or when the request fails or times out.
+    pub async fn seek_subscription(&self, name: &str, time: Option<&str>) -> Result<SubscriptionStatus> {
+        let (operation, target) = target("seek", name)?;
+        let body = encode(&operation, &json!({ "time": time }))?;
+        let out = Outgoing::write(Method::POST, target + ":seek").repeatable().json(body);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// Deletes a subscription and its backlog. Returns whether it existed.
+    ///
+    /// # Errors
+    /// When the request fails or times out.
+    pub async fn delete_subscription(&self, name: &str) -> Result<bool> {
+        let (operation, target) = target("delete", name)?;
+        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The call's name for errors, and its path.
+fn target(verb: &str, name: &str) -> Result<(String, String)> {
+    let operation = format!("{verb} subscription {name}");
+    let target = format!("/admin/v1/subscriptions/{}", segment(&operation, name)?);
+    Ok((operation, target))
+}

@@ -1,0 +1,137 @@
+//! Pulling and acknowledging the events of a subscription.
+
+use std::time::Duration;
+
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatus, LeaseStatusList};
+use borough_proto::limits::DEADLINE_MAX;
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::admin::Admin;
+use crate::client::Core;
+use crate::error::{Error, Result};
+use crate::request::encode;
+use crate::transport::rest::{Outgoing, ttl_text};
+
+mod worker;
+
+/// A worker's handle to a subscription; made by [`Client::subscription`](crate::Client::subscription).
+/// It needs a router, and the `read` right on the subscription's collection.
+#[derive(Debug, Clone)]
+pub struct Subscription {
+    core: Core,
+    name: String,
+    lease: Duration,
+    backoff: (Duration, Duration),
+}
+
+/// A leased event.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Job {
+    /// The id of the document that changed.
+    pub id: String,
+    /// Identifies this lease of this event.
+    pub ack_id: String,
+    /// 1 plus the number of failed deliveries.
+    pub attempt: u32,
+    /// The CloudEvent.
+    pub event: Box<RawValue>,
+}
+
+impl Job {
+    fn new(delivery: Delivery) -> Result<Self> {
+        #[derive(Deserialize)]
+        struct Event {
+            partitionkey: String,
+        }
+        let Delivery { ack_id, attempt, event, .. } = delivery;
+        let Event { partitionkey } = serde_json::from_str(event.get())
+            .map_err(|source| Error::decode::<Self>("pull", Outcome::Applied, source))?;
+        Ok(Self { id: partitionkey, ack_id, attempt, event })
+    }
+
+    /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] when it is not a `T`.
+    pub fn document<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        #[derive(Deserialize)]
+        struct Event<T> {
+            data: Option<Data<T>>,
+        }
+        #[derive(Deserialize)]
+        struct Data<T> {
+            document: Option<T>,
+        }
+        let event: Event<T> = serde_json::from_str(self.event.get()).map_err(|source| {
+            Error::decode::<T>(&format!("read job {}", self.id), Outcome::NotApplied, source)
+        })?;
+        Ok(event.data.and_then(|data| data.document))
+    }
+}
+
+impl Subscription {
+    pub(crate) fn new(core: Core, name: String) -> Self {
+        let backoff = (Duration::from_millis(100), Duration::from_secs(30));
+        Self { core, name, lease: Duration::from_secs(30), backoff }
+    }
+
+    /// How long pulled events are reserved for this worker. Default: 30 seconds.
+    #[must_use]
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// How long [`Self::run`] holds a failed job before giving it back: `first`, doubling with each attempt up to `max`.
+    /// Default: 100 milliseconds to 30 seconds. The subscription's `retryDelay` starts after that.
+    #[must_use]
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
+        self.backoff = (first, max);
+        self
+    }
+
+    /// Leases up to `max` events, waiting up to `wait` for the first. Events of one id are in order.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] without the subscription. Status 410 after it has dropped events, until a seek.
+    pub async fn pull(&self, max: usize, wait: Duration) -> Result<Vec<Job>> {
+        let body = json!({ "subscription": self.name, "max": max, "lease": ttl_text(self.lease), "wait": ttl_text(wait) });
+        // With several routers, an attempt gets half of the call's time.
+        let list: DeliveryList = self.post("pull", &body, wait.min(DEADLINE_MAX) * 2).await?;
+        list.items.into_iter().map(Job::new).collect()
+    }
+
+    /// Marks up to 1,000 events as done. Returns a status for each.
+    ///
+    /// # Errors
+    /// When the request as a whole fails or times out.
+    pub async fn acknowledge(&self, ack_ids: &[String]) -> Result<Vec<LeaseStatus>> {
+        let body = json!({ "subscription": self.name, "ackIds": ack_ids });
+        Ok(self.post::<LeaseStatusList>("acknowledge", &body, Duration::ZERO).await?.items)
+    }
+
+    /// Makes up to 1,000 leases end `lease` from now; zero gives the events back. Returns a status for each.
+    ///
+    /// # Errors
+    /// When the request as a whole fails or times out.
+    pub async fn extend_lease(&self, ack_ids: &[String], lease: Duration) -> Result<Vec<LeaseStatus>> {
+        let body = json!({ "subscription": self.name, "ackIds": ack_ids, "lease": ttl_text(lease) });
+        Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
+    }
+
+    async fn post<T: DeserializeOwned>(&self, method: &str, body: &Value, extra_time: Duration) -> Result<T> {
+        let operation = format!("{method} on subscription {}", self.name);
+        // `-` stands for the subscription's collection.
+        let out = Outgoing::write(Method::POST, format!("/v1/-:{method}"))
+            .repeatable()
+            .json(encode(&operation, body)?);
+        let routers = Admin::new(self.core.clone()).deadline(self.core.inner.deadline + extra_time);
+        routers.typed(operation, out, Outcome::Applied).await
+    }
+}

@@ -1,0 +1,73 @@
+//! Options of `borough subscription`.
+
+use clap::{Args, Subcommand};
+
+use super::Target;
+
+#[derive(Debug, Subcommand)]
+pub enum SubscriptionCommand {
+    /// Create a subscription to the changes from now on, or replace its options
+    Create(CreateSubscriptionArgs),
+    /// List subscriptions
+    #[command(after_help = "Example:\n  borough subscription list")]
+    List {
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show a subscription and its backlog
+    #[command(after_help = "Example:\n  borough subscription show mailer")]
+    Show {
+        /// Subscription name
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Skip or replay events, or resume after some were dropped
+    #[command(after_help = "Example:\n  borough subscription seek mailer --time oldest")]
+    Seek {
+        /// Subscription name
+        name: String,
+        /// Discard earlier events and replay later ones: an RFC 3339 time, oldest or now. Without it, the backlog stays
+        #[arg(long)]
+        time: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Delete a subscription and its backlog. The documents stay
+    #[command(after_help = "Example:\n  borough subscription delete mailer")]
+    Delete {
+        /// Subscription name
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  borough subscription create mailer --collection jobs --type created --when-full refuse"
+)]
+pub struct CreateSubscriptionArgs {
+    /// Subscription name
+    pub name: String,
+    /// The collection whose changes it delivers
+    #[arg(long)]
+    pub collection: String,
+    /// Deliver only these changes: created, replaced, merged, deleted, expired
+    #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
+    pub types: Vec<String>,
+    /// A sorted collection for events that keep failing
+    #[arg(long, value_name = "COLLECTION")]
+    pub dead_letters: Option<String>,
+    /// Failed deliveries before an event becomes a dead letter [default: 5]
+    #[arg(long, requires = "dead_letters", value_name = "N")]
+    pub max_attempts: Option<u32>,
+    /// Pause after the first failed delivery, such as 10s; it doubles each time
+    #[arg(long, value_name = "DURATION")]
+    pub retry_delay: Option<String>,
+    /// Whether a full backlog drops its oldest events or refuses writes
+    #[arg(long, default_value = "drop", value_parser = ["drop", "refuse"])]
+    pub when_full: String,
+    #[command(flatten)]
+    pub target: Target,
+}

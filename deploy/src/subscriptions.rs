@@ -1,0 +1,40 @@
+//! `borough subscription create|list|show|seek|delete`.
+
+use anyhow::{Result, ensure};
+use borough_proto::http_api::{SubscriptionOptions, WhenFull};
+
+use crate::cli::SubscriptionCommand;
+use crate::collections::line;
+use crate::documents::client;
+use crate::operations::admin;
+
+/// Runs the command. Subscriptions are printed as JSON, one per line.
+///
+/// # Errors
+/// When the cluster refuses.
+pub async fn run(command: SubscriptionCommand) -> Result<()> {
+    match command {
+        SubscriptionCommand::Create(args) => {
+            let mut options = SubscriptionOptions::new(args.collection);
+            options.types = args.types;
+            options.dead_letters = args.dead_letters;
+            options.max_attempts = args.max_attempts;
+            options.retry_delay = args.retry_delay;
+            options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
+            line(&admin(&args.target)?.put_subscription(&args.name, &options).await?)
+        }
+        SubscriptionCommand::List { target } => {
+            client(&target)?.admin().subscriptions().await?.iter().try_for_each(line)
+        }
+        SubscriptionCommand::Show { name, target } => {
+            line(&client(&target)?.admin().subscription(&name).await?)
+        }
+        SubscriptionCommand::Seek { name, time, target } => {
+            line(&admin(&target)?.seek_subscription(&name, time.as_deref()).await?)
+        }
+        SubscriptionCommand::Delete { name, target } => {
+            ensure!(admin(&target)?.delete_subscription(&name).await?, "there is no subscription {name:?}");
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Full backlogs, busy shards and unavailable shards.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::http::Http;
+use serde_json::json;
+
+use super::{HELD_BYTES_MAX, Queue, numbers};
+
+/// Four of these fill a backlog.
+fn large(n: u8) -> String {
+    n.to_string().repeat(HELD_BYTES_MAX as usize / 7)
+}
+
+pub async fn drops(cluster: &Cluster) -> Result<()> {
+    let http = &cluster.http();
+    let queue = Queue::new(http, "abandoned", json!({})).await?;
+    for n in 0..5 {
+        queue.add("a", large(n)).await?;
+    }
+    queue.wait_at_most("bytes", HELD_BYTES_MAX / 2).await?;
+    let problem = queue.call("pull", json!({"wait": "20s"})).refused(ProblemKind::POSITION_EXPIRED).await?;
+    ensure!(
+        problem.detail.starts_with("2 events are missing") && problem.detail.contains(":seek"),
+        "{problem:?}"
+    );
+    check_eq!(metric(cluster, "borough_subscription_missing_events").await?, 2.0);
+    check_eq!(queue.seek(json!({})).await?, 3);
+    ensure!(numbers(&queue.take(3).await?) == [2, 3, 4].map(large), "the newest events are not intact");
+    let before = metric(cluster, "borough_subscription_backlog_events").await?;
+    queue.seek(json!({"time": "now"})).await?;
+    check_eq!(metric(cluster, "borough_subscription_backlog_events").await?, before - 3.0);
+    Ok(())
+}
+
+async fn metric(cluster: &Cluster, name: &str) -> Result<f64> {
+    let mut sum = 0.0;
+    for node in &cluster.nodes {
+        sum += node.metric(name).await?.context("no such metric")?;
+    }
+    Ok(sum)
+}
+
+pub async fn refuses(http: &Http) -> Result<()> {
+    let queue =
+        Queue::new(http, "full", json!({"whenFull": "refuse", "types": ["created", "replaced"]})).await?;
+    let neighbour = Queue::new(http, "neighbour", json!({"whenFull": "refuse"})).await?;
+    for n in 0..4 {
+        queue.add("a", large(n)).await?;
+    }
+    let problem = http.put("/v1/full/a", &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
+    ensure!(problem.detail.contains("subscription \"full\""), "{problem:?}");
+    // Whether the full shard coordinates or participates, nothing is applied.
+    let mut ops: Vec<_> =
+        ["a", "b", "c", "d", "e", "f"].map(|id| json!({"collection": "full", "id": id, "put": {}})).into();
+    for _ in 0..ops.len() {
+        http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemKind::CHANGES_FULL).await?;
+        ops.rotate_left(1);
+    }
+    http.delete("/v1/full/a").expect(204).await?;
+    neighbour.add("a", 1).await?;
+    check_eq!(queue.backlog("events").await?, 4);
+    let items = queue.take(4).await?;
+    ensure!(numbers(&items) == [0, 1, 2, 3].map(large), "events were lost");
+    queue.acknowledge(&items).await?;
+    queue.add("a", 1).await
+}
+
+pub async fn shards(cluster: &mut Cluster) -> Result<()> {
+    let status = cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+    let http = &cluster.http();
+    let queue = Queue::new(http, "spread", json!({})).await?;
+    for (shard, ids) in cluster.ids_by_shard("job", 1).await? {
+        queue.add(&ids[0], shard).await?;
+    }
+    // Every shard always has an event, because each is given back.
+    let (mut served, mut pulls) = (BTreeSet::new(), 0..200);
+    while served.len() < status.shards.len() {
+        pulls.next().context("a shard is starved")?;
+        let items = queue.take(1).await?;
+        served.extend(numbers(&items)[0].as_u64());
+        queue.extend(&items, "0s").await?;
+    }
+    let meta = cluster.meta_leader().await?;
+    let stopped =
+        status.shards.iter().filter_map(|shard| shard.leader).find(|&node| node != meta).context("node")?;
+    let down = status.shards.iter().filter(|shard| shard.leader == Some(stopped)).count();
+    cluster.node_mut(stopped)?.kill()?;
+    check_eq!(queue.acknowledge(&queue.take(4 - down).await?).await?, vec![200; 4 - down]);
+    check_eq!(queue.items("pull", json!({})).await?.len(), 0);
+    let shown = http.get(&queue.path).header("borough-timeout-ms", "2000").expect(200).await?.json()?;
+    check_eq!(shown["backlog"]["unavailableShards"], down);
+    cluster.node_mut(stopped)?.launch().await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    check_eq!(queue.acknowledge(&queue.take(down).await?).await?, vec![200; down]);
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Subscriptions in the catalog, and what they require of their collections.
+
+use borough_proto::limits::{COLLECTION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX};
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::subscription_change::Action;
+use borough_proto::wire::{self, SubscriptionInfo};
+
+use super::{changed, changes, refuse};
+
+pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChange) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    let revision = map.epoch + 1;
+    match (change.action, map.subscriptions.iter_mut().find(|info| info.name == change.name)) {
+        (Some(Action::Put(wanted)), _) => {
+            return put(catalog, SubscriptionInfo { name: change.name, ..wanted });
+        }
+        (Some(Action::Seek(seek)), Some(info)) => {
+            (info.revision, info.resume_revision) = (revision, revision);
+            if let Some(time_ms) = seek.time_ms {
+                (info.seek_revision, info.seek_ms) = (revision, time_ms);
+            }
+        }
+        (Some(Action::Delete(_)), Some(_)) => map.subscriptions.retain(|info| info.name != change.name),
+        (None, _) | (_, None) => return wire::CatalogReply::default(),
+    }
+    map.epoch = revision;
+    changed()
+}
+
+fn put(catalog: &mut wire::Catalog, wanted: SubscriptionInfo) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    if let Err(reason) = check_source(map, &wanted).and_then(|()| check_dead_letters(map, &wanted)) {
+        return refuse(reason);
+    }
+    if let Some(info) = map.subscriptions.iter_mut().find(|info| info.name == wanted.name) {
+        let SubscriptionInfo { id, revision, seek_revision, seek_ms, resume_revision, .. } = *info;
+        let wanted = SubscriptionInfo { id, revision, seek_revision, seek_ms, resume_revision, ..wanted };
+        if *info != wanted {
+            map.epoch += 1;
+            *info = SubscriptionInfo { revision: map.epoch, ..wanted };
+        }
+        return wire::CatalogReply::default();
+    }
+    let collection = wanted.collection;
+    map.epoch += 1;
+    map.subscriptions.push(SubscriptionInfo { id: map.epoch, revision: map.epoch, ..wanted });
+    if !map.changes.as_ref().is_some_and(|settings| settings.collections.contains_key(&collection)) {
+        changes::set(catalog, wire::SetChanges { collection, images: Some(wire::Images::After.into()) });
+    }
+    changed()
+}
+
+fn check_source(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {
+    let (all, name) = (&map.subscriptions, &wanted.name);
+    let siblings = all.iter().filter(|info| info.collection == wanted.collection).count();
+    match all.iter().find(|info| info.name == *name) {
+        Some(info) if info.collection != wanted.collection => Err(format!(
+            "subscription {name:?} belongs to another collection; delete it first, or choose another name"
+        )),
+        None if all.len() >= SUBSCRIPTIONS_MAX || siblings >= COLLECTION_SUBSCRIPTIONS_MAX => Err(format!(
+            "the limit is {COLLECTION_SUBSCRIPTIONS_MAX} subscriptions per collection and {SUBSCRIPTIONS_MAX} per cluster"
+        )),
+        None if !map.collections.iter().any(|info| info.id == wanted.collection) => {
+            Err("the collection was deleted".to_owned())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// A dead letter is written in its event's shard alone, so it cannot claim a unique value.
+fn check_dead_letters(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {
+    let id = wanted.dead_letters;
+    let usable = id != wanted.collection
+        && map.collections.iter().any(|info| info.id == id && info.sort_key)
+        && !map.indexes.iter().any(|index| index.collection == id && index.unique);
+    if usable || (id, wanted.max_attempts) == (0, 0) {
+        return Ok(());
+    }
+    Err("deadLetters must be a separate collection with \"sortKey\": true and no unique index".to_owned())
+}
+
+/// Refuses a change that would break a subscription.
+pub(super) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::CatalogReply> {
+    let sends_to = |collection: u32| map.subscriptions.iter().find(|info| info.dead_letters == collection);
+    let (info, reason) = match change {
+        Change::SetChanges(set) if set.images.is_none() => (
+            map.subscriptions.iter().find(|info| info.collection == set.collection)?,
+            "needs this collection's changes",
+        ),
+        Change::DeleteCollection(delete) => {
+            let id = map.collections.iter().find(|info| info.name == delete.name)?.id;
+            (sends_to(id)?, "keeps its dead letters in this collection")
+        }
+        Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }) if index.unique => (
+            sends_to(index.collection)?,
+            "keeps its dead letters in this collection, which rules out unique indexes",
+        ),
+        _ => return None,
+    };
+    Some(refuse(format!("subscription {:?} {reason}; delete the subscription first", info.name)))
+}
+
+/// Runs after every command, because a restore deletes collections too. A subscription ends with its collection.
+/// Without its dead letter collection, it retries for ever. The deletion has raised the epoch.
+pub(super) fn reconcile(catalog: &mut wire::Catalog) {
+    let Some(wire::ClusterMap { subscriptions, collections, epoch, .. }) = &mut catalog.map else { return };
+    let exists = |id: u32| collections.iter().any(|info| info.id == id);
+    subscriptions.retain(|info| exists(info.collection));
+    for info in subscriptions.iter_mut().filter(|info| info.dead_letters != 0 && !exists(info.dead_letters)) {
+        (info.dead_letters, info.max_attempts, info.revision) = (0, 0, *epoch);
+    }
+}

@@ -1,0 +1,272 @@
+//! A shard's part of each subscription: a queue of its unacknowledged events.
+//!
+//! An entry is added in the batch of its change record, and removed by its acknowledgement. It points to that record,
+//! which is copied if retention removes it first. So a slow subscription keeps nobody else's records alive, and an
+//! idle one needs no log entries.
+
+mod backlog;
+mod leases;
+mod select;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use borough_proto::subscription::position_of;
+use borough_proto::wire::{self, subscription_task::Task};
+use bytes::Bytes;
+use prost::Message;
+
+pub use select::{Selection, peek};
+
+use super::{Apply, View, changes, damaged, keys};
+use crate::store::{KeyRange, StoreError};
+
+/// Only this many of a queue's oldest entries can be leased. It also bounds the work of one log entry.
+const WINDOW: usize = 1000;
+
+/// The second byte of a key.
+const QUEUE: u8 = 0;
+const ENTRY: u8 = 1;
+const COPY: u8 = 2;
+
+/// A subscription's definition and exact counters.
+#[derive(Clone, PartialEq, Message)]
+pub struct Queue {
+    #[prost(message, required, tag = "1")]
+    pub info: wire::SubscriptionInfo,
+    /// The log index of the last change.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(uint64, tag = "3")]
+    pub events: u64,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// Events dropped since the last seek.
+    #[prost(uint64, tag = "5")]
+    pub missing: u64,
+    /// The time of the last lease or acknowledgement.
+    #[prost(uint64, tag = "6")]
+    pub used_ms: u64,
+    /// Entries that have been leased.
+    #[prost(uint64, tag = "7")]
+    delivered: u64,
+    /// No entry is below this event number. Scans start here, past the engine's tombstones.
+    #[prost(uint64, tag = "8")]
+    first: u64,
+    /// The position of the last seek. Earlier leases and attempts do not count.
+    #[prost(uint64, tag = "9")]
+    seek_position: u64,
+    /// During a seek: the position up to which records have been queued again.
+    #[prost(uint64, optional, tag = "10")]
+    replayed: Option<u64>,
+    /// It was deleted, and its entries are being removed.
+    #[prost(bool, tag = "11")]
+    pub removed: bool,
+}
+
+impl Queue {
+    pub fn is_seeking(&self) -> bool {
+        self.replayed.is_some()
+    }
+
+    fn range(&self) -> KeyRange {
+        (
+            Bound::Included(key(ENTRY, self.info.id, self.first)),
+            Bound::Included(key(ENTRY, self.info.id, u64::MAX)),
+        )
+    }
+
+    fn decode_entry(&self, bytes: Bytes) -> Result<Entry, StoreError> {
+        let entry = Entry::decode(bytes).map_err(|error| damaged("subscription entry", &error))?;
+        Ok(if entry.lease < self.seek_position { entry.undelivered() } else { entry })
+    }
+}
+
+/// An unacknowledged event.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Entry {
+    #[prost(uint64, tag = "1")]
+    event: u64,
+    #[prost(fixed64, tag = "2")]
+    hash: u64,
+    #[prost(uint64, tag = "3")]
+    stamp_ms: u64,
+    /// Of the record and this entry.
+    #[prost(uint64, tag = "4")]
+    bytes: u64,
+    /// The last lease; 0 if there was none.
+    #[prost(uint64, tag = "5")]
+    lease: u64,
+    #[prost(uint64, tag = "6")]
+    until_ms: u64,
+    #[prost(uint32, tag = "7")]
+    attempts: u32,
+    #[prost(bool, tag = "8")]
+    copied: bool,
+}
+
+impl Entry {
+    fn undelivered(self) -> Self {
+        Self { lease: 0, until_ms: 0, attempts: 0, ..self }
+    }
+
+    pub fn last_lease(&self) -> wire::Lease {
+        wire::Lease { event: self.event, hash: self.hash, id: self.lease, attempt: self.attempts }
+    }
+}
+
+/// All queues of a shard.
+#[derive(Debug, Clone, Default)]
+pub struct Queues(BTreeMap<u64, Arc<Queue>>);
+
+impl Queues {
+    /// # Errors
+    /// [`StoreError`] of the engine.
+    pub fn load<V: View + ?Sized>(view: &V) -> Result<Self, StoreError> {
+        let mut queues = Self::default();
+        for stored in view.scan(keys::prefixed(&[keys::SUBSCRIPTION, QUEUE]), false) {
+            let queue = Queue::decode(stored?.1).map_err(|error| damaged("subscription", &error))?;
+            queues.0.insert(queue.info.id, Arc::new(queue));
+        }
+        Ok(queues)
+    }
+
+    pub fn get(&self, id: u64) -> Option<&Arc<Queue>> {
+        self.0.get(&id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Queue>> {
+        self.0.values()
+    }
+
+    /// The size at which `queue` is full. Half of `total_max` goes to whoever comes first. Each queue may also always
+    /// grow to an equal share of the other half, so an abandoned one cannot take all the room.
+    pub fn bytes_max(&self, queue: &Queue, total_max: u64) -> u64 {
+        let others = self.all().filter(|other| other.info.id != queue.info.id && !other.removed);
+        let (count, used) =
+            others.fold((1, 0), |(count, used), other| (count + 1, other.bytes.saturating_add(used)));
+        (total_max / 2 / count).max((total_max / 2).saturating_sub(used))
+    }
+
+    /// The full subscription that refuses one of `ops`, if any. Writes that add no event to it pass.
+    pub fn refusing<'a>(
+        &self,
+        ops: impl Iterator<Item = &'a wire::Op> + Clone,
+        total_max: u64,
+    ) -> Option<&str> {
+        use wire::ChangeKind::{Created, Deleted, Expired, Merged, Replaced};
+        use wire::op::Action;
+        let adds_event = |info: &wire::SubscriptionInfo, op: &wire::Op| {
+            let kinds: &[_] = match op.action {
+                Some(Action::Put(_)) => &[Created, Replaced],
+                Some(Action::Merge(_) | Action::Add(_)) => &[Merged],
+                Some(Action::Delete(_)) => &[Deleted],
+                Some(Action::Check(_) | Action::Reindex(_)) | None => &[],
+            };
+            op.collection == info.collection
+                && kinds.iter().copied().chain(op.ttl_ms.map(|_| Expired)).any(|kind| info.delivers(kind))
+        };
+        self.all()
+            .filter(|queue| queue.info.refuse_when_full && !queue.removed)
+            .filter(|queue| ops.clone().any(|op| adds_event(&queue.info, op)))
+            .find(|queue| queue.bytes >= self.bytes_max(queue, total_max))
+            .map(|queue| queue.info.name.as_str())
+    }
+}
+
+fn key(kind: u8, subscription: u64, event: u64) -> Bytes {
+    [&[keys::SUBSCRIPTION, kind][..], &subscription.to_be_bytes(), &event.to_be_bytes()].concat().into()
+}
+
+/// The records of `leases`, up to the first one that is gone.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn records<V: View + ?Sized>(
+    view: &V,
+    subscription: u64,
+    leases: &[wire::Lease],
+) -> Result<Vec<wire::ChangeRecord>, StoreError> {
+    let mut records = Vec::with_capacity(leases.len());
+    for lease in leases {
+        // In this order, because retention may move the record at any moment.
+        let stored = match view.get(&changes::record_key(position_of(lease.event), &[]))? {
+            Some(stored) => Some(stored),
+            None => view.get(&key(COPY, subscription, lease.event))?,
+        };
+        let Some(stored) = stored else { break };
+        records.push(changes::decode(stored)?);
+    }
+    Ok(records)
+}
+
+/// The time of the queue's oldest event.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn oldest_ms<V: View + ?Sized>(view: &V, queue: &Queue) -> Result<Option<u64>, StoreError> {
+    view.scan(queue.range(), false)
+        .next()
+        .map(|stored| Ok(queue.decode_entry(stored?.1)?.stamp_ms))
+        .transpose()
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn subscription_task(
+        &mut self,
+        task: &wire::SubscriptionTask,
+    ) -> Result<wire::UnitReply, StoreError> {
+        let mut outcome = wire::LeaseOutcome::default();
+        let queue = self.queues.get(task.subscription).map(|queue| Queue::clone(queue));
+        match (&task.task, queue) {
+            (Some(Task::Define(info)), _) => self.define_queue(info),
+            (Some(Task::Remove(_)), Some(queue)) => self.remove_queue(queue)?,
+            (Some(Task::Seek(_)), Some(queue)) => self.continue_seek(queue)?,
+            (Some(Task::Drop(limits)), Some(queue)) => self.drop_events(queue, limits)?,
+            (Some(Task::Pull(pull)), Some(queue)) => outcome = self.pull(queue, pull)?,
+            (Some(Task::Update(update)), Some(queue)) => outcome = self.update_leases(queue, update)?,
+            (Some(Task::DeadLetters(letters)), Some(queue)) => outcome = self.dead_letters(queue, letters)?,
+            (None, _) | (_, None) => {}
+        }
+        Ok(wire::UnitReply { leases: Some(Box::new(outcome)), ..Default::default() })
+    }
+
+    fn store_queue(&mut self, mut queue: Queue) {
+        queue.version = self.entry;
+        self.header.has_tables = true;
+        self.overlay.put(key(QUEUE, queue.info.id, 0), queue.encode_to_vec().into());
+        Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));
+    }
+
+    fn oldest_entries(&self, queue: &Queue, limit: usize) -> Result<Vec<Entry>, StoreError> {
+        self.overlay.first(queue.range(), limit, |_, stored| queue.decode_entry(stored))
+    }
+
+    fn find_entry(&self, queue: &Queue, event: u64) -> Result<Option<Entry>, StoreError> {
+        self.overlay
+            .get(&key(ENTRY, queue.info.id, event))?
+            .map(|stored| queue.decode_entry(stored))
+            .transpose()
+    }
+
+    fn store_entry(&mut self, queue: &Queue, entry: &Entry) {
+        self.overlay.put(key(ENTRY, queue.info.id, entry.event), entry.encode_to_vec().into());
+    }
+
+    fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+        queue.events = queue.events.saturating_sub(1);
+        queue.bytes = queue.bytes.saturating_sub(entry.bytes);
+        queue.delivered = queue.delivered.saturating_sub(u64::from(entry.lease != 0));
+        self.overlay.remove(key(ENTRY, queue.info.id, entry.event));
+        if entry.copied {
+            self.overlay.remove(key(COPY, queue.info.id, entry.event));
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! How events enter a queue, and leave it without being delivered: definitions, retention, seeks and limits.
+
+use std::sync::Arc;
+
+use borough_proto::subscription::{event_number, position_of};
+use borough_proto::wire::{self, ChangeRecord};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{COPY, Entry, QUEUE, Queue, WINDOW, key};
+use crate::state::apply::bytes_u64;
+use crate::state::{Apply, View, changes};
+use crate::store::StoreError;
+
+/// An upper estimate of an entry with its key and the key of its copy.
+const ENTRY_BYTES: u64 = 96;
+
+/// The entries that `record` adds to `queue`.
+fn entries_of(queue: &Queue, record: &ChangeRecord) -> Vec<Entry> {
+    let wanted =
+        |kind| record.collection == queue.info.collection && !queue.removed && queue.info.delivers(kind);
+    let entry = |kind| Entry {
+        event: event_number(record, kind),
+        hash: record.id_hash(),
+        stamp_ms: record.stamp_ms,
+        bytes: bytes_u64(record.encoded_len()) + ENTRY_BYTES,
+        ..Entry::default()
+    };
+    record.events().map(|event| event.kind).filter(|&kind| wanted(kind)).map(entry).collect()
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Queues the changes that this log entry has made and not rolled back.
+    pub(in crate::state) fn enqueue_changes(&mut self) -> Result<(), StoreError> {
+        if !self.queues.is_empty() {
+            let before = self.header.position(self.entry, 0).saturating_sub(1);
+            for stored in self.overlay.written(changes::record_range(before, u64::MAX)) {
+                self.enqueue(&changes::decode(stored)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn enqueue(&mut self, record: &ChangeRecord) {
+        for queue in self.queues_of(record) {
+            let entries = entries_of(&queue, record);
+            if !entries.is_empty() {
+                let mut queue = Queue::clone(&queue);
+                entries.iter().for_each(|entry| self.add_entry(&mut queue, entry));
+                self.store_queue(queue);
+            }
+        }
+    }
+
+    /// Called for each record that retention removes.
+    pub(in crate::state) fn keep_unacknowledged(&mut self, stored: &Bytes) -> Result<(), StoreError> {
+        if self.queues.is_empty() {
+            return Ok(());
+        }
+        let record = &changes::decode::<ChangeRecord>(stored.clone())?;
+        for queue in self.queues_of(record) {
+            if queue.replayed.is_some_and(|replayed| replayed < record.position) {
+                let mut queue = Queue::clone(&queue);
+                self.replay(&mut queue, record)?;
+                self.store_queue(queue);
+            } else if queue.events == 0 || record.position < position_of(queue.first) {
+                continue;
+            }
+            for event in record.events() {
+                if let Some(entry) = self.find_entry(&queue, event_number(record, event.kind))? {
+                    self.store_entry(&queue, &Entry { copied: true, ..entry });
+                    self.overlay.put(key(COPY, queue.info.id, entry.event), Bytes::copy_from_slice(stored));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn queues_of(&self, record: &ChangeRecord) -> Vec<Arc<Queue>> {
+        self.queues.all().filter(|queue| queue.info.collection == record.collection).cloned().collect()
+    }
+
+    fn add_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+        queue.first = if queue.events == 0 { entry.event } else { queue.first.min(entry.event) };
+        queue.events += 1;
+        queue.bytes += entry.bytes;
+        self.store_entry(queue, entry);
+    }
+
+    pub(super) fn define_queue(&mut self, info: &wire::SubscriptionInfo) {
+        let mut queue = self.queues.get(info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+        if info.revision <= queue.info.revision {
+            return;
+        }
+        if info.resume_revision > queue.info.resume_revision {
+            queue.missing = 0;
+        }
+        if info.seek_revision > queue.info.seek_revision {
+            (queue.seek_position, queue.delivered) = (self.header.end_of(self.entry), 0);
+            let since = self.rules.collections.get(&info.collection).map(|rule| rule.since);
+            queue.replayed =
+                Some(since.filter(|_| info.seek_ms <= self.header.time_ms).unwrap_or(queue.seek_position));
+        }
+        self.store_queue(Queue { info: info.clone(), used_ms: self.header.time_ms, ..queue });
+    }
+
+    /// First removes the entries before the seek's time, then queues the retained records after it.
+    pub(super) fn continue_seek(&mut self, mut queue: Queue) -> Result<(), StoreError> {
+        let Some(replayed) = queue.replayed else { return Ok(()) };
+        let skipped = |queue: &Queue, entry: &Entry| {
+            entry.stamp_ms < queue.info.seek_ms && position_of(entry.event) <= queue.seek_position
+        };
+        if self.remove_oldest(&mut queue, skipped)? < WINDOW {
+            let records = self.changes_after(replayed, WINDOW)?;
+            for record in &records {
+                self.replay(&mut queue, record)?;
+            }
+            queue.replayed =
+                records.last().map(|last| last.position).filter(|&last| last < queue.seek_position);
+        }
+        self.store_queue(queue);
+        Ok(())
+    }
+
+    fn replay(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<(), StoreError> {
+        if record.stamp_ms >= queue.info.seek_ms && record.position <= queue.seek_position {
+            for entry in entries_of(queue, record) {
+                if self.find_entry(queue, entry.event)?.is_none() {
+                    self.add_entry(queue, &entry);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_events(
+        &mut self,
+        mut queue: Queue,
+        limits: &wire::DropEvents,
+    ) -> Result<(), StoreError> {
+        let excess = |queue: &Queue, entry: &Entry| {
+            !queue.info.refuse_when_full
+                && !queue.is_seeking()
+                && (queue.bytes > limits.bytes_max || entry.stamp_ms.max(queue.used_ms) < limits.before_ms)
+        };
+        let dropped = self.remove_oldest(&mut queue, excess)?;
+        queue.missing += dropped as u64;
+        self.store_queue(queue);
+        Ok(())
+    }
+
+    pub(super) fn remove_queue(&mut self, mut queue: Queue) -> Result<(), StoreError> {
+        if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW {
+            self.store_queue(Queue { removed: true, ..queue });
+        } else {
+            self.overlay.remove(key(QUEUE, queue.info.id, 0));
+            Arc::make_mut(&mut self.queues).0.remove(&queue.info.id);
+        }
+        Ok(())
+    }
+
+    /// Removes up to [`WINDOW`] entries while `unwanted` holds. Returns how many.
+    fn remove_oldest(
+        &mut self,
+        queue: &mut Queue,
+        unwanted: impl Fn(&Queue, &Entry) -> bool,
+    ) -> Result<usize, StoreError> {
+        let mut removed = 0;
+        for entry in self.oldest_entries(queue, WINDOW)? {
+            queue.first = entry.event;
+            if !unwanted(queue, &entry) {
+                break;
+            }
+            self.remove_entry(queue, &entry);
+            removed += 1;
+        }
+        Ok(removed)
+    }
+}

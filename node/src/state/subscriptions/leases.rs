@@ -1,0 +1,115 @@
+//! Grants, extends and ends leases by the shard's time, and moves failed events to the dead letters.
+
+use std::collections::BTreeSet;
+
+use borough_proto::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
+use borough_proto::wire::{self, LeaseOutcome};
+
+use super::select::select;
+use super::{Entry, Queue, WINDOW};
+use crate::state::{Apply, View};
+use crate::store::StoreError;
+
+/// The pause after a dead letter was locked, or rejected by an index.
+const DEAD_LETTER_RETRY_MS: u64 = 5000;
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn pull(&mut self, mut queue: Queue, pull: &wire::Pull) -> Result<LeaseOutcome, StoreError> {
+        let now_ms = self.header.time_ms;
+        let selection = select(&queue, pull, now_ms, |limit| self.oldest_entries(&queue, limit))?;
+        let mut outcome =
+            LeaseOutcome { until_ms: now_ms.saturating_add(pull.lease_ms), ..Default::default() };
+        for entry in selection.ready {
+            queue.delivered += u64::from(entry.lease == 0);
+            let entry = Entry { lease: self.header.end_of(self.entry), until_ms: outcome.until_ms, ..entry };
+            self.store_entry(&queue, &entry);
+            outcome.leases.push(entry.last_lease());
+        }
+        if !outcome.leases.is_empty() {
+            self.store_queue(Queue { first: selection.first, used_ms: now_ms, ..queue });
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn update_leases(
+        &mut self,
+        mut queue: Queue,
+        update: &wire::UpdateLeases,
+    ) -> Result<LeaseOutcome, StoreError> {
+        let now_ms = self.header.time_ms;
+        let until_ms = now_ms.saturating_add(update.extend_ms.unwrap_or(0));
+        let mut outcome = LeaseOutcome { until_ms, ..Default::default() };
+        for lease in update.leases.iter().take(WINDOW) {
+            let entry = self.entry_with(&queue, lease)?.filter(|entry| entry.until_ms > now_ms);
+            match entry {
+                Some(entry) if update.extend_ms.is_some() => {
+                    self.store_entry(&queue, &Entry { until_ms, ..entry })
+                }
+                Some(entry) => self.remove_entry(&mut queue, &entry),
+                None => {}
+            }
+            outcome.accepted.push(entry.is_some());
+        }
+        self.store_queue(Queue { used_ms: now_ms, ..queue });
+        Ok(outcome)
+    }
+
+    /// The entry whose last lease is `lease`.
+    fn entry_with(&self, queue: &Queue, lease: &wire::Lease) -> Result<Option<Entry>, StoreError> {
+        Ok(self
+            .find_entry(queue, lease.event)?
+            .filter(|entry| (entry.lease, entry.hash) == (lease.id, lease.hash)))
+    }
+
+    pub(super) fn dead_letters(
+        &mut self,
+        mut queue: Queue,
+        letters: &wire::DeadLetters,
+    ) -> Result<LeaseOutcome, StoreError> {
+        let (mut outcome, mut moved) = (LeaseOutcome::default(), BTreeSet::new());
+        if letters.collection != queue.info.dead_letters || letters.collection == queue.info.collection {
+            return Ok(outcome);
+        }
+        for item in &letters.items {
+            let entry = self.entry_with(&queue, &item.lease.unwrap_or_default())?;
+            let Some(entry) = entry.filter(|entry| entry.until_ms <= self.header.time_ms) else { continue };
+            let stored = self.put_dead_letter(letters, item)?;
+            if stored {
+                self.remove_entry(&mut queue, &entry);
+                moved.insert(entry.hash);
+            } else {
+                let until_ms = self.header.time_ms.saturating_add(DEAD_LETTER_RETRY_MS);
+                self.store_entry(&queue, &Entry { lease: self.header.end_of(self.entry), until_ms, ..entry });
+            }
+            outcome.accepted.push(stored);
+        }
+        // The events behind a dead letter have not had their first attempt.
+        for entry in self.oldest_entries(&queue, WINDOW)? {
+            if entry.lease != 0 && entry.until_ms <= self.header.time_ms && moved.contains(&entry.hash) {
+                queue.delivered = queue.delivered.saturating_sub(1);
+                self.store_entry(&queue, &entry.undelivered());
+            }
+        }
+        self.store_queue(queue);
+        Ok(outcome)
+    }
+
+    fn put_dead_letter(
+        &mut self,
+        letters: &wire::DeadLetters,
+        item: &wire::dead_letters::Item,
+    ) -> Result<bool, StoreError> {
+        let put = wire::Put { document: item.document.clone(), flags: DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT };
+        let op = wire::Op {
+            collection: letters.collection,
+            id: item.id.clone(),
+            sort: Some(item.sort.clone()),
+            ttl_ms: letters.ttl_ms,
+            action: Some(wire::op::Action::Put(put)),
+            ..Default::default()
+        };
+        let reply = self.attempt(&wire::Unit { ops: vec![op], ..Default::default() })?;
+        self.position += 1;
+        Ok(reply.ops.iter().all(wire::OpReply::succeeded))
+    }
+}

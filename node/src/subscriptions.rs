@@ -1,0 +1,261 @@
+//! The leader's side of subscriptions: serves routers' calls, and keeps the shard in step with the catalog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
+use borough_proto::subscription::write_event;
+use borough_proto::wire::subscription_call::Call;
+use borough_proto::wire::subscription_task::Task;
+use borough_proto::wire::{
+    self, Fault, FaultCode, Images, LeaseOutcome, SubscriptionInfo, SubscriptionReply,
+};
+use borough_proto::{ClusterMap, CollectionId, document};
+use bytes::BytesMut;
+use tokio::time::Instant;
+
+use crate::clock;
+use crate::node::Node;
+use crate::state::subscriptions::{self as state, Entry, Queue, Selection};
+use crate::store::StoreError;
+use crate::store::snapshot::VersionedSpace;
+use crate::transactions::{Host, Leader, unreadable};
+
+/// How long a subscription without workers keeps an event, unless it refuses writes when full.
+const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// One subscription in a shard that this node leads.
+pub struct Subscription<'a> {
+    pub node: &'a Arc<Node>,
+    pub leader: &'a Leader,
+    pub id: u64,
+    pub deadline: Instant,
+}
+
+impl Subscription<'_> {
+    /// # Errors
+    /// A fault for the caller.
+    pub async fn serve(&self, call: wire::SubscriptionCall) -> Result<SubscriptionReply, Fault> {
+        let map = self.leader.map();
+        if map.epoch() < call.revision {
+            return Err(Fault::new(FaultCode::NotFresh, "this node has not received the subscription yet"));
+        }
+        let mut reply = SubscriptionReply::default();
+        let Some(info) = map.subscription_by_id(self.id) else { return Ok(reply) };
+        self.define(info).await?;
+        let allowed = |lease_ms| Duration::from_millis(lease_ms) <= LEASE_MAX;
+        match call.call {
+            Some(Call::Peek(max)) => reply.backlog = Some(self.backlog(&map, max).await?),
+            Some(Call::Pull(pull)) if allowed(pull.lease_ms) => {
+                let outcome = self.propose(Task::Pull(pull), call.session).await?;
+                reply.records = self.records(outcome.leases.clone()).await?;
+                reply.outcome = Some(outcome);
+            }
+            Some(Call::Update(update))
+                if update.leases.len() <= PULL_EVENTS_MAX && update.extend_ms.is_none_or(allowed) =>
+            {
+                reply.outcome = Some(self.propose(Task::Update(update), call.session).await?);
+            }
+            Some(_) | None => {
+                return Err(Fault::new(FaultCode::Invalid, "the call is unknown or exceeds a limit"));
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Does one step of a deletion or seek, or drops events that exceed a limit. Returns whether there was any work.
+    ///
+    /// # Errors
+    /// When a proposal fails.
+    pub async fn maintain(&self, map: &ClusterMap) -> Result<bool, Fault> {
+        let info = map.subscription_by_id(self.id);
+        if let Some(info) = info {
+            self.define(info).await?;
+        }
+        let Some(queue) = self.queue() else { return Ok(false) };
+        // An older map cannot tell a deleted subscription from a new one.
+        let task = if info.is_none() && map.epoch() >= self.id {
+            Task::Remove(true)
+        } else if queue.is_seeking() {
+            Task::Seek(true)
+        } else if let Some(limits) = self.exceeded_limits(Arc::clone(&queue)).await? {
+            if queue.missing == 0 {
+                let (subscription, shard) = (&queue.info.name, self.leader.id().get());
+                tracing::warn!(
+                    subscription,
+                    shard,
+                    "dropping events: the backlog is full or has had no worker for a day"
+                );
+            }
+            Task::Drop(limits)
+        } else {
+            return Ok(false);
+        };
+        self.propose(task, None).await.map(|_| true)
+    }
+
+    async fn exceeded_limits(&self, queue: Arc<Queue>) -> Result<Option<wire::DropEvents>, Fault> {
+        if queue.info.refuse_when_full || queue.events == 0 {
+            return Ok(None);
+        }
+        let total_max = self.node.config.limits.changes_held_bytes_max;
+        let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
+        let retention_ms = clock::extend_retention(IDLE_RETENTION).as_secs().saturating_mul(1000);
+        let before_ms = clock::now_ms().saturating_sub(retention_ms);
+        let exceeded = queue.bytes > bytes_max
+            || (queue.used_ms < before_ms
+                && self
+                    .read(move |space| state::oldest_ms(space, &queue))
+                    .await?
+                    .is_some_and(|ms| ms < before_ms));
+        Ok(exceeded.then_some(wire::DropEvents { bytes_max, before_ms }))
+    }
+
+    async fn define(&self, info: &SubscriptionInfo) -> Result<(), Fault> {
+        if self.queue().is_none_or(|queue| queue.info.revision < info.revision) {
+            self.propose(Task::Define(info.clone()), None).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes nothing unless there are dead letters to move.
+    async fn backlog(&self, map: &ClusterMap, max: u32) -> Result<wire::ShardBacklog, Fault> {
+        let (mut queue, mut found) = self.peek(max).await?;
+        if !found.exhausted.is_empty() {
+            self.move_dead_letters(map, &queue.info, &found.exhausted).await?;
+            (queue, found) = self.peek(max).await?;
+        }
+        let retry_in_ms = found.retry_at_ms.map(|at_ms| at_ms.saturating_sub(self.leader.now_ms()));
+        Ok(wire::ShardBacklog {
+            version: queue.version,
+            events: queue.events,
+            bytes: queue.bytes,
+            leased: found.leased,
+            missing: queue.missing,
+            oldest_ms: found.oldest_ms,
+            seeking: queue.is_seeking(),
+            ready: found.ready.len() as u32,
+            ready_bytes: found.ready_bytes,
+            retry_in_ms: if found.exhausted.is_empty() { retry_in_ms } else { Some(100) },
+        })
+    }
+
+    async fn peek(&self, max: u32) -> Result<(Arc<Queue>, Selection), Fault> {
+        let (queue, now_ms) = (self.queue().unwrap_or_default(), self.leader.now_ms());
+        if queue.events == 0 {
+            return Ok((queue, Selection::default()));
+        }
+        let pull = wire::Pull { max, bytes_max: u64::MAX, lease_ms: 0 };
+        self.read(move |space| state::peek(space, &queue, &pull, now_ms).map(|found| (queue, found))).await
+    }
+
+    async fn move_dead_letters(
+        &self,
+        map: &ClusterMap,
+        info: &SubscriptionInfo,
+        entries: &[Entry],
+    ) -> Result<(), Fault> {
+        let collection = info.dead_letters;
+        let Some(target) = map.collection_by_id(CollectionId(collection)) else { return Ok(()) };
+        let ttl_ms = target.default_ttl_ms;
+        let put = wire::Op {
+            collection,
+            ttl_ms,
+            action: Some(wire::op::Action::Put(Default::default())),
+            ..Default::default()
+        };
+        if self.leader.admit_events(std::iter::once(&put)).is_err() {
+            return Ok(());
+        }
+        let leases: Vec<_> = entries.iter().map(Entry::last_lease).collect();
+        let records = self.records(leases.clone()).await?;
+        let items = leases
+            .into_iter()
+            .zip(&records)
+            .map(|(lease, record)| dead_letter(map, info, lease, record))
+            .collect();
+        let outcome =
+            self.propose(Task::DeadLetters(wire::DeadLetters { collection, ttl_ms, items }), None).await?;
+        let stored = outcome.accepted.iter().filter(|&&stored| stored).count();
+        metrics::counter!("borough_subscription_dead_letters_total").increment(stored as u64);
+        if stored < outcome.accepted.len() {
+            let (subscription, collection) = (&info.name, &target.name);
+            tracing::warn!(
+                subscription,
+                collection,
+                "a dead letter is locked or violates an index; will retry"
+            );
+        }
+        Ok(())
+    }
+
+    fn queue(&self) -> Option<Arc<Queue>> {
+        self.leader.machine().queues.borrow().get(self.id).cloned()
+    }
+
+    async fn records(&self, leases: Vec<wire::Lease>) -> Result<Vec<wire::ChangeRecord>, Fault> {
+        let id = self.id;
+        self.read(move |space| state::records(space, id, &leases)).await
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&VersionedSpace) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let storage = self.leader.storage();
+        let result = crate::blocking::spawn(move || read(&storage.space)).await;
+        result
+            .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?
+            .map_err(|error| unreadable(&error))
+    }
+
+    async fn propose(&self, task: Task, session: Option<wire::Session>) -> Result<LeaseOutcome, Fault> {
+        // Recording must be on from the entry that creates the queue.
+        let change_task = matches!(task, Task::Define(_)).then(|| {
+            let settings = Some(self.leader.map().change_settings().clone());
+            Box::new(wire::ChangeTask {
+                settings,
+                limits: Some(self.node.config.limits.changes()),
+                ..Default::default()
+            })
+        });
+        let task = wire::SubscriptionTask { subscription: self.id, task: Some(task) };
+        let mut command = wire::Command {
+            session,
+            change_task,
+            subscription_task: Some(Box::new(task)),
+            ..Default::default()
+        };
+        let (mut reply, _) = Box::pin(self.leader.propose(&mut command, self.deadline)).await?;
+        let outcome = reply.units.pop().and_then(|unit| unit.leases).map(|outcome| *outcome);
+        outcome.ok_or_else(|| {
+            Fault::new(FaultCode::DeadlineExceeded, "the shard no longer has the result of this call")
+        })
+    }
+}
+
+/// Leaves out images that would make the item too large or too deep for a document.
+fn dead_letter(
+    map: &ClusterMap,
+    info: &SubscriptionInfo,
+    lease: wire::Lease,
+    record: &wire::ChangeRecord,
+) -> wire::dead_letters::Item {
+    let render = |images| {
+        let truncated = if images == Images::Both { "" } else { r#""truncated":true,"# };
+        let head =
+            format!(r#"{{"subscription":{:?},"attempts":{},{truncated}"event":"#, info.name, lease.attempt);
+        let mut out = BytesMut::from(head.as_str());
+        write_event(&mut out, map, record, lease.event, images);
+        out.extend_from_slice(b"}");
+        out.freeze()
+    };
+    let whole =
+        [Images::Both, Images::After].into_iter().map(render).find(|body| document::inspect(body).is_ok());
+    wire::dead_letters::Item {
+        lease: Some(lease),
+        id: record.id.clone(),
+        sort: format!("{:016x}-{}", lease.event, info.name),
+        document: whole.unwrap_or_else(|| render(Images::None)),
+    }
+}

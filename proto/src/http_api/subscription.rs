@@ -1,0 +1,202 @@
+//! JSON types of subscriptions. Durations are seconds with an `s`, such as `"30s"`; `ms`, `m` and `h` work too.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::error::Problem;
+
+/// What a subscription delivers, and how it treats failures.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SubscriptionOptions {
+    pub collection: String,
+    /// Any of `created`, `replaced`, `merged`, `deleted` and `expired`. Empty or absent: all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub types: Vec<String>,
+    /// Failed deliveries after which an event moves to `deadLetters`. Default: 5 with `deadLetters`, else unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// A sorted collection without unique indexes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<String>,
+    /// The pause after the first failed delivery. It doubles with each further one, up to an hour. Default: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_delay: Option<String>,
+    #[serde(default)]
+    pub when_full: WhenFull,
+}
+
+impl SubscriptionOptions {
+    /// All changes of `collection`, each retried until it is acknowledged.
+    pub fn new(collection: impl Into<String>) -> Self {
+        Self { collection: collection.into(), ..Self::default() }
+    }
+}
+
+/// What happens when the backlog reaches its size limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum WhenFull {
+    /// The oldest events are dropped, and pulls fail with 410 until a seek.
+    #[default]
+    Drop,
+    /// Writes that would add events fail with 503.
+    Refuse,
+}
+
+/// A subscription and its options.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct SubscriptionStatus {
+    pub name: String,
+    pub collection: String,
+    pub types: Vec<String>,
+    pub max_attempts: Option<u32>,
+    pub dead_letters: Option<String>,
+    pub retry_delay: String,
+    pub when_full: WhenFull,
+    /// Absent in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<Backlog>,
+}
+
+/// The unacknowledged events of a subscription.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Includes the leased ones.
+    pub events: u64,
+    pub bytes: u64,
+    pub leased: u64,
+    /// The time of the oldest event, in RFC 3339.
+    pub oldest: Option<String>,
+    /// Events dropped since the last seek.
+    pub missing: u64,
+    /// Shards that did not respond. The other numbers leave them out.
+    pub unavailable_shards: u32,
+}
+
+/// `GET /admin/v1/subscriptions`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SubscriptionList {
+    pub items: Vec<SubscriptionStatus>,
+}
+
+/// The body of `:seek`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SeekRequest {
+    /// RFC 3339, `oldest` or `now`. Absent: keep the backlog, and accept the loss of dropped events.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+}
+
+/// The body of `:pull`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PullRequest {
+    pub subscription: String,
+    /// The most events to return: 1 to 1,000. Default: 10.
+    pub max: Option<u32>,
+    /// How long no other worker gets them: at most 12 hours. Default: `30s`.
+    pub lease: Option<String>,
+    /// How long to wait for the first event: at most `60s`. Default: `0s`.
+    pub wait: Option<String>,
+}
+
+/// The response of `:pull`. Events of one id are in order.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct DeliveryList {
+    pub items: Vec<Delivery>,
+}
+
+/// A leased event.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Delivery {
+    /// Identifies this lease of this event.
+    pub ack_id: String,
+    /// 1 plus the number of failed deliveries.
+    pub attempt: u32,
+    /// RFC 3339.
+    pub lease_expires: String,
+    /// The CloudEvent, as `:watch` returns it.
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    pub event: Box<RawValue>,
+}
+
+/// The body of `:acknowledge`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AcknowledgeRequest {
+    pub subscription: String,
+    /// At most 1,000.
+    pub ack_ids: Vec<String>,
+}
+
+/// The body of `:extendLease`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ExtendLeaseRequest {
+    pub subscription: String,
+    /// At most 1,000.
+    pub ack_ids: Vec<String>,
+    /// The leases end this long from now. `0s` gives the events back.
+    pub lease: String,
+}
+
+/// The response of `:acknowledge` and `:extendLease`, in request order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LeaseStatusList {
+    pub items: Vec<LeaseStatus>,
+}
+
+/// The result for one ack id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LeaseStatus {
+    /// 200; 410 if the lease had ended; 503 or 504 if the event's shard did not respond.
+    pub status: u16,
+    /// With 200: when the lease ends or was ended, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_expires: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<Problem>,
+}
+
+impl LeaseStatus {
+    pub fn is_ok(&self) -> bool {
+        self.status == 200
+    }
+
+    /// Whether the lease had ended before the request.
+    pub fn is_expired(&self) -> bool {
+        self.status == 410
+    }
+}

@@ -1,0 +1,103 @@
+//! What routers and nodes share about subscriptions: valid definitions, event numbers and ack ids.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::BytesMut;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::change::EventContext;
+use crate::http_api::{SubscriptionStatus, WhenFull, format_ttl};
+use crate::wire::{self, ChangeKind, ChangeRecord, Images, SubscriptionInfo};
+use crate::{ClusterMap, CollectionId};
+
+/// The values of a subscription's `types`.
+pub const TYPES: [(&str, ChangeKind); 5] = [
+    ("created", ChangeKind::Created),
+    ("replaced", ChangeKind::Replaced),
+    ("merged", ChangeKind::Merged),
+    ("deleted", ChangeKind::Deleted),
+    ("expired", ChangeKind::Expired),
+];
+
+/// Orders a shard's events. A record has up to two: an implied expiry, then its own.
+pub fn event_number(record: &ChangeRecord, kind: ChangeKind) -> u64 {
+    (record.position << 1) | u64::from(kind == record.kind())
+}
+
+/// The position of the record that an event number belongs to.
+pub fn position_of(event: u64) -> u64 {
+    event >> 1
+}
+
+/// Appends the CloudEvent with the number `event`, showing at most `images`.
+pub fn write_event(out: &mut BytesMut, map: &ClusterMap, record: &ChangeRecord, event: u64, images: Images) {
+    let context = EventContext {
+        cluster_id: map.cluster_id(),
+        collection: collection_name(map, record.collection).unwrap_or_default(),
+        images: images.min(map.changes_of(record.collection).unwrap_or_default()),
+        ends_unit: false,
+    };
+    match record.events().find(|found| event_number(record, found.kind) == event) {
+        Some(event) => event.write(out, context),
+        None => out.extend_from_slice(b"null"),
+    }
+}
+
+fn collection_name(map: &ClusterMap, id: u32) -> Option<&str> {
+    map.collection_by_id(CollectionId(id)).map(|info| info.name.as_str())
+}
+
+impl ClusterMap {
+    pub fn subscription(&self, name: &str) -> Option<&SubscriptionInfo> {
+        self.wire().subscriptions.iter().find(|info| info.name == name)
+    }
+
+    pub fn subscription_by_id(&self, id: u64) -> Option<&SubscriptionInfo> {
+        let all = &self.wire().subscriptions;
+        all.get(all.binary_search_by_key(&id, |info| info.id).ok()?)
+    }
+}
+
+impl SubscriptionInfo {
+    pub fn delivers(&self, kind: ChangeKind) -> bool {
+        self.kinds.contains(&kind.into())
+    }
+
+    /// Its JSON form, without the backlog.
+    pub fn status(&self, map: &ClusterMap) -> SubscriptionStatus {
+        let types = TYPES.iter().filter(|(_, kind)| self.delivers(*kind));
+        SubscriptionStatus {
+            name: self.name.clone(),
+            collection: collection_name(map, self.collection).unwrap_or_default().to_owned(),
+            types: types.map(|&(name, _)| name.to_owned()).collect(),
+            max_attempts: Some(self.max_attempts).filter(|&max| max > 0),
+            dead_letters: collection_name(map, self.dead_letters).map(str::to_owned),
+            retry_delay: format_ttl(self.retry_delay_ms),
+            when_full: if self.refuse_when_full { WhenFull::Refuse } else { WhenFull::Drop },
+            backlog: None,
+        }
+    }
+}
+
+/// Encodes the leases of one subscription. An ack id names a hash instead of a shard, and its checksum covers the
+/// cluster and the subscription.
+#[derive(Debug, Clone, Copy)]
+pub struct AckIds(u64);
+
+impl AckIds {
+    pub fn new(cluster_id: &str, subscription: u64) -> Self {
+        Self(xxh3_64(cluster_id.as_bytes()) ^ subscription)
+    }
+
+    pub fn encode(self, lease: &wire::Lease) -> String {
+        let bytes = |last: u64| [lease.event, lease.hash, lease.id, last].map(u64::to_be_bytes);
+        URL_SAFE_NO_PAD.encode(bytes(xxh3_64(bytes(self.0).as_flattened())).as_flattened())
+    }
+
+    /// `None` unless [`Self::encode`] made `text`.
+    pub fn decode(self, text: &str) -> Option<wire::Lease> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let [event, hash, id] = bytes.as_chunks::<8>().0.first_chunk::<3>()?.map(u64::from_be_bytes);
+        Some(wire::Lease { event, hash, id, attempt: 0 }).filter(|lease| self.encode(lease) == text)
+    }
+}

@@ -1,0 +1,205 @@
+//! Subscription definitions: `/admin/v1/subscriptions`.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::http_api::{
+    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, WhenFull, format_time, parse_time,
+};
+use borough_proto::limits::RETRY_DELAY_MAX;
+use borough_proto::problem::ProblemKind;
+use borough_proto::subscription::TYPES;
+use borough_proto::wire::subscription_change::{Action, Seek};
+use borough_proto::wire::{self, SubscriptionInfo};
+use borough_proto::{ShardId, format};
+use futures::future::join_all;
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+use http::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::{duration_ms, find, invalid, not_found, peek, read_body};
+use crate::api::admin::reached;
+use crate::api::call::Call;
+use crate::http::answer::{empty, json_value};
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+const NAME_BYTES_MAX: usize = 64;
+const MAX_ATTEMPTS_DEFAULT: u32 = 5;
+const SEEK_POLL: Duration = Duration::from_millis(50);
+
+/// Lists the definitions.
+///
+/// # Errors
+/// 503.
+pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let (map, mut list) = (call.map().await?, SubscriptionList::default());
+    list.items.extend(map.wire().subscriptions.iter().map(|info| info.status(&map)));
+    Ok(json_value(StatusCode::OK, &list))
+}
+
+/// Shows, creates, changes or deletes a subscription.
+///
+/// # Errors
+/// 400, 404, 409, 503, 504.
+pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    match call.head.method {
+        Method::GET | Method::HEAD => show(call, name, StatusCode::OK).await,
+        Method::PUT => {
+            let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+            if name.len() > NAME_BYTES_MAX
+                || !name.starts_with(char::is_alphabetic)
+                || !name.bytes().all(allowed)
+            {
+                return Err(invalid("name", "must be a letter, then up to 63 letters, digits, dots, _ or -"));
+            }
+            let wanted = definition(call, &read_body(call, body).await?).await?;
+            let created = change(call, name, Action::Put(wanted)).await?;
+            show(call, name, if created { StatusCode::CREATED } else { StatusCode::OK }).await
+        }
+        Method::DELETE => {
+            find(call, name).await?;
+            change(call, name, Action::Delete(true)).await?;
+            Ok(empty(StatusCode::NO_CONTENT))
+        }
+        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "subscriptions do not support this method")),
+    }
+}
+
+/// `:seek`. It is recorded in the catalog, so a shard that is down follows when it returns.
+///
+/// # Errors
+/// 400, 404, 503, 504.
+pub async fn seek(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+    let request: SeekRequest = read_body(call, body).await?;
+    let parse = |time: &str| match time.to_ascii_lowercase().as_str() {
+        "oldest" => Ok(0),
+        "now" => Ok(u64::MAX),
+        _ => parse_time(time).ok_or_else(|| {
+            invalid("time", "must be oldest, now, or a time with an offset such as 2026-12-24T18:00:00Z")
+        }),
+    };
+    let time_ms = request.time.as_deref().map(parse).transpose()?;
+    find(call, name).await?;
+    change(call, name, Action::Seek(Seek { time_ms })).await?;
+    show(call, name, StatusCode::OK).await
+}
+
+async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<SubscriptionInfo, Refusal> {
+    let names =
+        |given: &String, name: &str| given.trim_start_matches("borough.document.").eq_ignore_ascii_case(name);
+    if let Some(unknown) =
+        options.types.iter().find(|given| !TYPES.iter().any(|(name, _)| names(given, name)))
+    {
+        return Err(invalid(
+            "types",
+            &format!("may list created, replaced, merged, deleted and expired, not {unknown:?}"),
+        ));
+    }
+    let wanted = |name| options.types.is_empty() || options.types.iter().any(|given| names(given, name));
+    let kinds = TYPES.iter().filter(|(name, _)| wanted(name)).map(|&(_, kind)| kind.into()).collect();
+    let retry_delay_ms =
+        duration_ms("retryDelay", options.retry_delay.as_deref().unwrap_or("0s"), RETRY_DELAY_MAX)?;
+    let (max_attempts, dead_letters) = match (options.max_attempts, &options.dead_letters) {
+        (Some(0), _) => return Err(invalid("maxAttempts", "must be at least 1")),
+        (Some(_), None) => {
+            return Err(invalid(
+                "maxAttempts",
+                "needs \"deadLetters\", a sorted collection for the failed events",
+            ));
+        }
+        (None, None) => (0, 0),
+        (max, Some(name)) => {
+            let explain = |refusal: Refusal| {
+                refusal.field("deadLetters").detail("dead letters need a sorted collection")
+            };
+            (max.unwrap_or(MAX_ATTEMPTS_DEFAULT), call.collection(name).await.map_err(explain)?.id)
+        }
+    };
+    Ok(SubscriptionInfo {
+        collection: call
+            .collection(&options.collection)
+            .await
+            .map_err(|refusal| refusal.field("collection"))?
+            .id,
+        kinds,
+        max_attempts,
+        dead_letters,
+        retry_delay_ms,
+        refuse_when_full: options.when_full == WhenFull::Refuse,
+        ..Default::default()
+    })
+}
+
+/// Returns whether a put created the subscription.
+async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Refusal> {
+    if let Some(header) =
+        [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
+    {
+        return Err(invalid(header.as_str(), "is not supported: subscriptions have no ETags"));
+    }
+    format::check_nodes(call.map().await?.wire())
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    let change = wire::SubscriptionChange { name: name.to_owned(), action: Some(action) };
+    let reply = call.app.cluster.change_subscription(change, call.deadline).await?;
+    if !reply.refused.is_empty() {
+        let kind =
+            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        return Err(Refusal::new(kind, reply.refused));
+    }
+    reached(call, reply.epoch).await?;
+    Ok(reply.changed)
+}
+
+/// A shard applies the current definition before it reports its backlog. So after a change, all must respond.
+async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Response, Refusal> {
+    let (info, map) = (find(call, name).await?, call.map().await?);
+    let shards: Vec<_> =
+        map.shards().iter().map(|shard| settled_backlog(call, &info, ShardId(shard.id))).collect();
+    let (mut backlog, mut oldest) = (Backlog::default(), Vec::new());
+    for result in join_all(shards).await {
+        match result {
+            Ok(None) => return Err(not_found(name)),
+            Ok(Some(shard)) => {
+                backlog.events += shard.events;
+                backlog.bytes += shard.bytes;
+                backlog.leased += shard.leased;
+                backlog.missing += shard.missing;
+                oldest.extend(shard.oldest_ms);
+            }
+            Err(_) if call.head.method.is_safe() => backlog.unavailable_shards += 1,
+            Err(shard) => {
+                let detail = format!(
+                    "the change was made, but shard {} is unavailable and will apply it later",
+                    shard.get()
+                );
+                return Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied));
+            }
+        }
+    }
+    backlog.oldest = oldest.into_iter().min().map(format_time);
+    let mut shown = info.status(&map);
+    shown.backlog = Some(backlog);
+    Ok(json_value(status, &shown))
+}
+
+/// Waits for a seek to finish, for up to half of the request's time.
+async fn settled_backlog(
+    call: &Call<'_>,
+    info: &SubscriptionInfo,
+    shard: ShardId,
+) -> Result<Option<wire::ShardBacklog>, ShardId> {
+    let halfway = call.arrived + (call.deadline - call.arrived) / 2;
+    loop {
+        match peek(call, info, shard, 0, call.deadline).await.map_err(|error| error.shard)? {
+            Some(backlog) if backlog.seeking && Instant::now() < halfway => {
+                tokio::time::sleep(SEEK_POLL).await
+            }
+            backlog => return Ok(backlog),
+        }
+    }
+}
