@@ -55,6 +55,15 @@ pub fn leads_meta(node: &Node) -> bool {
     })
 }
 
+/// Whether too few voters of the meta group are reachable for a quorum, so that this node's map may be out of date.
+pub fn is_cut_off(node: &Node) -> bool {
+    let (map, unreachable) = (node.map.get(), node.unreachable.lock());
+    let members = map.meta().into_iter().flat_map(|meta| &meta.replicas);
+    let voters = members.filter(|member| member.role() != wire::ReplicaRole::Learner);
+    let lost = voters.clone().filter(|voter| unreachable.contains_key(&NodeId(voter.node))).count();
+    lost > 0 && lost * 2 >= voters.count()
+}
+
 /// As meta leader, names each silent node that is not `logged` yet, with its effect. Returns all silent nodes.
 fn log_silent_nodes(node: &Node, logged: &[u64]) -> Vec<u64> {
     let silences = if leads_meta(node) { node.observed.lock().silences().to_vec() } else { Vec::new() };

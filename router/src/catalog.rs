@@ -92,6 +92,6 @@ impl Catalog {
 }
 
 fn unconfirmed(why: &str) -> Refusal {
-    let detail = format!("timed out while looking up the collection: {why}");
+    let detail = format!("timed out while reading the catalog: {why}");
     Refusal::new(ProblemType::Unavailable, detail).retry_after(Duration::from_secs(1))
 }

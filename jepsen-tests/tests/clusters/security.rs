@@ -5,6 +5,7 @@ mod certificates;
 mod feeds;
 mod guarded;
 mod jwt;
+mod revocation;
 mod rotation;
 mod secrets;
 mod tokens;

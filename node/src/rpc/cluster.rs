@@ -241,7 +241,12 @@ impl Watching {
         if !std::mem::replace(&mut self.first, false) {
             tokio::select! {
                 changed = self.map.changed() => changed.ok()?,
-                () = tokio::time::sleep(WATCH_KEEPALIVE) => {}
+                () = tokio::time::sleep(WATCH_KEEPALIVE) => {
+                    // The watcher then tries another node, which may know of revoked tokens.
+                    if crate::health::is_cut_off(&self.node) {
+                        return None;
+                    }
+                }
                 () = self.node.stop.cancelled() => return None,
             }
         }

@@ -18,6 +18,7 @@ use super::preconditions::check_post;
 use crate::auth::{Principal, Right, Source};
 use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
+use crate::http::path::Target;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -51,6 +52,7 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     let info = token::record(request, &secret)
         .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;
     not_in_file(call, &info.name)?;
+    reauthorize(call).await?;
     let created = CreatedToken::new(Token::from(&info), secret);
     let reply = call.app.cluster.change_security(Action::CreateToken(info), call.deadline).await?;
     // The secret cannot be shown again, so it is returned even if this router's map lags.
@@ -60,6 +62,12 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
+}
+
+/// Checks the caller against the current catalog. With an outdated map, a revoked token could create its successor.
+async fn reauthorize(call: &Call<'_>) -> Result<(), Refusal> {
+    call.app.catalog.catch_up(call).await?;
+    call.app.authorize(call.head, Some(&Target::Tokens)).await.map(drop)
 }
 
 fn not_in_file(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
@@ -83,15 +91,15 @@ pub async fn revoke(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
         ));
     }
     Query::parse(call.head.uri.query(), &[])?;
+    reauthorize(call).await?;
     if !call.map().await?.security().tokens.iter().any(|token| token.name == name) {
         not_in_file(call, name)?;
+        check_token_name(name).map_err(|rule| Refusal::new(ProblemType::BadId, rule).field("name"))?;
+        // An unknown name may be a token given by mistake, so it is not repeated or sent to a node.
+        return Err(Refusal::new(ProblemType::NotFound, "there is no token of this name").field("name"));
     }
-    check_token_name(name).map_err(|rule| Refusal::new(ProblemType::BadId, rule).field("name"))?;
     let reply = call.app.cluster.change_security(Action::RevokeToken(name.to_owned()), call.deadline).await?;
     reached(call, reply.epoch).await?;
-    if !reply.existed {
-        return Err(Refusal::new(ProblemType::NotFound, format!("there is no token {name:?}")).field("name"));
-    }
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
