@@ -25,7 +25,10 @@ pub async fn token(command: TokenCommand) -> Result<()> {
             tokens.iter().try_for_each(|token| print(&format!("{}\n", serde_json::to_string(token)?)))
         }
         TokenCommand::Revoke { name, target } => {
-            ensure!(client(&target)?.admin().revoke_token(&name).await?, "no such token: {name}");
+            ensure!(
+                client(&target)?.admin().revoke_token(&name).await?,
+                "no such token; `borough token list` shows their names"
+            );
             Ok(())
         }
     }

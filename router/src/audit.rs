@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use axum::response::Response;
-use borough_proto::http_api::TOKEN_PREFIX;
 use http::header::LOCATION;
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -31,10 +30,10 @@ fn request_id(head: &Parts) -> Option<&str> {
 }
 
 /// An admin path, or only the collection of a data path: ids may be personal data.
-fn object(head: &Parts) -> String {
+fn object(head: &Parts, applied: bool) -> String {
     let path = head.uri.path();
     // A token may have been given in place of its name.
-    let has_token = path.strip_prefix("/admin/v1/tokens/").is_some_and(|name| name.starts_with(TOKEN_PREFIX));
+    let has_token = !applied && path.starts_with("/admin/v1/tokens/");
     let segments = match (path.starts_with("/admin/"), has_token) {
         (true, true) => 4,
         (true, false) => 8,
@@ -80,7 +79,7 @@ impl Drop for Change<'_> {
             target: "audit",
             actor = self.caller.actor(),
             action = self.head.method.as_str(),
-            object = self.created.take().unwrap_or_else(|| object(self.head)),
+            object = self.created.take().unwrap_or_else(|| object(self.head, outcome == "applied")),
             outcome,
             status = self.status,
             peer = peer(self.head).map(display),
@@ -107,7 +106,7 @@ impl Refused {
             target: "audit",
             actor = caller.actor(),
             action = head.method.as_str(),
-            object = object(head),
+            object = object(head, false),
             outcome = "refused",
             reason = reason.name(),
             status = reason.problem().status(),

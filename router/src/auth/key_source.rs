@@ -41,6 +41,7 @@ impl Location {
         match (config.jwks.as_str(), config.secret_file.as_os_str().is_empty()) {
             ("", false) => Ok(Self::SecretFile(config.secret_file.clone())),
             ("", true) | (_, false) => Err("set exactly one of jwks and secret-file"),
+            (text, true) if text.contains('{') => Err("must be a file or a URL, not the keys themselves"),
             (path, true) if !path.contains("://") => Ok(Self::JwksFile(path.into())),
             (url, true) => {
                 let uri = url.parse::<Uri>().ok().filter(|uri| match uri.scheme_str() {

@@ -66,6 +66,7 @@ async fn no_secret_appears_in_logs_metrics_errors_or_data_files() -> Result<()> 
     let mut lines = commands("", &borough::cli::Cli::command());
     assert!(lines.len() > 20, "{lines:?}");
     lines.extend(["put users 1 {}".to_owned(), "get --help".to_owned(), format!("token revoke {TOKEN}")]);
+    lines.push("token revoke MARKER0123456789".to_owned());
     lines.push(format!("get users 1 --router http://user:MARKER@{}", router.addr));
     for line in &lines {
         for token in [TOKEN, "MARKER-unknown", "MARKER malformed"] {
@@ -100,6 +101,7 @@ async fn no_secret_appears_in_logs_metrics_errors_or_data_files() -> Result<()> 
         format!("[[auth.tokens]]\nsha256 = '{TOKEN}'"),
         format!("[[auth.jwt]]\nsecret = '{SECRET}'"),
         format!("[[auth.jwt]]\nissuer = 'a'\naudience = 'b'\nsecret-file = '{SECRET}'"),
+        format!("[[auth.jwt]]\nissuer = 'a'\naudience = 'b'\njwks = '{}'", json!({"keys": [{"k": SECRET}]})),
         format!("[tls]\ncert = '{}/router.crt'\nkey = '''{key}'''", dir.display()),
     ] {
         fs::write(&config, settings)?;
