@@ -69,11 +69,10 @@ pub async fn auth(command: AuthCommand) -> Result<()> {
 
 fn describe(caller: &Whoami) -> String {
     let cluster = if caller.guarded { "guarded" } else { "open" };
-    if !caller.tokens_required {
-        return format!("cluster: {cluster}\ntokens:  not required; every caller has all rights\n");
-    }
+    let tokens =
+        if caller.tokens_required { "required" } else { "not required; every caller has all rights" };
     let mut text = format!(
-        "cluster: {cluster}\ntokens:  required\ncaller:  {} ({})\n",
+        "cluster: {cluster}\ntokens:  {tokens}\ncaller:  {} ({})\n",
         caller.name.escape_debug(),
         caller.source
     );

@@ -7,12 +7,13 @@ use arc_swap::ArcSwap;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::tls::{ClusterTls, Credentials, Role};
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 use tokio::time::Instant;
 
 use crate::app::App;
 use crate::audit;
-use crate::auth::{Auth, Caller, Denied, Principal, rules};
+use crate::auth::{Auth, Caller, Denied, Principal, Source, rules};
 use crate::config::{Config, CorsConfig};
 use crate::http::headers;
 use crate::http::path::Target;
@@ -52,7 +53,7 @@ impl Security {
 }
 
 impl App {
-    /// Identifies the caller and checks the route's rule. `None` while tokens are not required.
+    /// Identifies the caller and checks the route's rule. `None` for an unknown caller while tokens are not required.
     ///
     /// # Errors
     /// 401, 403, or 503 while it cannot be decided.
@@ -69,10 +70,16 @@ impl App {
         {
             Box::pin(self.first_map(head)).await?;
         }
-        if !self.requires_tokens() {
+        let required = self.requires_tokens();
+        if !required && !head.headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
         let principal = self.security.auth.load_full().identify(&head.headers, &watch.map()).await;
+        if !required {
+            // Its idempotency keys must stay the same when tokens become required.
+            let known = principal.ok().filter(|principal| principal.source == Source::Catalog);
+            return Ok(known.map(|principal| Arc::new(principal.unrestricted())));
+        }
         let principal = principal.map_err(|denied| self.deny(head, Caller(None), denied))?;
         let caller = Caller(Some(&principal));
         let allowed = match target {

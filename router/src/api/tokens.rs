@@ -3,9 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{
-    CreatedToken, Grant, Token, TokenList, TokenRequest, Whoami, check_token_name,
-};
+use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::security_change::Action;
 use borough_proto::{token, wire};
@@ -111,7 +109,7 @@ pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> 
     Query::parse(call.head.uri.query(), &[])?;
     check_post(&call.head.headers)?;
     let map = call.map().await?;
-    // Identified again, because the token is ignored while tokens are not required.
+    // Identified again, because its rights are ignored while tokens are not required.
     let caller = call.app.security.auth.load_full().identify(&call.head.headers, &map).await;
     if !caller.is_ok_and(|caller| {
         caller.source == Source::Catalog && caller.granting(Right::Admin, None).next().is_some()
@@ -135,8 +133,7 @@ pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> 
 /// 400 for a query parameter.
 pub fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
-    let everything = Grant::new(token::RIGHTS.map(str::to_owned).into(), None, None);
-    let anyone = Principal::new("anonymous", Source::Anonymous, vec![everything], &[], None);
+    let anyone = Principal::new("anonymous", Source::Anonymous, Vec::new(), &[], None).unrestricted();
     let principal = call.caller.0.unwrap_or(&anyone);
     let rights = Right::ALL.iter().filter(|&&right| principal.granting(right, None).next().is_some());
     let mut shown = Whoami::default();
@@ -144,7 +141,7 @@ pub fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     shown.source = principal.source.name().to_owned();
     shown.rights = rights.map(|right| right.name().to_owned()).collect();
     shown.grants.clone_from(&principal.grants);
-    shown.tokens_required = call.caller.0.is_some();
+    shown.tokens_required = call.app.requires_tokens();
     shown.guarded = call.app.forwarder.watch().map().security().guarded;
     Ok(json_value(StatusCode::OK, &shown))
 }

@@ -54,7 +54,7 @@ impl Source {
 }
 
 /// The holder of a token.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Principal {
     pub name: String,
     pub source: Source,
@@ -94,6 +94,11 @@ impl Principal {
         Self { name: name.to_owned(), source, grants, expires_ms, id, key_scope }
     }
 
+    /// The same caller with every right, as long as tokens are not required.
+    pub fn unrestricted(&self) -> Self {
+        Self { grants: vec![Grant::new(token::RIGHTS.map(str::to_owned).into(), None, None)], ..self.clone() }
+    }
+
     /// The grants that give `right` on `collection`, or on any collection.
     pub fn granting(&self, right: Right, collection: Option<&str>) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(move |grant| {
@@ -116,7 +121,7 @@ pub enum Ids<'a> {
     InBody,
 }
 
-/// Who sent a request. `None` while tokens are not required: everything is allowed.
+/// Who sent a request. `None` is an unknown caller while tokens are not required: everything is allowed.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller<'a>(pub Option<&'a Principal>);
 

@@ -20,8 +20,15 @@ async fn tokens_work_on_every_router_until_they_expire_or_are_revoked() -> Resul
         shell.exits("auth require", 1, "lock you out").await?;
     }
     let admin = anybody.with("BOROUGH_TOKEN", &ops);
+    anybody.with("BOROUGH_TOKEN", "wrong").exits("auth status", 0, "caller:  anonymous").await?;
+    let order = async || {
+        let post = second.http.post("/v1/users", &json!({})).header("authorization", &bearer(&shop));
+        anyhow::Ok(post.header("idempotency-key", "k").expect(201).await?.need("etag")?.to_owned())
+    };
+    let first = order().await?;
     admin.ok("auth require").await?;
     becomes(&http, "wrong", 401).await?;
+    assert_eq!(order().await?, first, "a retry across the switch is applied once");
     anybody.with("BOROUGH_TOKEN", &shop).exits("auth status", 0, "read, write on users").await?;
     admin.exits("token create shop --right read", 1, "already exists").await?;
     admin.exits("cluster secure", 1, "accepts connections without TLS").await?;
@@ -68,7 +75,7 @@ fn check_audit_log(log: &str) -> Result<()> {
     }
     for expected in [
         "anonymous POST /admin/v1/tokens/ops applied 201",
-        "anonymous POST /admin/v1/auth:require applied 204",
+        "catalog:ops POST /admin/v1/auth:require applied 204",
         "catalog:ops POST /admin/v1/tokens not-applied 409",
         "catalog:ops DELETE /admin/v1/tokens/shop applied 204",
         "anonymous GET /v1/users refused 401",
