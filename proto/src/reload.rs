@@ -1,4 +1,4 @@
-//! When certificates and settings are read again: every ten seconds, and on request.
+//! When files are read again: settings on request, and certificates and keys also every ten seconds.
 //!
 //! Files are polled, because file watches miss the symlink swap with which Kubernetes updates secrets.
 
@@ -60,6 +60,12 @@ impl Reloads {
     /// Waits until a reload is due.
     pub async fn due(&mut self) {
         let _either = tokio::time::timeout(EVERY, self.requests.changed()).await;
+    }
+
+    /// Waits until a reload is requested.
+    pub async fn requested(&mut self) {
+        // The sender is static, so this cannot fail.
+        let _changed = self.requests.changed().await;
     }
 
     /// Logs the result: whether anything changed, or an error. The same error is repeated once a minute.

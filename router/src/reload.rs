@@ -34,7 +34,8 @@ async fn keys(app: &App) {
 async fn settings(app: &Arc<App>, source: SettingsSource) {
     let mut reloads = Reloads::of("settings");
     loop {
-        reloads.due().await;
+        // Operators may edit the file long before it should take effect.
+        reloads.requested().await;
         let (app, source) = (Arc::clone(app), Arc::clone(&source));
         let result = tokio::task::spawn_blocking(move || apply(&app, source()?)).await;
         reloads.report(result.unwrap_or_else(|error| Err(error.to_string())));

@@ -100,6 +100,10 @@ impl App {
             return Err(Refusal::new(ProblemType::Overloaded, "too many requests in flight"));
         }
         let deadline = Instant::now() + headers::timeout(&head.headers, self.config.request_timeout)?;
+        // Reads of collections wait for `cluster init`, like data requests.
+        let path = head.uri.path();
+        let waits = !path.starts_with("/admin/")
+            || head.method.is_safe() && path.starts_with("/admin/v1/collections");
         let cause = async {
             tokio::time::sleep(FIRST_MAP_USUALLY).await;
             self.cluster.status(deadline).await
@@ -109,7 +113,7 @@ impl App {
             found = self.forwarder.watch().reached(1, deadline) => found.then_some(()).ok_or_else(|| {
                 Refusal::new(ProblemType::Unavailable, "no cluster was found among the configured nodes")
             }),
-            Err(refusal) = cause, if head.uri.path().starts_with("/admin/") => Err(refusal),
+            Err(refusal) = cause, if !waits => Err(refusal),
         }
     }
 

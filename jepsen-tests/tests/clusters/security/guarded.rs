@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use borough::local_cluster::{Port, read_runtime};
+use jepsen_tests::http::Http;
 use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 
@@ -40,12 +41,17 @@ async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Res
     for flag in ["", "--insecure"] {
         let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
         let (node, admin) = start_node(dir.path(), &node_line(dir.path(), &port)).await?;
+        let (router, url) =
+            start_router(dir.path(), &format!("router --listen 0.0.0.0:0 --nodes {}", port.addr())).await?;
+        Http::new(&url)?
+            .get("/admin/v1/collections")
+            .header("borough-timeout-ms", "1000")
+            .expect(503)
+            .await?;
         let shell = Shell::default().with("BOROUGH_TOKEN", "unrelated");
         let init = shell.run(&format!("cluster init --node {} --shards 1 {flag}", port.addr())).await?;
         assert!(init.status.success() && init.stdout.len() == 37, "only the cluster id: {init:?}");
         assert_eq!(String::from_utf8(init.stderr)?.contains("without TLS"), flag.is_empty());
-        let (router, url) =
-            start_router(dir.path(), &format!("router --listen 0.0.0.0:0 --nodes {}", port.addr())).await?;
         let shell = Shell::default().with("BOROUGH_ROUTER", &url);
         for line in ["collection create posts", "put posts 1 {}", "get posts 1", "cluster status"] {
             shell.ok(line).await?;

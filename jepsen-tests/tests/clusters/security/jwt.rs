@@ -204,9 +204,12 @@ async fn a_reload_changes_grants_origins_and_limits_but_never_opens_the_router()
         assert_eq!(refused.need(name)?, value);
     }
 
+    // Without a signal, keys are read again but settings are not.
+    std::fs::write(cluster.dir().join("router.toml"), &issuer)?;
     std::fs::write(cluster.dir().join("secret"), SECRET.to_lowercase())?;
-    router.signal(Signal::SIGHUP)?;
-    becomes(http, &token, 401).await
+    becomes(http, &token, 401).await?;
+    logged(process(&router)?, "reloaded JWT keys", 1).await?;
+    preflight(origin).expect(204).await.map(drop)
 }
 
 #[tokio::test]
