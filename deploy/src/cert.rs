@@ -114,8 +114,11 @@ pub fn issue(args: &IssueArgs, role: Role, name: &str, hosts: &[String]) -> Resu
     let (ca_key, ca) = read_ca(&args.files.dir)?;
     ca.check_dates().map_err(|why| anyhow!("ca.crt: {why}; run `borough cert ca --renew`"))?;
     let serves = matches!(role, Role::Node | Role::Router);
-    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
     let mut names = vec![role.dns_name().to_owned()];
+    // A renewal keeps the names that clients connect to.
+    let previous = read_certificates(&args.files.dir.join(format!("{name}.crt"))).unwrap_or_default();
+    let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
+    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
     for host in hosts.iter().map(String::as_str).chain(local).map(str::to_ascii_lowercase) {
         let valid = host.parse::<IpAddr>().is_ok()
             || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label);

@@ -68,7 +68,7 @@ pub struct IssueArgs {
 
 #[derive(Debug, Args)]
 pub struct ServerCertArgs {
-    /// DNS names and IP addresses to include, besides localhost
+    /// DNS names and IP addresses to include, besides localhost [default: those of the certificate it replaces]
     #[arg(value_name = "HOST")]
     pub hosts: Vec<String>,
     #[command(flatten)]

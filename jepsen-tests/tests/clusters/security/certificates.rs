@@ -221,3 +221,15 @@ async fn bad_files_stop_a_start_but_not_a_running_node() -> Result<()> {
     assert_eq!(allowed(settings.lazy(&node.addr)?).await, "");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_renewed_certificate_keeps_its_names_unless_others_are_given() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shell = Shell::with_certificates(dir.path()).await?;
+    for (hosts, kept) in [("db.example.com 10.0.0.1", true), ("", true), ("new.example.com", false)] {
+        shell.ok(&format!("cert router --force {hosts}")).await?;
+        let shown = shell.ok(&format!("cert show {}/router.crt", dir.path().display())).await?;
+        assert_eq!(shown.contains("db.example.com, 10.0.0.1"), kept, "{shown}");
+    }
+    Ok(())
+}
