@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Result, ensure};
 use borough_client::Admin;
 use borough_proto::diagnostics::Diagnostics;
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::http_api::{ClusterStatus, Whoami};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -120,10 +120,11 @@ async fn fetch<T: DeserializeOwned>(admin: &Admin, path: &str) -> Result<T> {
 
 /// A node's machine need not reach a router, so there the cluster checks are `optional`.
 async fn check_cluster(report: &mut Report, admin: &Admin, optional: bool) -> Option<ClusterStatus> {
-    let (status, diagnostics, tokens) = tokio::join!(
+    let (status, diagnostics, tokens, caller) = tokio::join!(
         fetch::<ClusterStatus>(admin, "cluster"),
         fetch::<Diagnostics>(admin, "diagnostics"),
         fetch::<serde_json::Value>(admin, "tokens"),
+        fetch::<Whoami>(admin, "whoami"),
     );
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     report.check("status");
@@ -132,6 +133,11 @@ async fn check_cluster(report: &mut Report, admin: &Admin, optional: bool) -> Op
             if optional { Level::Warning } else { Level::Error },
             format!("cannot check the cluster: {}", explain(error)),
             "pass the URL of a ready router with --router, and an admin token if the cluster requires one",
+        ),
+        (Err(error), Ok(found)) if found.nodes.is_empty() => report.add(
+            Level::Error,
+            format!("the router reaches no node: {error:#}"),
+            "check that the nodes run, the network, and the router's cluster-tls settings",
         ),
         (Err(error), Ok(_)) => report.add(
             Level::Error,
@@ -157,8 +163,8 @@ async fn check_cluster(report: &mut Report, admin: &Admin, optional: bool) -> Op
             now_ms,
         );
     }
-    if let Ok(tokens) = &tokens {
-        cluster::check_tokens(report, tokens);
+    if let (Ok(tokens), Ok(caller)) = (&tokens, &caller) {
+        cluster::check_tokens(report, tokens, caller.tokens_required, now_ms);
     }
     status
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::diagnostics::{Diagnostics, NodeDiagnostics};
-use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus};
+use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus, parse_time};
 use indicatif::HumanBytes;
 use serde_json::Value;
 
@@ -99,6 +99,9 @@ pub(super) fn check_diagnostics(report: &mut Report, found: &Diagnostics, nodes:
             format!("node {id} was not checked: the router cannot reach it, or it runs an older version");
         report.add(Warning, problem, "check the node's process and the network between it and the router");
     }
+    if found.nodes.is_empty() && nodes.is_empty() {
+        return tls(report, found, now_ms);
+    }
     report.check("versions");
     let members = nodes.iter().filter(|node| node.state != "removed");
     let versions: BTreeSet<&str> =
@@ -193,17 +196,34 @@ fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
     }
 }
 
-pub(super) fn check_tokens(report: &mut Report, tokens: &Value) {
+pub(super) fn check_tokens(report: &mut Report, tokens: &Value, required: bool, now_ms: u64) {
     report.check("tokens");
-    let items = tokens.get("items").and_then(Value::as_array).into_iter().flatten();
-    let lasting = items.filter(|token| token.get("expires").is_none_or(Value::is_null));
-    let names: Vec<String> = lasting.filter_map(|token| token.get("name")).map(Value::to_string).collect();
-    if !names.is_empty() {
-        let problem = format!("tokens without an expiry stay valid after a leak: {}", names.join(", "));
+    if !required {
+        let problem = "tokens are not required, so whoever reaches the router can read and change everything";
         report.add(
             Warning,
             problem,
-            "replace them using `borough token create NAME --right RIGHT --ttl 90d`",
+            "create tokens with `borough token create`, then run `borough auth require`",
         );
+    }
+    let items = tokens.get("items").and_then(Value::as_array).into_iter().flatten();
+    let (mut lasting, mut expiring) = (Vec::new(), Vec::new());
+    for token in items {
+        let name = token.get("name").map(Value::to_string);
+        match token.get("expires").and_then(Value::as_str).and_then(parse_time) {
+            None => lasting.extend(name),
+            Some(expires_ms) if expires_ms < now_ms + 14 * DAY_MS => expiring.extend(name),
+            Some(_) => {}
+        }
+    }
+    for (names, problem) in [
+        (lasting, "tokens without an expiry stay valid after a leak"),
+        (expiring, "tokens have expired or will within 14 days"),
+    ] {
+        if !names.is_empty() {
+            let fix =
+                "replace them using `borough token create NAME --right RIGHT --ttl 90d`, then revoke them";
+            report.add(Warning, format!("{problem}: {}", names.join(", ")), fix);
+        }
     }
 }

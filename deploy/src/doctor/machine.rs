@@ -9,6 +9,7 @@ use borough_node::Config;
 use borough_node::fencing::runs;
 use borough_node::identity;
 use borough_proto::http_api::ClusterStatus;
+use borough_proto::tls::{ClusterTls, Role};
 use indicatif::HumanBytes;
 use nix::sys::resource::{Resource, getrlimit};
 
@@ -54,6 +55,10 @@ fn load(report: &mut Report, args: &DoctorArgs) -> Option<Config> {
         report.add(Error, format!("a node would not start: {fault}"), "correct the setting");
     }
     let config = loaded.ok()?;
+    if let Err(error) = ClusterTls::enable(&mut config.channel(), &config.cluster_tls, Role::Node) {
+        let fix = "correct the file, or run this as the node's user";
+        report.add(Error, format!("a node would not start: {error}"), fix);
+    }
     for (key, reason) in without_effect(&config) {
         report.add(
             Warning,

@@ -22,6 +22,7 @@ fn healthy() -> Value {
         "diskFull": false, "diskFullInSeconds": 90_000, "tls": tls});
     json!({
         "status": status,
+        "required": true,
         "found": {"routerVersion": "", "routerTls": tls, "nodes": [node], "unreachable": []},
         "tokens": {"items": [{"name": "ops", "expires": "2030-01-01T00:00:00Z"}]},
     })
@@ -33,7 +34,7 @@ fn problems(cluster: &Value) -> Vec<(&'static str, Level)> {
     let mut report = Report::default();
     cluster::check_status(&mut report, &status, DAY_MS);
     cluster::check_diagnostics(&mut report, &found, &status.nodes, DAY_MS);
-    cluster::check_tokens(&mut report, &cluster["tokens"]);
+    cluster::check_tokens(&mut report, &cluster["tokens"], cluster["required"] == true, DAY_MS);
     report.0.iter().filter(|found| found.level > Level::Ok).map(|found| (found.check, found.level)).collect()
 }
 
@@ -58,6 +59,8 @@ fn each_fault_gives_exactly_its_finding() {
         ("/found/nodes/0/tls/certificates/0/expiresMs", json!(10 * DAY_MS), "certificates", Warning),
         ("/found/routerTls/certificates/0/expiresMs", json!(2 * DAY_MS), "certificates", Error),
         ("/tokens/items/0", json!({"name": "ops"}), "tokens", Warning),
+        ("/tokens/items/0/expires", json!("1970-01-09T00:00:00Z"), "tokens", Warning),
+        ("/required", json!(false), "tokens", Warning),
     ] {
         let mut cluster = healthy();
         *cluster.pointer_mut(pointer).unwrap() = value;

@@ -148,9 +148,11 @@ async fn machine(cluster: &Cluster) -> Result<()> {
     doctor(router, &["--data-dir", &copy.path().to_string_lossy()], &["data directory"]).await?;
     check_eq!(std::fs::read_dir(&copy)?.count(), 2, "files after the check");
     let config = copy.path().join("node.toml");
-    for (text, check) in
-        [("limits.disk-free-bytes-min = 900000000000000000", "free space"), ("zome = 1", "settings")]
-    {
+    for (text, check) in [
+        ("limits.disk-free-bytes-min = 900000000000000000", "free space"),
+        ("zome = 1", "settings"),
+        ("cluster-tls = { ca = 'absent', cert = 'absent', key = 'absent' }", "settings"),
+    ] {
         std::fs::write(&config, text)?;
         doctor(router, &["--data-dir", &dir, "--config", &config.to_string_lossy()], &[check]).await?;
     }
