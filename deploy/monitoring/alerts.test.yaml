@@ -30,6 +30,27 @@ tests:
       - expr: count(ALERTS{alertname="Errors", severity="page", alertstate="firing"})
         eval_time: 360s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: Two of three nodes are dead
+    interval: 30s
+    input_series:
+      - {series: 'borough_meta_leader', values: '0x200'}
+      - {series: 'borough_replicas_leaderless', values: '32x200'}
+      - {series: 'borough_peer_silence_seconds{peer="2"}', values: '0+30x200'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"ShardsUnavailable|NodeDown|NoMetaLeader", alertstate="firing"})
+        eval_time: 150s
+        exp_samples: [{labels: '{}', value: 3}]
+  - name: RouterDisconnected (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_router_nodes_connected{instance="idle"}', values: '0x200'}
+      - {series: 'borough_router_nodes_connected{instance="busy"}', values: '0x200'}
+      - {series: 'borough_router_requests_total{instance="busy", status="503"}', values: '0+30x200'}
+    alert_rule_test: [{eval_time: 60s, alertname: RouterDisconnected, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RouterDisconnected", severity="page", alertstate="firing"})
+        eval_time: 150s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: NodeDown (warning)
     interval: 30s
     input_series:

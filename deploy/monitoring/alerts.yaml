@@ -4,7 +4,10 @@ groups:
   - name: borough
     rules:
       - alert: ShardsUnavailable
-        expr: max(borough_cluster_shards{state="unavailable"}) > 0
+        # Only a meta leader reports borough_cluster_*. Without one, each node's own view counts.
+        expr: |
+          max(borough_cluster_shards{state="unavailable"}) > 0
+          or (max(borough_replicas_leaderless) > 0 and sum(borough_meta_leader) < 1)
         for: 30s
         labels: {severity: page}
         annotations:
@@ -27,8 +30,19 @@ groups:
         annotations:
           summary: More than 1% of requests fail or time out
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#errors-and-timeouts'
+      - alert: RouterDisconnected
+        expr: |
+          borough_router_nodes_connected == 0
+          and on (instance) rate(borough_router_requests_total{status="503"}[5m]) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: A router reaches no node, and its requests fail
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#an-unreachable-node'
       - alert: NodeDown
-        expr: max(borough_cluster_nodes{state="down"}) > 0
+        expr: |
+          max(borough_cluster_nodes{state="down"}) > 0
+          or (max(borough_peer_silence_seconds) > 10 and sum(borough_meta_leader) < 1)
         for: 1m
         labels: {severity: warning}
         annotations:

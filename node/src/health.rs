@@ -90,7 +90,7 @@ fn log_silent_nodes(node: &Node, logged: &[u64]) -> Vec<u64> {
 }
 
 /// Groups that have had no working leader for longer than an election takes.
-fn leaderless(node: &Node) -> Vec<GroupId> {
+pub fn leaderless(node: &Node) -> Vec<GroupId> {
     let limit = node.config.raft.election_timeout_max * 3;
     node.groups.all().iter().filter(|group| group.is_leaderless(limit)).map(|group| group.group).collect()
 }

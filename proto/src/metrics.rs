@@ -76,6 +76,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_leaders" [] "Groups led, including the meta group";
     Node Gauge "borough_replicas" [] "Replicas held, including the meta group";
     Node Gauge "borough_replicas_behind" [] "Replicas that are catching up or being rebuilt";
+    Node Gauge "borough_replicas_leaderless" [] "Shard replicas that have had no leader for longer than an election takes";
     Node Counter "borough_elections_total" [] "Elections started because a leader fell silent";
     Node Gauge "borough_peer_silence_seconds" [peer] "Time for which a peer has not answered probes";
     Node Counter "borough_requests_total" [kind result] "Data requests answered";

@@ -202,5 +202,7 @@ async fn dead_nodes(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Resul
     prometheus.expect(&["OperationStuck"]).await?;
     // The meta group may have shrunk to the three live nodes by now.
     cluster.nodes.iter_mut().filter(|node| node.running()).skip(1).try_for_each(|node| node.kill())?;
-    prometheus.expect(&["NoMetaLeader"]).await
+    prometheus.expect(&["NoMetaLeader", "ShardsUnavailable", "NodeDown"]).await?;
+    cluster.nodes.iter_mut().filter(|node| node.running()).try_for_each(|node| node.kill())?;
+    under_load(cluster, 1, "100", prometheus.expect(&["RouterDisconnected"])).await
 }
