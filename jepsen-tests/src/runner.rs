@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use futures::future::OptionFuture;
 use rand::RngExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -22,12 +23,14 @@ use crate::record::{
 use crate::workload::{Site, Workload};
 use crate::{indexes, replicas};
 
+mod backups;
 mod clock;
 mod judge;
 mod matrix;
 mod plan;
 mod report;
 
+use backups::Backups;
 use clock::Clocks;
 pub use matrix::{matrix, run_all, unmatched};
 pub use plan::{Engine, Plan};
@@ -243,6 +246,9 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // A node that refuses its damaged directory is replaced within the run.
         env.push(("BOROUGH_RAFT__DOWN_AFTER".to_owned(), "8s".to_owned()));
     }
+    if plan.workload == Workload::Backup {
+        env.push(("BOROUGH_LIMITS__CUT_HOLD_MAX".to_owned(), backups::CUT_HOLD_MAX.to_owned()));
+    }
     let journal = plan.needs_journal();
     Options {
         nodes: plan.nodes,
@@ -268,19 +274,26 @@ async fn live(
 ) -> Result<(), Failure> {
     let prober = Prober::start(cluster, director.recorder.clone()).await.context("start the epoch prober");
     let prober = prober.map_err(Failure::Harness)?;
+    let backups = (plan.workload == Workload::Backup).then(|| Backups::new(cluster));
+    let backups = backups.transpose().map_err(Failure::Harness)?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     for (number, site) in (0..plan.callers).zip(sites.iter().cycle()) {
         tasks.spawn(call(Arc::clone(site), number, plan.pause(), stop.clone()));
     }
     tasks.close();
     let events = schedule(&plan.nemeses, plan.seed, plan.length, plan.means());
-    let directed = director.run(cluster, &events, plan.length).await;
-    // Callers go on while it heals: what comes back must come back under load.
-    let healed = match directed {
-        Ok(()) => director.heal(cluster).await.context("heal"),
-        Err(error) => Err(error),
+    let faults = async {
+        let directed = director.run(cluster, &events, plan.length).await;
+        // Callers go on while it heals: what comes back must come back under load.
+        let healed = match directed {
+            Ok(()) => director.heal(cluster).await.context("heal"),
+            Err(error) => Err(error),
+        };
+        stop.cancel();
+        healed
     };
-    stop.cancel();
+    let cuts = OptionFuture::from(backups.as_ref().map(|backups| backups.run(&director.recorder, &stop)));
+    let (healed, cut) = tokio::join!(Box::pin(faults), Box::pin(cuts));
     prober.stop().await;
     let ended = tokio::time::timeout(CALLS_LIMIT, tasks.wait()).await.context("clients did not finish");
     // The violation first: it may be why callers wait.
@@ -288,6 +301,10 @@ async fn live(
     ended.map_err(Failure::Harness)?;
     if plan.workload.spans_shards() {
         indexes::verify(cluster).await.map_err(Failure::Violation)?;
+    }
+    if let Some((backups, cut)) = backups.zip(cut.transpose().map_err(Failure::Violation)?) {
+        let restored = Box::pin(backups.restore(plan, cluster, cut)).await;
+        restored.with_context(|| format!("restore cut {cut}")).map_err(Failure::Violation)?;
     }
     for site in sites {
         site.caller(plan.callers).last_reads().await.map_err(Failure::Violation)?;
@@ -332,6 +349,7 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
             }
         }
         Workload::Ttl
+        | Workload::Backup
         | Workload::Set
         | Workload::Counter
         | Workload::Idempotent

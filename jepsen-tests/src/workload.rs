@@ -21,6 +21,7 @@ use crate::http::{Answer, Http, is_connect};
 use crate::record::{Kind, Recorder};
 
 mod append;
+pub(crate) mod backup;
 mod claims;
 mod counter;
 mod document;
@@ -157,6 +158,8 @@ impl Site {
         let clients = Clients::new(cluster, through)?;
         let first = routers.first().context("no router")?;
         let keys = match workload {
+            // It has no final reads: the last backup reads everything.
+            Workload::Backup => Vec::new(),
             Workload::Scan => vec![scan::COLLECTION.to_owned()],
             Workload::Set
             | Workload::Append
@@ -179,6 +182,7 @@ impl Site {
                 first.create_collection(append::COLLECTION, &json!({"sortKey": true})).await?
             }
             Workload::Scan => first.create_collection(scan::COLLECTION, &json!({})).await?,
+            Workload::Backup => backup::prepare(first).await?,
             Workload::Counter => breaches = fill(first, &keys, &json!({"count": 0})).await?,
             Workload::Idempotent => breaches = fill(first, &keys, &json!({"list": []})).await?,
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
@@ -294,6 +298,7 @@ impl Caller {
         match self.site.workload {
             Workload::Register | Workload::Mixed => register::step(self).await,
             Workload::Ttl => ttl::step(self).await,
+            Workload::Backup => backup::step(self).await,
             Workload::Set => set::step(self).await,
             Workload::Counter => counter::step(self).await,
             Workload::Idempotent => idempotent::step(self).await,
@@ -328,7 +333,9 @@ impl Caller {
 
     async fn last_read(&mut self, key: &str) -> bool {
         match self.site.workload {
-            Workload::Register | Workload::Ttl | Workload::Mixed => register::read(self, key).await,
+            Workload::Register | Workload::Ttl | Workload::Mixed | Workload::Backup => {
+                register::read(self, key).await
+            }
             Workload::Set => set::read(self, key).await,
             Workload::Counter => counter::read(self, key).await,
             Workload::Idempotent => idempotent::read(self, key).await,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::checker::linearizable::Bounds;
 use crate::checker::stale::Tolerance;
 use crate::checker::{
-    Findings, Report, Verdict, append, claims, counter, idempotent, indexed, linearizable, queue, scan,
-    session, set, stale, transfer, ttl,
+    Findings, Report, Verdict, append, backup, claims, counter, idempotent, indexed, linearizable, queue,
+    scan, session, set, stale, transfer, ttl,
 };
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
@@ -44,6 +44,7 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Register => linearizable::check(calls, Bounds::default()),
         Workload::Ttl if wrong => ttl::check(calls, None),
         Workload::Ttl => expiry(calls, tolerance.fixed_ns(), strayed),
+        Workload::Backup => backup::check(calls),
         Workload::Set => set::check(calls),
         Workload::Counter => counter::check(calls),
         Workload::Idempotent => idempotent::check(calls),

@@ -209,7 +209,8 @@ impl Plan {
         if self.workload.spans_shards() && self.nemeses.contains(&Nemesis::Upgrade) {
             return Some(format!("{} needs features that an older build lacks", self.workload.name()));
         }
-        if self.through == Through::Direct && self.nemeses.contains(&Nemesis::NewAddresses) {
+        let direct = self.through == Through::Direct || self.workload == Workload::Backup;
+        if direct && self.nemeses.contains(&Nemesis::NewAddresses) {
             return Some(
                 "new-addresses: direct clients cannot find a cluster whose nodes have all moved".to_owned(),
             );

@@ -18,10 +18,11 @@ pub enum Workload {
     Indexed,
     Queue,
     Mixed,
+    Backup,
 }
 
 impl Workload {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Register,
         Self::Ttl,
         Self::Set,
@@ -37,6 +38,7 @@ impl Workload {
         Self::Indexed,
         Self::Queue,
         Self::Mixed,
+        Self::Backup,
     ];
 
     pub fn name(self) -> &'static str {
@@ -56,6 +58,7 @@ impl Workload {
             Self::Indexed => "indexed",
             Self::Queue => "queue",
             Self::Mixed => "mixed",
+            Self::Backup => "backup",
         }
     }
 
@@ -77,6 +80,7 @@ impl Workload {
             Self::Indexed => "queries and counts match the documents while indexes are created and dropped",
             Self::Queue => "every job ends done or dead, and an id has one worker at a time, in order",
             Self::Mixed => "register, transfer, append-across, claims and indexed share one cluster",
+            Self::Backup => "every backup is one moment, and restores into a cluster of another size",
         }
     }
 
@@ -98,7 +102,13 @@ impl Workload {
     pub fn spans_shards(self) -> bool {
         matches!(
             self,
-            Self::Transfer | Self::AppendAcross | Self::Claims | Self::Indexed | Self::Queue | Self::Mixed
+            Self::Transfer
+                | Self::AppendAcross
+                | Self::Backup
+                | Self::Claims
+                | Self::Indexed
+                | Self::Queue
+                | Self::Mixed
         )
     }
 
@@ -110,6 +120,7 @@ impl Workload {
     /// The function of the history that reads.
     pub fn read_function(self) -> &'static str {
         match self {
+            Self::Backup => "cut",
             Self::Append | Self::AppendAcross => "txn",
             Self::Scan | Self::Indexed => "scan",
             Self::Queue => "pull",

@@ -63,6 +63,11 @@ async fn registers_are_linearizable_while_leaders_die() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_are_consistent_while_meta_leaders_die() -> anyhow::Result<()> {
+    passes(Workload::Backup, &[Nemesis::KillMeta], 15).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documents_go_when_their_time_is_over_while_leaders_die() -> anyhow::Result<()> {
     passes(Workload::Ttl, &[Nemesis::KillLeader], 20).await
 }

@@ -97,6 +97,18 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_broken_cuts_and_restores() -> anyhow::Result<()> {
+        // Half a transaction in the restored cut also fails the restore's own checks.
+        let torn = &["backup: INVALID", "was applied again"];
+        for defect in ["cut-without-gate", "cut-without-confirm", "cut-with-open-decision", "tell-and-open"] {
+            found(defect, Workload::Backup, &[Nemesis::None], torn).await?;
+        }
+        found("install-old-page", Workload::Backup, &[Nemesis::None], &["wrong document count"]).await?;
+        found("reuse-versions", Workload::Backup, &[Nemesis::None], &["a version may repeat"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
     async fn detects_ignored_session_tokens() -> anyhow::Result<()> {
         found("forget-session", Workload::Session, &[Nemesis::LinkDelay], &["session: INVALID"]).await
     }

@@ -1,0 +1,149 @@
+//! Backs the cluster up throughout a run. Every cut is read from its files into the history, and one is restored.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_backup::{BackupOptions, Documents, Point, RestoreOptions, Storage, Worker};
+use borough_backup::{connect, read_documents, restore};
+use borough_proto::http_api::{format_time, headers};
+use borough_proto::problem::ProblemKind;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::Plan;
+use crate::checker::backup::{Contents, Document};
+use crate::cluster::{Cluster, Options};
+use crate::http::Http;
+use crate::record::{Kind, Recorder};
+use crate::workload::backup::{COLLECTION, Write, version};
+use crate::{indexes, replicas};
+
+/// Leaves time for debug builds on a busy machine.
+pub(super) const CUT_HOLD_MAX: &str = "1s";
+const PATIENCE: Duration = Duration::from_secs(30);
+const FULL_EVERY: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Backups {
+    seeds: Vec<String>,
+    storage: Storage,
+}
+
+impl Backups {
+    pub fn new(cluster: &Cluster) -> Result<Self> {
+        let dir = cluster.dir().join("backup");
+        std::fs::create_dir(&dir)?;
+        Ok(Self { seeds: cluster.seeds(), storage: Storage::directory(&dir)? })
+    }
+
+    /// Backs up until `stop`. Returns the last incremental cut, or else the last one.
+    pub async fn run(&self, recorder: &Recorder, stop: &CancellationToken) -> Result<u64> {
+        let connection = connect(self.seeds.clone(), None, None, PATIENCE)?;
+        let mut options = BackupOptions::default();
+        options.full_every = FULL_EVERY;
+        let mut worker = Worker::new(&connection.client, &self.storage, options, &|_| ());
+        let (process, mut best) = (recorder.process(), (false, 0));
+        loop {
+            let healed = stop.is_cancelled();
+            recorder.invoke(process, "cut", COLLECTION, Value::Null);
+            match Box::pin(worker.run()).await.and_then(|summary| summary.context("no cut")) {
+                Ok(summary) => {
+                    let documents = read_documents(&self.storage, Point::Cut(summary.cut)).await?;
+                    recorder.end(process, Kind::Ok, "cut", COLLECTION, json!(contents(&documents)?), None);
+                    best = best.max((!summary.full, summary.cut));
+                }
+                Err(error) if healed => return Err(error.context("back up the healed cluster")),
+                Err(error) => recorder.end(
+                    process,
+                    Kind::Fail,
+                    "cut",
+                    COLLECTION,
+                    Value::Null,
+                    Some(format!("{error:#}")),
+                ),
+            }
+            if healed {
+                return Ok(best.1);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Restores `cut` into a cluster of another size, which must then equal the files.
+    pub async fn restore(&self, plan: &Plan, source: &Cluster, cut: u64) -> Result<()> {
+        let dir = source.dir().join("restored");
+        std::fs::create_dir(&dir)?;
+        let nodes = 1 + (plan.seed % 5) as usize;
+        let shards = if plan.seed.is_multiple_of(2) { plan.shards + 3 } else { plan.shards.div_ceil(3) };
+        let env = source.options().env.clone();
+        let target =
+            Box::pin(Cluster::start(Options { nodes, shards, env, dir: Some(dir), ..Options::default() }))
+                .await?;
+        let mut options = RestoreOptions::default();
+        options.point = Point::Cut(cut);
+        let connection = connect(target.seeds(), None, None, PATIENCE)?;
+        Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
+        let documents = read_documents(&self.storage, options.point).await?;
+        indexes::wait_ready(&target.http(), COLLECTION, "key").await?;
+        compare(&target.http(), &documents).await?;
+        write_again(&target.http(), &contents(&documents)?).await?;
+        indexes::verify(&target).await?;
+        let equal = replicas::compare(&target).await?;
+        ensure!(nodes == 1 || equal.is_valid(), "{equal}");
+        Ok(())
+    }
+}
+
+fn contents(documents: &Documents) -> Result<Contents> {
+    let mut contents = Contents::new();
+    for record in documents.values() {
+        let number = serde_json::from_slice::<Value>(&record.body)?.get("number").and_then(Value::as_u64);
+        let (number, expires) = (number.context("no number")? as usize, record.expires_ms.is_some());
+        contents.insert(record.id.clone(), Document { number, version: record.version, expires });
+    }
+    Ok(contents)
+}
+
+async fn compare(http: &Http, documents: &Documents) -> Result<()> {
+    let count = http.get(&format!("/v1/{COLLECTION}:count")).expect(200).await?;
+    let expected = documents.len();
+    ensure!(
+        count.json()?.get("count") == Some(&json!(expected)),
+        "wrong document count, not {expected}: {count}"
+    );
+    for record in documents.values() {
+        let answer = http.get(&format!("/v1/{COLLECTION}/{}", record.id)).expect(200).await?;
+        let (found, stored) = (answer.json()?, serde_json::from_slice::<Value>(&record.body)?);
+        ensure!(
+            ["number", "key"].iter().all(|field| found.get(field) == stored.get(field))
+                && version(&answer.etag()?) == Some(record.version)
+                && answer.header(headers::EXPIRES) == record.expires_ms.map(format_time).as_deref(),
+            "{answer} differs from {record:?}"
+        );
+        if stored.get("key").is_some_and(Value::is_string) {
+            http.put(&format!("/v1/{COLLECTION}/other"), &stored)
+                .refused(ProblemKind::UNIQUE_VIOLATION)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Old transactions replay, and new ones get versions above all restored ones.
+async fn write_again(http: &Http, contents: &Contents) -> Result<()> {
+    let highest = contents.values().map(|document| document.version).max();
+    for (id, document) in contents {
+        let answer = http.put(&format!("/v1/{COLLECTION}/{id}"), &json!({})).expect(200).await?;
+        ensure!(
+            version(&answer.etag()?) > highest,
+            "a version may repeat: {answer} is not above {highest:x?}"
+        );
+        let write = Write { writer: id.split('.').next().unwrap_or_default(), number: document.number };
+        let replay = write.request(http).expect(200).await?;
+        ensure!(
+            write.changes(&replay)?.get(id) == Some(&Some(*document)),
+            "{write:?} was applied again: {replay}"
+        );
+    }
+    Ok(())
+}
