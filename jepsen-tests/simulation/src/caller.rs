@@ -18,6 +18,8 @@ use tokio::time::Instant;
 use crate::load::{COLLECTION, Load, Shared};
 use crate::system;
 
+pub mod transactions;
+
 /// Registers in use at a time.
 const KEYS: u64 = 4;
 /// How long.
@@ -50,9 +52,10 @@ impl From<Error> for Not {
     fn from(error: Error) -> Self {
         match error.outcome() {
             Outcome::NotApplied => match error {
-                Error::PreconditionFailed { .. } | Error::AlreadyExists { .. } => {
-                    Self::Applied("precondition".to_owned())
-                }
+                Error::PreconditionFailed { .. }
+                | Error::AlreadyExists { .. }
+                | Error::Taken { .. }
+                | Error::OutOfBounds { .. } => Self::Applied("precondition".to_owned()),
                 error => Self::Applied(error.to_string()),
             },
             Outcome::Applied | Outcome::Unknown => Self::Known(error.to_string()),
@@ -77,6 +80,7 @@ impl Caller {
 
     /// Reads everything until it is answered.
     pub async fn read_all(mut self) {
+        Box::pin(self.audit_all()).await;
         let ages = 0..=system::now_ns() / KEY_AGE_NS;
         let registers = ages.flat_map(|age| (0..KEYS).map(move |key| register(key, age)));
         for key in registers.collect::<Vec<_>>() {
@@ -94,14 +98,15 @@ impl Caller {
     async fn step(&mut self) {
         let key = register(self.rng.random_range(0..KEYS), system::now_ns() / KEY_AGE_NS);
         let list = LISTS.get(self.rng.random_range(0..LISTS.len())).copied().unwrap_or_default();
-        match self.rng.random_range(0..100_u32) {
+        match self.rng.random_range(0..140_u32) {
             0..30 => drop(self.read(&key).await),
             30..50 => self.write(&key).await,
             50..65 => self.swap(&key).await,
             65..72 => self.create(&key).await,
             72..77 => self.delete(&key).await,
             77..85 => drop(self.read_list(list).await),
-            _ => self.append(list).await,
+            85..100 => self.append(list).await,
+            _ => Box::pin(self.transact()).await,
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_node::{Config, blocking};
+use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};
 
 use crate::host::{End, Host, Process, Steps};
@@ -33,6 +34,8 @@ pub struct Outcome {
     pub simulated_ms: u64,
     pub calls_ok: usize,
     pub calls_unknown: usize,
+    /// Transfers that were acknowledged.
+    pub transfers: usize,
     pub faults: usize,
     /// A key was too hard to decide.
     pub undecided: bool,
@@ -66,6 +69,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     let calls = std::mem::take(&mut *shared.calls.lock());
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
+    let transfers = calls.iter().filter(|call| call.f == "transfer" && call.end == Kind::Ok).count();
     let (broken, undecided) = verdict::of_history(calls);
     violations.extend(broken);
     if counts.ok < 50 {
@@ -79,6 +83,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
         simulated_ms: system::now_ns() / 1_000_000,
         calls_ok: counts.ok,
         calls_unknown: counts.info,
+        transfers,
         faults,
         undecided,
         violations,

@@ -16,10 +16,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::caller::Caller;
+use crate::caller::{Caller, transactions};
 use crate::network::{self, HostId, SimulatedNetwork};
 
 pub const COLLECTION: &str = "users";
+/// Has a unique index on `email`.
+pub const MEMBERS: &str = "members";
 /// Between attempts at what must succeed in the end.
 const PAUSE: Duration = Duration::from_millis(100);
 /// For one call to the cluster service.
@@ -84,8 +86,9 @@ fn client(load: Load, deadline: Duration) -> anyhow::Result<Client> {
 /// When a client cannot be built.
 pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     create(load).await;
-    shared.ready.store(true, Ordering::Relaxed);
     let clients = [client(load, DEADLINE)?, client(load, IMPATIENT)?];
+    transactions::prepare(&clients[0]).await;
+    shared.ready.store(true, Ordering::Relaxed);
     let tasks = TaskTracker::new();
     for number in 0..load.callers {
         let client = clients.get(usize::from(number % 4 == 3)).or(clients.first()).cloned();
@@ -102,7 +105,7 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the cluster and a collection, trying until both are there.
+/// Makes the cluster with its collections and the index, trying until all are there.
 async fn create(load: Load) {
     loop {
         let request =
@@ -115,10 +118,29 @@ async fn create(load: Load) {
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
-    let collection = wire::CollectionInfo { name: COLLECTION.to_owned(), ..Default::default() };
-    let request = wire::PutCollectionRequest { collection: Some(collection) };
-    while asked(1, async |mut client| client.put_collection(request.clone()).await).await.is_err() {
+    create_collection(COLLECTION).await;
+    let index = wire::IndexInfo {
+        collection: create_collection(MEMBERS).await,
+        name: "byEmail".to_owned(),
+        fields: vec![wire::IndexField { path: "email".to_owned(), ..Default::default() }],
+        unique: true,
+        ..Default::default()
+    };
+    let request = wire::IndexChange { index: Some(index), ..Default::default() };
+    while asked(1, async |mut client| client.change_index(request.clone()).await).await.is_err() {
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns its id.
+async fn create_collection(name: &str) -> u32 {
+    let collection = wire::CollectionInfo { name: name.to_owned(), ..Default::default() };
+    let request = wire::PutCollectionRequest { collection: Some(collection) };
+    loop {
+        match asked(1, async |mut client| client.put_collection(request.clone()).await).await {
+            Ok(reply) => return reply.collection.unwrap_or_default().id,
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
     }
 }
 

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_node::store::Engine;
+use borough_node::state::index::{Indexes, audit::Audit};
+use borough_node::state::txn::Table;
+use borough_node::store::{Engine, Space};
 use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
 use jepsen_tests::checker::linearizable::{self, Bounds};
-use jepsen_tests::checker::{Report, Verdict, idempotent};
+use jepsen_tests::checker::{Report, Verdict, idempotent, transfer};
 use jepsen_tests::record::Call;
 
-use crate::caller::LISTS;
+use crate::caller::{LISTS, transactions::LEDGER};
 use crate::network::{self, HostId};
 
 /// What the search may cost for each key.
@@ -20,9 +22,11 @@ const BOUNDS: Bounds = Bounds { configurations_max: 300_000, memory_max_bytes: 2
 /// Violations of the history, and whether any key was too hard to decide.
 pub fn of_history(mut calls: Vec<Call>) -> (Vec<String>, bool) {
     calls.sort_by_key(|call| call.start_ns);
+    let ledger: Vec<Call> = calls.extract_if(.., |call| call.key == LEDGER).collect();
     let (lists, registers): (Vec<Call>, Vec<Call>) =
         calls.into_iter().partition(|call| LISTS.contains(&call.key.as_str()));
-    let reports = [linearizable::check(&registers, BOUNDS), idempotent::check(&lists)];
+    let reports =
+        [linearizable::check(&registers, BOUNDS), idempotent::check(&lists), transfer::check(&ledger)];
     let violations = reports.iter().flat_map(violations).collect();
     (violations, reports.iter().any(|report| matches!(report.verdict, Verdict::Unknown(_))))
 }
@@ -36,7 +40,7 @@ fn violations(report: &Report) -> Vec<String> {
 
 type Pairs = BTreeMap<Bytes, Bytes>;
 
-/// Replicas of one shard that do not hold the same bytes.
+/// Replicas of one shard that do not hold the same bytes, or that fail their audit.
 pub fn of_replicas(map: &ClusterMap, engines: &BTreeMap<HostId, Arc<dyn Engine>>) -> Vec<String> {
     let mut unlike = Vec::new();
     for shard in map.shards() {
@@ -70,7 +74,19 @@ fn held(
     let newest = newest.ok_or_else(|| format!("h{host} has no space of replica {}", replica.id))?;
     let space = engine.open_space(newest).map_err(|error| error.to_string())?;
     let pairs: Result<Pairs, _> = space.scan((Bound::Unbounded, Bound::Unbounded), false).collect();
-    Ok((host, pairs.map_err(|error| error.to_string())?))
+    let pairs = pairs.map_err(|error| error.to_string())?;
+    audit(&*space, &pairs).map_err(|error| format!("h{host}: {error}"))?;
+    Ok((host, pairs))
+}
+
+/// At rest nothing is locked, and index rows match the documents.
+fn audit(space: &dyn Space, pairs: &Pairs) -> anyhow::Result<()> {
+    let prepared = Table::load(space)?.prepared;
+    anyhow::ensure!(prepared.is_empty(), "transactions are still prepared: {prepared:?}");
+    let mut audit = Audit::new(Arc::new(Indexes::load(space)?));
+    pairs.clone().into_iter().try_for_each(|pair| audit.add(&pair))?;
+    anyhow::ensure!(audit.differences().is_empty(), "{:?}", audit.differences());
+    Ok(())
 }
 
 fn difference(ours: &Pairs, theirs: &Pairs) -> String {
