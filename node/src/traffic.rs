@@ -1,6 +1,6 @@
 //! What a node remembers about recent requests, in memory only: load, hot keys and refresh claims.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use borough_proto::exchange::admission::{Admission, Delayed};
 use borough_proto::exchange::trace::OPERATIONS;
@@ -39,6 +39,8 @@ pub struct Traffic {
     pub admission: Admission,
     /// Requests received and not yet answered.
     pub in_flight: AtomicUsize,
+    /// Set by each request other than a transaction step. Index builds clear it, to learn whether the node is idle.
+    pub requested: AtomicBool,
     pub hot_keys: HotKeys,
     refresh_claims: Mutex<quick_cache::unsync::Cache<u64, ()>>,
     /// Latency, and counts by [`Ending`], for each of [`OPERATIONS`].
@@ -50,6 +52,7 @@ impl Traffic {
         Self {
             admission: Admission::new(limits.queue_delay_max, limits.queue_length_min, Delayed::Some),
             in_flight: 0.into(),
+            requested: false.into(),
             hot_keys: HotKeys::default(),
             refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
             metrics: OPERATIONS.map(|kind| {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_proto::wire::Fault;
@@ -14,6 +15,12 @@ use crate::transactions::{Host, Leader, backfill, claims};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
+/// A node without a request for this long builds at full speed.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// Otherwise a step has this many documents, so that a request behind it waits for less than a write takes.
+const SHORT_STEP_DOCUMENTS: usize = 64;
+/// The shortest pause after such a step. Followers apply it, and engines write its rows, after the leader has replied.
+const PAUSE_MIN: Duration = Duration::from_millis(3);
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -55,15 +62,23 @@ async fn define(node: &Arc<Node>) {
     }
 }
 
-/// One step at a time, and for at most half of the time while requests are being served.
+/// One step at a time. While the node has requests, steps are short and take at most half of the time.
 async fn build(node: &Arc<Node>) {
+    let mut idle_from = Instant::now();
     loop {
         let mut worked = false;
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
             let started = Instant::now();
-            worked |= logged(backfill::step(&leader, &index).await);
-            if node.requests.available_permits() < node.config.limits.requests_max {
-                sleep(started.elapsed().min(POLL)).await;
+            if node.traffic.requested.swap(false, Ordering::Relaxed) {
+                idle_from = started + IDLE_AFTER;
+            }
+            let serving = started < idle_from;
+            // A unique step writes to every shard, however few documents it has.
+            let documents =
+                if serving && !index.info.unique { SHORT_STEP_DOCUMENTS } else { backfill::STEP_DOCUMENTS };
+            worked |= logged(backfill::step(&leader, &index, documents).await);
+            if serving {
+                sleep(started.elapsed().clamp(PAUSE_MIN, POLL)).await;
             }
         }
         if !worked {
@@ -99,5 +114,43 @@ async fn clean(node: &Arc<Node>) {
         if !more {
             sleep(MAINTAIN_EVERY).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::wire::{self, index_task::Task};
+
+    use super::*;
+    use crate::raft::proposal;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::put;
+
+    const DOCUMENTS: usize = 1000;
+
+    /// The steps and the simulated time that a backfill takes.
+    async fn backfill(requested: bool) -> (usize, Duration) {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        alone.write(1, (0..DOCUMENTS).map(|id| put(&id.to_string(), "{}")).collect()).await;
+        let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(Index::counter(1))) }));
+        let define = proposal(&wire::Command { index_task, ..Default::default() });
+        let (defined_at, _) = alone.shard.group.propose(define).await.unwrap();
+        alone.node.traffic.requested.store(requested, Ordering::Relaxed);
+        let (started, mut applied) = (Instant::now(), alone.shard.group.state.applied_index());
+        let built_at = tokio::select! {
+            () = Box::pin(build(&alone.node)) => unreachable!(),
+            index = applied.wait_for(|_| alone.shard.machine.indexes.load().is_built(1, 1)) => *index.unwrap(),
+        };
+        let took = started.elapsed();
+        alone.end().await;
+        ((built_at - defined_at) as usize, took)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backfill_yields_to_light_load_although_no_request_is_in_flight() {
+        assert_eq!(backfill(false).await.0, DOCUMENTS / backfill::STEP_DOCUMENTS);
+        let (steps, took) = backfill(true).await;
+        assert_eq!(steps, DOCUMENTS.div_ceil(SHORT_STEP_DOCUMENTS));
+        assert!(took >= PAUSE_MIN * steps as u32, "{took:?}");
     }
 }

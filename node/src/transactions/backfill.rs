@@ -13,8 +13,8 @@ use crate::defect::{self, Defect};
 use crate::state;
 use crate::state::index::{Index, next_backfill, violations};
 
-/// Documents in one step. Writes to the shard wait while it is applied.
-const STEP_DOCUMENTS: usize = if cfg!(test) { 2 } else { 250 };
+/// The most documents in one step. Writes to the shard wait while it is applied.
+pub const STEP_DOCUMENTS: usize = 250;
 
 /// Makes the shard's definitions match the map.
 ///
@@ -47,7 +47,7 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
 ///
 /// # Errors
 /// When a shard does not answer.
-pub async fn step(host: &impl Host, index: &Arc<Index>) -> Result<bool, Fault> {
+pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) -> Result<bool, Fault> {
     if index.dropped {
         return propose_task(host, Task::Drop(index.info.id)).await.map(|_| true);
     }
@@ -56,7 +56,7 @@ pub async fn step(host: &impl Host, index: &Arc<Index>) -> Result<bool, Fault> {
     }
     let scanned = Arc::clone(index);
     let (mut step, documents) =
-        scan(host, move |storage| next_backfill(&storage.space, &scanned, STEP_DOCUMENTS)).await?;
+        scan(host, move |storage| next_backfill(&storage.space, &scanned, documents_max)).await?;
     if index.info.unique {
         step.duplicates = reindex(host, index, documents, OpStatus::Taken).await?;
     }

@@ -25,6 +25,11 @@ impl Tracked {
     pub(super) fn new(node: &Node, requests: &[wire::DataRequest]) -> Self {
         let (traffic, arrived) = (Arc::clone(&node.traffic), Instant::now());
         traffic.in_flight.fetch_add(requests.len(), Ordering::Relaxed);
+        let is_step =
+            |request: &wire::DataRequest| matches!(request.op, Some(wire::data_request::Op::Steps(_)));
+        if !traffic.requested.load(Ordering::Relaxed) && !requests.iter().all(is_step) {
+            traffic.requested.store(true, Ordering::Relaxed);
+        }
         let (mut kinds, mut traced) = (Vec::with_capacity(requests.len()), Vec::new());
         for request in requests {
             traffic.hot_keys.sample(request, arrived);
