@@ -116,6 +116,21 @@ impl wire::Fault {
     }
 }
 
+impl wire::Op {
+    /// Whether the operation is part of a locked read.
+    pub fn returns_document(&self) -> bool {
+        matches!(self.action, Some(wire::op::Action::Check(check)) if check.return_bytes_max > 0)
+    }
+}
+
+impl wire::CommandReply {
+    /// Leaves out the documents that patches and adds produced.
+    pub fn omit_merged_documents(&mut self) {
+        let replies = self.units.iter_mut().flat_map(|unit| &mut unit.ops);
+        replies.filter(|op| op.status() == wire::OpStatus::Merged).for_each(|op| op.document.clear());
+    }
+}
+
 impl wire::OpReply {
     /// Whether the operation was applied.
     pub fn succeeded(&self) -> bool {

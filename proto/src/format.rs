@@ -34,7 +34,7 @@ pub fn check_nodes(map: &wire::ClusterMap) -> Result<(), String> {
 
 /// Whether the cluster is at an older format than `units`, sent to `shard`, need.
 pub fn must_rise(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> bool {
-    let adds = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Add(_)));
+    let is_new = |op: &wire::Op| op.returns_document() || matches!(op.action, Some(wire::op::Action::Add(_)));
     map.wire().format < CURRENT
-        && units.iter().any(|unit| unit.ops.iter().any(adds) || map.spans_shards(shard, unit))
+        && units.iter().any(|unit| unit.ops.iter().any(is_new) || map.spans_shards(shard, unit))
 }

@@ -27,7 +27,7 @@ pub fn claim(collection: u32, key: wire::Idempotency) -> wire::Unit {
     let op = wire::Op {
         collection,
         id: key.key.clone(),
-        action: Some(wire::op::Action::Check(wire::Check {})),
+        action: Some(wire::op::Action::Check(wire::Check::default())),
         ..Default::default()
     };
     wire::Unit {

@@ -44,6 +44,8 @@ pub const SHARDS_MAX: u32 = 16_384;
 pub const REPLICAS_MAX: u32 = 7;
 /// Largest gRPC message between our own processes, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Bytes of documents that one locked read may ask for. Its reply must fit into a message.
+pub const LOCKED_READ_BYTES_MAX: usize = 48 << 20;
 /// How long an idempotency key is remembered at least, in stamped time.
 pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// How long a silent session is remembered; far above any deadline, so that no resent write outlives it.

@@ -5,6 +5,7 @@ mod fixture;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::breakpoint::Breakpoint;
 use jepsen_tests::http::{Call, Http};
@@ -98,6 +99,10 @@ async fn transfer_crashes(fixture: &mut Fixture, point: &str) -> Result<()> {
     transfer.http.get(&untouched).expect(200).await?;
     if point != "one-resolved" {
         transfer.expect_locked("300").await?;
+        let locked = format!("/v1/users/{}", transfer.ids[1]);
+        let patch = || transfer.http.patch(&locked, &json!({})).header("borough-timeout-ms", "300");
+        // On a busy machine the deadline may pass before the refusal arrives.
+        until(LIMIT, "503 contended", || patch().refused(ProblemKind::CONTENDED)).await?;
     }
     fixture.restart(fixture.coordinator).await?;
     let committed = point != "prepared";

@@ -64,6 +64,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
             (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
             (Action::Reindex(index), Some(standing)) => return self.reindex(*index, &key, standing),
+            (Action::Check(check), Some(found))
+                if (1..=check.return_bytes_max as usize).contains(&found.body.len()) =>
+            {
+                let (document, flags) = (found.body.clone(), found.flags);
+                return Ok(wire::OpReply { document, flags, ..success(OpStatus::Checked, standing) });
+            }
             (Action::Check(_) | Action::Reindex(_), _) => return Ok(success(OpStatus::Checked, standing)),
         };
         match result {

@@ -41,12 +41,29 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
             session.sequence, session.acknowledged
         ));
     }
+    if command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::returns_document) {
+        validate_locked_read(&command.units)?;
+    }
     let mut payload_bytes = 0_usize;
     for (number, unit) in command.units.iter().enumerate() {
         validate_unit(unit).map_err(|reason| format!("unit {number}: {reason}"))?;
         payload_bytes += unit.ops.iter().map(payload).sum::<usize>();
     }
     at_most("total size of the command's documents", payload_bytes, limits::BATCH_BYTES_MAX)
+}
+
+/// A locked read is not deduplicated, so it must change nothing.
+fn validate_locked_read(units: &[wire::Unit]) -> Result<(), String> {
+    let mut bytes = 0_usize;
+    for unit in units {
+        for op in &unit.ops {
+            let (Some(Action::Check(check)), None) = (&op.action, &unit.idempotency) else {
+                return Err("a locked read cannot have writes or an idempotency key".to_owned());
+            };
+            bytes = bytes.saturating_add(check.return_bytes_max as usize);
+        }
+    }
+    at_most("size of the locked read", bytes, limits::LOCKED_READ_BYTES_MAX)
 }
 
 fn payload(op: &wire::Op) -> usize {

@@ -80,11 +80,10 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
     };
     drop(tickets);
     let mut applied = applied.units.into_iter();
-    let mut units: Vec<_> =
-        replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
-    // Transactions do not return patched documents.
-    units.iter_mut().flat_map(|unit| &mut unit.ops).for_each(|op| op.document.clear());
-    Ok((wire::CommandReply { units, stale_duplicate: false }, index))
+    let units = replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
+    let mut reply = wire::CommandReply { units, stale_duplicate: false };
+    reply.omit_merged_documents();
+    Ok((reply, index))
 }
 
 fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire::UnitReply>, Fault> {

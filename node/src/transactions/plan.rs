@@ -10,6 +10,7 @@ use borough_proto::wire::step_reply::State;
 use borough_proto::wire::value_change::Kind as Change;
 use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange, op::Action, step::Kind};
 use borough_proto::{ClusterMap, ShardId};
+use bytes::Bytes;
 
 use super::shard_of;
 use crate::defect::{self, Defect};
@@ -49,6 +50,8 @@ pub(super) struct Attempt {
     pub participants: BTreeMap<ShardId, u64>,
     /// Claims that belong to other documents.
     pub conflicts: Vec<Claim>,
+    /// What the participants of a locked read returned, by position. It stays out of the log.
+    documents: BTreeMap<u32, Bytes>,
     /// It cannot commit.
     failed: bool,
     /// It met a lock.
@@ -213,7 +216,7 @@ impl Transaction {
     }
 
     /// Takes a participant's reply to its prepare.
-    pub fn prepared(&mut self, shard: ShardId, entry: u64, reply: wire::UnitReply) {
+    pub fn prepared(&mut self, shard: ShardId, entry: u64, mut reply: wire::UnitReply) {
         let (expected, positions) = (self.expected(shard), self.positions(shard).to_vec());
         let Some(attempt) = &mut self.attempt else { return };
         let Some(step) = reply.step else {
@@ -232,6 +235,10 @@ impl Transaction {
             .into_iter()
             .flatten()
             .min_by_key(|ops| ops.iter().position(|op| op.status() != OpStatus::Aborted));
+        let returned = positions.iter().zip(&mut reply.ops).filter(|(_, op)| !op.document.is_empty());
+        attempt
+            .documents
+            .extend(returned.map(|(&position, op)| (position, std::mem::take(&mut op.document))));
         if let Some(commit) = attempt.commit_mut() {
             commit.participants.push(wire::Participant { shard: shard.get(), entry });
             for (position, op) in positions.into_iter().zip(reply.ops) {
@@ -274,6 +281,11 @@ impl Transaction {
             let repeats =
                 defect::has(Defect::CommitOnRepeat) && reply.ops.iter().all(wire::OpReply::succeeded);
             attempt.committed = state_of(&reply) == State::Committed || repeats;
+            for (position, document) in std::mem::take(&mut attempt.documents) {
+                if let Some(op) = reply.ops.get_mut(position as usize).filter(|_| attempt.committed) {
+                    op.document = document;
+                }
+            }
         }
         let step = reply.step.take();
         if !reply.is_blocked() {

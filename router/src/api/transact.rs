@@ -193,7 +193,7 @@ fn plan(map: &ClusterMap, id: &str, op: TransactionOp) -> Result<wire::Op, Refus
         (None, None, None, false, true) if precondition.is_none() => {
             return Err(bad("\"check\" needs \"ifMatch\" or \"ifAbsent\"", "check"));
         }
-        (None, None, None, false, true) => (Action::Check(wire::Check {}), false),
+        (None, None, None, false, true) => (Action::Check(wire::Check::default()), false),
         _ => {
             let detail =
                 "exactly one of \"put\", \"patch\", \"add\", \"delete\", \"check\" and \"get\" must be set";

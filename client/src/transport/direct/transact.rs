@@ -116,7 +116,7 @@ fn transact_op(collection: &wire::CollectionInfo, id: &str, op: TransactionOp) -
                 collection: collection.id,
                 id: id.to_owned(),
                 sort,
-                action: Some(wire::op::Action::Check(wire::Check {})),
+                action: Some(wire::op::Action::Check(wire::Check::default())),
                 precondition: ops::precondition(&rule.condition)?,
                 ttl_ms: None,
                 expires_ms: None,

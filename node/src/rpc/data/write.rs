@@ -17,7 +17,7 @@ pub(super) async fn serve_write(
     node: &Arc<Node>,
     map: &ClusterMap,
     shard: Shard,
-    command: wire::Command,
+    mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
@@ -26,11 +26,15 @@ pub(super) async fn serve_write(
     if format::must_rise(map, leader.id(), &command.units) {
         Box::pin(raise_format(node, deadline)).await?;
     }
+    if command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::returns_document) {
+        // Repeating a read is harmless, and a session would store its documents.
+        command.session = None;
+    }
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let (mut reply, index) = transactions::write(&leader, command, deadline).await?;
     if several {
         // Nobody shows them then, and together they may be more than the stream carries.
-        reply.units.iter_mut().flat_map(|unit| &mut unit.ops).for_each(|op| op.document.clear());
+        reply.omit_merged_documents();
     }
     Ok((Answer::Write(reply), index))
 }

@@ -165,7 +165,7 @@ pub fn delete(id: &str) -> wire::Op {
 }
 
 pub fn check(id: &str) -> wire::Op {
-    op(id, Action::Check(wire::Check {}))
+    op(id, Action::Check(wire::Check::default()))
 }
 
 pub fn given(mut op: wire::Op, set: impl FnOnce(&mut wire::Precondition)) -> wire::Op {

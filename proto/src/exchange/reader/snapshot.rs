@@ -1,24 +1,18 @@
 //! Reads several documents as they were at one moment.
 //!
 //! Versions never repeat, so two passes that find the same versions prove a moment between them. That fails when a
-//! document changes or is absent. Then a transaction of unconditional checks reports the versions at its commit point.
-//! It returns no bodies, so passes continue while its shared locks hold writers off, and collect them.
+//! document changes or is absent. Then a locked read follows: a transaction of checks, which queues with the writers
+//! and returns the documents as of its commit. Those too large for its reply come from a pass that saw the same version.
 
-use std::collections::{BTreeMap, HashMap};
-use std::pin::pin;
-use std::time::Duration;
-
-use futures::future::{Either, select};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{ForwardError, ReadContext, Reader, Why, failure};
-use crate::exchange::backoff::Backoff;
 use crate::exchange::forward::nothing_applied;
+use crate::limits::{DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX};
 use crate::{ShardId, wire};
 
 /// Even the largest documents then fit into one message.
 const READ_KEYS_MAX: usize = 32;
-/// Between passes while the checks run.
-const PAUSES: Backoff = Backoff { first: Duration::from_millis(1), max: Duration::from_millis(8) };
 
 /// Documents by the position of their key and their version.
 type Seen = HashMap<(usize, u64), wire::Document>;
@@ -36,14 +30,16 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut versions = self.pass(keys, &mut seen).await?;
         let mut proven =
             keys.len() <= 1 || !versions.contains(&0) && self.pass(keys, &mut seen).await? == versions;
+        // Large documents that changed. The next locked read makes room for them.
+        let mut large = BTreeSet::new();
         while !proven {
-            versions = self.check(keys, &mut seen).await?;
-            // Also when no body is missing: it moves the session past the deletions that the checks saw.
+            versions = self.locked_read(keys, &large, &mut seen).await?;
+            // Also when no body is missing: it moves the session past what the locked read saw.
             let latest = self.pass(keys, &mut seen).await?;
-            proven = versions
-                .iter()
-                .enumerate()
-                .all(|(position, &version)| version == 0 || seen.contains_key(&(position, version)));
+            let found = versions.iter().copied().enumerate();
+            let mut missing = found.filter(|key| key.1 != 0 && !seen.contains_key(key)).peekable();
+            proven = missing.peek().is_none();
+            large.extend(missing.map(|(position, _)| position).take(READ_KEYS_MAX - large.len()));
             if !proven {
                 seen.retain(|(position, version), _| latest.get(*position) == Some(version));
             }
@@ -75,50 +71,52 @@ impl<C: ReadContext> Reader<'_, C> {
                     continue;
                 };
                 *version = document.version;
-                if !seen.contains_key(&(position, *version)) {
-                    self.reserve(&document)?;
-                }
-                seen.insert((position, *version), document);
+                self.keep(position, document, seen)?;
             }
         }
         Ok(versions)
     }
 
-    /// The versions at one moment.
-    async fn check(&mut self, keys: &[wire::DocumentKey], seen: &mut Seen) -> Result<Vec<u64>, ForwardError> {
+    fn keep(&self, position: usize, document: wire::Document, seen: &mut Seen) -> Result<(), ForwardError> {
+        if !seen.contains_key(&(position, document.version)) {
+            self.reserve(&document)?;
+        }
+        seen.insert((position, document.version), document);
+        Ok(())
+    }
+
+    /// Returns the versions at one moment.
+    async fn locked_read(
+        &mut self,
+        keys: &[wire::DocumentKey],
+        large: &BTreeSet<usize>,
+        seen: &mut Seen,
+    ) -> Result<Vec<u64>, ForwardError> {
         let shard = self.shard_of(keys.first().map_or("", |key| &key.id))?;
-        let unit = wire::Unit { ops: keys.iter().cloned().map(check_of).collect(), ..Default::default() };
-        let checks = Box::pin(self.forwarder.write(shard, vec![unit], self.deadline));
-        let mut answer = match select(checks, pin!(self.collect(keys, seen))).await {
-            Either::Left((answer, _)) => answer.map_err(nothing_applied)?,
-            Either::Right((error, _)) => return Err(error),
+        let share = (LOCKED_READ_BYTES_MAX - large.len() * DOCUMENT_BYTES_MAX) / keys.len();
+        let check = |(position, key)| {
+            check_of(key, if large.contains(&position) { DOCUMENT_BYTES_MAX } else { share })
         };
-        let replies = answer.body.units.pop().unwrap_or_default().ops;
+        let unit =
+            wire::Unit { ops: keys.iter().cloned().enumerate().map(check).collect(), ..Default::default() };
+        let answer = Box::pin(self.forwarder.write(shard, vec![unit], self.deadline)).await;
+        let replies = answer.map_err(nothing_applied)?.body.units.pop().unwrap_or_default().ops;
         if replies.len() != keys.len() || !replies.iter().all(wire::OpReply::succeeded) {
             return Err(failure(shard, Why::Contended, "a document stayed locked until the deadline"));
         }
-        Ok(replies.iter().map(|reply| reply.version).collect())
-    }
-
-    /// Repeats passes until one fails.
-    async fn collect(&mut self, keys: &[wire::DocumentKey], seen: &mut Seen) -> ForwardError {
-        let mut passes = 0;
-        loop {
-            if let Err(error) = self.pass(keys, seen).await {
-                return error;
+        let versions = replies.iter().map(|reply| reply.version).collect();
+        for (position, (key, reply)) in keys.iter().zip(replies).enumerate() {
+            let wire::OpReply { version, expires_ms, flags, document: body, .. } = reply;
+            if !body.is_empty() {
+                let (id, sort) = (key.id.clone(), key.sort.clone());
+                self.keep(position, wire::Document { id, sort, version, expires_ms, flags, body }, seen)?;
             }
-            tokio::time::sleep(PAUSES.pause(passes)).await;
-            passes += 1;
         }
+        Ok(versions)
     }
 }
 
-fn check_of(wire::DocumentKey { collection, id, sort }: wire::DocumentKey) -> wire::Op {
-    wire::Op {
-        collection,
-        id,
-        sort,
-        action: Some(wire::op::Action::Check(wire::Check {})),
-        ..Default::default()
-    }
+fn check_of(wire::DocumentKey { collection, id, sort }: wire::DocumentKey, bytes_max: usize) -> wire::Op {
+    let check = wire::Check { return_bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX) };
+    wire::Op { collection, id, sort, action: Some(wire::op::Action::Check(check)), ..Default::default() }
 }
