@@ -1,4 +1,4 @@
-//! The machine that Raft applies a shard's entries to. It updates the engine, the cache, the locks and then the time (I7).
+//! The machine that Raft applies a shard's entries to. It updates the engine, the cache, the locks, the indexes and then the time (I7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
 use crate::state::{self, Header, Memory};
 use crate::store::snapshot::VersionedSpace;
-use crate::store::{Batch, Space, StoreError};
+use crate::store::{Space, StoreError};
 
 /// The state machine of one shard replica.
 pub struct ShardMachine {
@@ -95,21 +95,6 @@ impl ShardMachine {
         }
         Ok(Some(result))
     }
-
-    /// Writes a batch that may change index rows, and publishes the definitions that go with it.
-    fn write_indexed(
-        &self,
-        space: &VersionedSpace,
-        batch: Batch,
-        indexes: &Arc<Indexes>,
-    ) -> Result<(), StoreError> {
-        let _no_readers = self.rows.write();
-        space.apply(batch)?;
-        if !Arc::ptr_eq(&self.indexes.load(), indexes) {
-            self.indexes.store(Arc::clone(indexes));
-        }
-        Ok(())
-    }
 }
 
 impl Machine for ShardMachine {
@@ -118,7 +103,6 @@ impl Machine for ShardMachine {
         let (indexes, table) =
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
         *self.memory.lock() = Memory::default();
-        self.indexes.store(Arc::new(indexes));
         self.rules.store(Rules::load(space, &header)?);
         self.queues.send_replace(Arc::new(if header.has_tables {
             Queues::load(space)?
@@ -126,6 +110,7 @@ impl Machine for ShardMachine {
             Queues::default()
         }));
         self.locks.reset(table);
+        self.indexes.store(Arc::new(indexes));
         *self.header.lock() = header;
         Ok(())
     }
@@ -159,10 +144,10 @@ impl Machine for ShardMachine {
         let mut applied = apply.finish();
         let (key, value) = position;
         applied.batch.changes.push((key, Some(value)));
-        match applied.memory.indexes().filter(|_| applied.header.has_tables) {
-            Some(indexes) => self.write_indexed(space, applied.batch, indexes)?,
-            None => space.apply(applied.batch)?,
-        }
+        let indexes = applied.memory.indexes().filter(|_| applied.header.has_tables);
+        let no_readers = indexes.map(|_| self.rows.write());
+        let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
+        space.apply(applied.batch)?;
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
             && !Arc::ptr_eq(&self.rules.load(), rules)
         {
@@ -182,6 +167,11 @@ impl Machine for ShardMachine {
             self.cache.update(space.instance(), key, record);
         }
         self.locks.publish(&applied.events);
+        // After the locks: a backfill that finds its index must also find the prepares before it.
+        if let Some(indexes) = new_indexes {
+            self.indexes.store(indexes);
+        }
+        drop(no_readers);
         // Last: whoever has seen the shard's time finds what was written and locked until then.
         *self.header.lock() = applied.header;
         if applied.swept.documents > 0 {

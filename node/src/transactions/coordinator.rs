@@ -8,14 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borough_proto::ShardId;
-use borough_proto::exchange::backoff::Backoff;
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::participant::{acquire, contended, merge_locks};
 use super::plan::{Attempt, Transaction};
-use super::recovery::{Resolution, resolve};
+use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
 use crate::crash;
 use crate::shard::locks::{Purpose, Ticket};
@@ -28,7 +27,8 @@ const COMMIT_WITHIN_MS: u64 = 120_000;
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
 /// Rounds without progress that follow at once. Learning a value and taking over its claim take that many.
 const PROMPT_ROUNDS: u32 = 3;
-const PAUSES: Backoff = Backoff { first: Duration::from_millis(1), max: Duration::from_millis(50) };
+/// Later rounds wait for a random time, whose bound doubles up to this.
+const PAUSE_MS_MAX: u64 = 50;
 
 /// Applies the command's units, each atomically.
 ///
@@ -127,7 +127,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
             metrics::counter!("borough_transaction_retries_total").increment(1);
             idle_rounds = if self.done() > before { 0 } else { idle_rounds + 1 };
             if let Some(pauses) = idle_rounds.checked_sub(PROMPT_ROUNDS) {
-                tokio::time::sleep_until(self.wait_until.min(Instant::now() + PAUSES.pause(pauses))).await;
+                let bound_ms = 2_u64.saturating_pow(pauses).min(PAUSE_MS_MAX);
+                let pause = Duration::from_millis(1 + self.host.random() % bound_ms);
+                tokio::time::sleep_until(self.wait_until.min(Instant::now() + pause)).await;
             }
             if Instant::now() >= self.wait_until {
                 break;
@@ -173,7 +175,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 let own = transaction.share(self.host.id());
                 let rehearsed = txn::rehearse(&storage.space, header, machine.indexes.load_full(), &own);
                 let txn = Txn {
-                    nonce: rand::random(),
+                    nonce: self.host.random(),
                     expires_ms: header.time_ms.saturating_add(COMMIT_WITHIN_MS),
                 };
                 let attempt =
@@ -205,7 +207,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let mut command = wire::Command {
             session: self.session,
             units: proposals.into_iter().map(|unit| unit.unwrap_or_else(skipped)).collect(),
-            forget: std::mem::take(&mut *self.host.machine().locks.finished.lock()),
+            forget: take_finished(self.host),
             ..Default::default()
         };
         let (reply, index) = self.host.propose(&mut command, self.deadline).await?;

@@ -48,6 +48,11 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// The time at which an entry would be applied now.
     fn now_ms(&self) -> u64;
 
+    /// For transaction ids and jitter.
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
     /// Stamps the command, appends it to this shard's log and waits until it is applied.
     fn propose(
         &self,

@@ -105,8 +105,8 @@ pub async fn close_records(host: &impl Host) -> Result<(), Fault> {
             resolutions.extend(commits_of(decision));
         }
     }
-    if !forget.is_empty() {
-        let mut command = wire::Command { forget: Vec::from_iter(forget), ..Default::default() };
+    for forget in Vec::from_iter(forget).chunks(UNITS_MAX) {
+        let mut command = wire::Command { forget: forget.to_vec(), ..Default::default() };
         host.propose(&mut command, background_deadline()).await?;
     }
     report(host.id(), &resolve(host, &resolutions).await);
@@ -132,6 +132,13 @@ fn commits_of(decision: &Decision) -> impl Iterator<Item = Resolution> {
         entry: to.entry,
         commit: true,
     })
+}
+
+/// As many finished commit records as one entry may drop.
+pub(super) fn take_finished(host: &impl Host) -> Vec<Txn> {
+    let mut finished = host.machine().locks.finished.lock();
+    let kept = finished.len().saturating_sub(UNITS_MAX);
+    finished.split_off(kept)
 }
 
 fn report(shard: ShardId, replies: &[wire::UnitReply]) {
