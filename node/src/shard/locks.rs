@@ -1,7 +1,8 @@
 //! A replica's view of transactions for everyone outside apply: locks, who waits for them, and running coordinators.
 //!
 //! Apply alone enforces locks. The queue here only keeps the leader from proposing entries that would be blocked, and
-//! makes waiting fair: a request takes all of its documents at once, after every earlier request that conflicts with it.
+//! makes waiting fair: a request takes all of its documents at once, after the conflicting requests that are older or
+//! already have their turn. Age counts from a call's first attempt, so it carries over to other shards and to retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +11,7 @@ use borough_proto::wire::Txn;
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use crate::defect::{self, Defect};
 use crate::state::txn::{Event, LockSet, Table};
@@ -38,12 +40,15 @@ pub struct Locks {
     pub finished: Mutex<Vec<Txn>>,
 }
 
+/// When a request's call began, and a number that breaks ties.
+type Place = (Instant, u64);
+
 #[derive(Default)]
 struct State {
     table: Table,
-    /// For each document, its requests in order of arrival, and whether they write it.
-    queues: BTreeMap<Bytes, BTreeMap<u64, (Purpose, bool)>>,
-    waiting: BTreeMap<u64, Waiter>,
+    /// For each document, its requests from the oldest, and whether they write it.
+    queues: BTreeMap<Bytes, BTreeMap<Place, (Purpose, bool)>>,
+    waiting: BTreeMap<Place, Waiter>,
     last_request: u64,
 }
 
@@ -56,18 +61,23 @@ struct Waiter {
 /// A place in the queue, held until the request's entry is applied.
 pub struct Ticket<'a> {
     owner: &'a Locks,
-    request: u64,
+    request: Place,
     locks: LockSet,
     granted: Option<oneshot::Receiver<()>>,
 }
 
 impl State {
-    fn is_free(&self, request: u64, purpose: Purpose, locks: &LockSet) -> bool {
+    /// Without a place, the request comes after all others.
+    fn is_free(&self, place: Option<Place>, purpose: Purpose, locks: &LockSet) -> bool {
+        let is_ahead = |other: &Place| {
+            place.is_none_or(|own| *other < own || (*other > own && !self.waiting.contains_key(other)))
+        };
         locks.iter().all(|(key, &writes)| {
-            let mut earlier = self.queues.get(key).into_iter().flat_map(|queue| queue.range(..request));
             !self.table.conflicts(key, writes)
-                && !earlier.any(|(_, &(other, other_writes))| {
-                    (writes || other_writes) && [purpose, other].contains(&Purpose::Prepare)
+                && !self.queues.get(key).into_iter().flatten().any(|(place, &(other, other_writes))| {
+                    (writes || other_writes)
+                        && [purpose, other].contains(&Purpose::Prepare)
+                        && is_ahead(place)
                 })
         })
     }
@@ -77,13 +87,13 @@ impl State {
         if self.waiting.is_empty() {
             return;
         }
-        let queued: BTreeSet<u64> =
+        let queued: BTreeSet<Place> =
             keys.filter_map(|key| self.queues.get(key)).flat_map(BTreeMap::keys).copied().collect();
         for request in queued {
             if self
                 .waiting
                 .get(&request)
-                .is_some_and(|waiter| self.is_free(request, waiter.purpose, &waiter.locks))
+                .is_some_and(|waiter| self.is_free(Some(request), waiter.purpose, &waiter.locks))
                 && let Some(waiter) = self.waiting.remove(&request)
             {
                 // Its ticket may be about to be dropped.
@@ -137,21 +147,26 @@ impl Locks {
 
     /// Whether a plain write of these documents would not have to wait.
     pub fn is_free(&self, locks: &LockSet) -> bool {
-        self.state.lock().is_free(u64::MAX, Purpose::Apply, locks)
+        self.state.lock().is_free(None, Purpose::Apply, locks)
     }
 
     /// Joins the queue; `None` if it is full.
     pub fn request(&self, purpose: Purpose, locks: LockSet) -> Option<Ticket<'_>> {
+        self.request_since(Instant::now(), purpose, locks)
+    }
+
+    /// The same for a call that `began` earlier.
+    pub fn request_since(&self, began: Instant, purpose: Purpose, locks: LockSet) -> Option<Ticket<'_>> {
         self.change(|state| {
             if locks.keys().filter_map(|key| state.queues.get(key)).any(|queue| queue.len() >= QUEUE_MAX) {
                 return None;
             }
             state.last_request += 1;
-            let request = state.last_request;
+            let request = (began, state.last_request);
             for (key, &writes) in &locks {
                 state.queues.entry(key.clone()).or_default().insert(request, (purpose, writes));
             }
-            let granted = (!state.is_free(request, purpose, &locks)).then(|| {
+            let granted = (!state.is_free(Some(request), purpose, &locks)).then(|| {
                 let (wake, granted) = oneshot::channel();
                 state.waiting.insert(request, Waiter { purpose, locks: locks.clone(), wake });
                 granted
@@ -243,6 +258,17 @@ mod tests {
         assert!(has_turn(&mut later));
         drop(later);
         assert!(!locks.in_use());
+    }
+
+    #[test]
+    fn an_older_call_passes_waiters_but_not_the_holder() {
+        let (locks, earlier) = (Locks::default(), Instant::now() - std::time::Duration::from_millis(1));
+        let [holder, mut waiter] =
+            [(); 2].map(|()| locks.request(Purpose::Prepare, writing(&["a"])).unwrap());
+        let mut older = locks.request_since(earlier, Purpose::Prepare, writing(&["a"])).unwrap();
+        assert!(!has_turn(&mut older));
+        drop(holder);
+        assert!(has_turn(&mut older) && !has_turn(&mut waiter));
     }
 
     #[test]

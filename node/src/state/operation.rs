@@ -22,6 +22,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             replies.push(reply);
         }
+        if ops.len() > 1 {
+            super::txn::drop_superseded(&mut self.changes);
+        }
         Ok(replies)
     }
 

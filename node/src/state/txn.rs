@@ -18,6 +18,7 @@ use borough_proto::wire::{self, OpStatus, op::Action};
 use bytes::Bytes;
 
 pub use claims::covers;
+pub(super) use claims::drop_superseded;
 pub use commit::{find_refusal, rehearse};
 pub use table::{Decision, Event, Prepared, Table};
 

@@ -2,7 +2,8 @@
 //!
 //! The units of a command are separate transactions that travel together, in rounds. A round with several participants
 //! first prepares them in parallel, without waiting for locks. Otherwise, and after a conflict, it goes through the
-//! shards in order and waits in each one's queue. The order prevents deadlock, and the queues prevent starvation.
+//! shards in order and waits in each one's queue. The order prevents deadlock, and serving the oldest call first
+//! prevents starvation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::participant::{acquire, contended, merge_locks};
+use super::participant::{Wait, acquire, contended, merge_locks};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
@@ -23,8 +24,6 @@ use crate::state::txn::{self, locks_of};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 const COMMIT_WITHIN_MS: u64 = 120_000;
-/// Waiting ends this long before the deadline, so that the caller still hears that nothing was applied.
-const REPLY_MARGIN: Duration = Duration::from_millis(50);
 /// Rounds without progress that follow at once. Learning a value and taking over its claim take that many.
 const PROMPT_ROUNDS: u32 = 3;
 /// Later rounds wait for a random time, whose bound doubles up to this.
@@ -35,14 +34,14 @@ const PAUSE_MS_MAX: u64 = 50;
 /// # Errors
 /// A fault whose outcome says whether anything may have been applied.
 pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Instant) -> Result<Entry, Fault> {
-    let mut earlier = Entry::default();
+    let (mut earlier, age_ms) = (Entry::default(), std::mem::take(&mut command.age_ms));
     if is_plain(host, &command) {
         earlier = host.propose(&mut command, deadline).await?;
         if !earlier.0.units.iter().any(wire::UnitReply::is_blocked) {
             return Ok(earlier);
         }
     }
-    Box::pin(Coordinator::new(host, command, earlier, deadline).run()).await
+    Box::pin(Coordinator::new(host, command, earlier, age_ms, deadline).run(age_ms > 0)).await
 }
 
 /// Whether one log entry will probably do. Apply has the last word.
@@ -61,7 +60,7 @@ struct Coordinator<'h, H> {
     session: Option<wire::Session>,
     transactions: Vec<Transaction>,
     deadline: Instant,
-    wait_until: Instant,
+    wait: Wait,
     /// Take locks shard by shard.
     in_order: bool,
     /// The log index of the last entry here.
@@ -83,19 +82,24 @@ impl<H: Host> Drop for Running<H> {
 }
 
 impl<'h, H: Host> Coordinator<'h, H> {
-    fn new(host: &'h H, command: wire::Command, (earlier, index): Entry, deadline: Instant) -> Self {
+    fn new(
+        host: &'h H,
+        command: wire::Command,
+        (earlier, index): Entry,
+        age_ms: u32,
+        deadline: Instant,
+    ) -> Self {
         let (map, mut earlier) = (host.map(), earlier.units.into_iter());
         let transaction = |unit| {
             Transaction::new(&map, host.id(), unit, earlier.next().filter(|reply| !reply.is_blocked()))
         };
         let transactions = command.units.into_iter().map(transaction).collect();
-        let wait_until = deadline - REPLY_MARGIN.min(deadline.saturating_duration_since(Instant::now()) / 4);
         Self {
             host,
             session: command.session,
             transactions,
             deadline,
-            wait_until,
+            wait: Wait::new(age_ms, deadline),
             in_order: false,
             index,
             stale: false,
@@ -110,7 +114,25 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.transactions.iter().filter_map(|transaction| transaction.attempt.as_ref())
     }
 
-    async fn run(mut self) -> Result<Entry, Fault> {
+    /// Waits for an earlier attempt of the same command, and takes over its outcomes. Otherwise a transaction that
+    /// outlasts the sender's timeout would compete with its own retries, and each of them would time out too.
+    async fn join_earlier(&mut self, resent: bool) -> Result<Option<Ticket<'h>>, Fault> {
+        let Some(session) = self.session else { return Ok(None) };
+        // No document has such a key.
+        let key = [&b"s"[..], &session.id.to_be_bytes(), &session.sequence.to_be_bytes()].concat();
+        let turn = acquire(self.host, Purpose::Prepare, [(key.into(), true)].into(), self.wait).await?;
+        if resent {
+            let probe = self.propose(vec![None; self.transactions.len()]).await;
+            probe.map_err(|fault| fault.with_outcome(Outcome::NotApplied))?;
+        }
+        Ok(Some(turn))
+    }
+
+    async fn run(mut self, resent: bool) -> Result<Entry, Fault> {
+        let _turn = match self.join_earlier(resent).await {
+            Err(fault) if self.done() > 0 => return Err(fault.with_outcome(Outcome::Unknown)),
+            result => result?,
+        };
         let mut idle_rounds = 0_u32;
         loop {
             let before = self.done();
@@ -129,9 +151,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
             if let Some(pauses) = idle_rounds.checked_sub(PROMPT_ROUNDS) {
                 let bound_ms = 2_u64.saturating_pow(pauses).min(PAUSE_MS_MAX);
                 let pause = Duration::from_millis(1 + self.host.random() % bound_ms);
-                tokio::time::sleep_until(self.wait_until.min(Instant::now() + pause)).await;
+                tokio::time::sleep_until(self.wait.until.min(Instant::now() + pause)).await;
             }
-            if Instant::now() >= self.wait_until {
+            if Instant::now() >= self.wait.until {
                 break;
             }
         }
@@ -203,6 +225,15 @@ impl<'h, H: Host> Coordinator<'h, H> {
         if proposals.iter().all(Option::is_none) {
             return Ok(());
         }
+        self.propose(proposals).await?;
+        if distributed && self.attempts().any(|attempt| attempt.committed) {
+            crash::reached("committed");
+        }
+        Ok(())
+    }
+
+    /// Proposes one entry here. A unit without a proposal only learns the outcome that its session has recorded.
+    async fn propose(&mut self, proposals: Vec<Option<wire::Unit>>) -> Result<(), Fault> {
         let skipped = || wire::Unit { step: Some(Box::default()), ..Default::default() };
         let mut command = wire::Command {
             session: self.session,
@@ -216,9 +247,6 @@ impl<'h, H: Host> Coordinator<'h, H> {
             .iter_mut()
             .zip(reply.units)
             .for_each(|(transaction, reply)| transaction.applied(reply));
-        if distributed && self.attempts().any(|attempt| attempt.committed) {
-            crash::reached("committed");
-        }
         Ok(())
     }
 
@@ -235,7 +263,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             self.prepare(shard, true).await?;
         }
         let own = merge_locks(self.attempts().map(|attempt| &attempt.home));
-        let ticket = acquire(self.host, Purpose::Apply, own, self.wait_until).await?;
+        let ticket = acquire(self.host, Purpose::Apply, own, self.wait).await?;
         for shards in after.chunks(if in_order { 1 } else { usize::MAX }) {
             self.prepare(shards, in_order).await?;
         }
@@ -244,6 +272,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
 
     /// Sends the prepares for `shards` in parallel.
     async fn prepare(&mut self, shards: &[ShardId], wait: bool) -> Result<(), Fault> {
+        let age_ms = u32::try_from(self.wait.began.elapsed().as_millis()).unwrap_or(u32::MAX);
         let mut calls = Vec::with_capacity(shards.len());
         for &shard in shards {
             let attempts =
@@ -253,7 +282,11 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 attempt.participants.insert(shard, 0);
                 Some(unit)
             });
-            calls.push(self.host.send(shard, wire::Steps { units: units.collect(), wait }, self.wait_until));
+            calls.push(self.host.send(
+                shard,
+                wire::Steps { units: units.collect(), wait, age_ms },
+                self.wait.until,
+            ));
         }
         for (&shard, result) in shards.iter().zip(join_all(calls).await) {
             let (reply, entry) = result?;
@@ -290,7 +323,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             conflicts.extend(transaction.end_attempt());
             numbers.resize(conflicts.len(), number);
         }
-        let held = claims::are_held(self.host, &conflicts, self.wait_until).await?;
+        let held = claims::are_held(self.host, &conflicts, self.wait.until).await?;
         for ((number, claim), held) in numbers.into_iter().zip(conflicts).zip(held) {
             match self.transactions.get_mut(number) {
                 // Many documents may share a value, and each would otherwise take rounds of its own.

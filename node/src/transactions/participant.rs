@@ -12,6 +12,8 @@ use crate::state::txn::{self, LockSet, in_state, locks_of};
 
 /// The longest wait for locks. It ends before the sender suspects this node, so the outcome stays known.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Waiting ends this long before the deadline, so that the sender still hears that nothing was applied.
+const REPLY_MARGIN: Duration = Duration::from_millis(50);
 /// Locked documents above which a shard refuses prepares (I8).
 const LOCKS_MAX: usize = 16_384;
 
@@ -27,20 +29,38 @@ pub(super) fn merge_locks<'u>(units: impl IntoIterator<Item = &'u wire::Unit>) -
     merged
 }
 
+/// How a call waits for locks.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    /// The time of its first attempt.
+    pub began: Instant,
+    pub until: Instant,
+}
+
+impl Wait {
+    pub fn new(age_ms: u32, deadline: Instant) -> Self {
+        let now = Instant::now();
+        Self {
+            began: now.checked_sub(Duration::from_millis(age_ms.into())).unwrap_or(now),
+            until: deadline - REPLY_MARGIN.min(deadline.saturating_duration_since(now) / 4),
+        }
+    }
+}
+
 /// Waits in this shard's queue.
 pub(super) async fn acquire(
     host: &impl Host,
     purpose: Purpose,
     locks: LockSet,
-    deadline: Instant,
+    wait: Wait,
 ) -> Result<Ticket<'_>, Fault> {
-    let mut ticket = host.machine().locks.request(purpose, locks).ok_or_else(|| Fault {
+    let mut ticket = host.machine().locks.request_since(wait.began, purpose, locks).ok_or_else(|| Fault {
         retry_after_ms: 1000,
         ..Fault::new(FaultCode::Contended, format!("{QUEUE_MAX} requests are waiting for the same document"))
     })?;
     if !ticket.is_granted() {
         metrics::counter!("borough_lock_waits_total").increment(1);
-        let until = deadline.min(Instant::now() + WAIT_MAX);
+        let until = wait.until.min(Instant::now() + WAIT_MAX);
         tokio::time::timeout_at(until, ticket.granted()).await.map_err(|_| contended())?;
     }
     Ok(ticket)
@@ -57,7 +77,7 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
     if steps.wait {
         let open = steps.units.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
         let locks = merge_locks(open.map(|(unit, _)| unit));
-        tickets.push(acquire(host, Purpose::Prepare, locks, deadline).await?);
+        tickets.push(acquire(host, Purpose::Prepare, locks, Wait::new(steps.age_ms, deadline)).await?);
     } else {
         for (unit, reply) in steps.units.iter().zip(&mut replies) {
             match host.machine().locks.request(Purpose::Prepare, locks_of(unit)).filter(Ticket::is_granted) {

@@ -41,7 +41,8 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
     let calls = by_shard.into_iter().map(|(shard, units)| async move {
-        let result = host.send(shard, wire::Steps { units, wait: false }, background_deadline()).await;
+        let result =
+            host.send(shard, wire::Steps { units, ..Default::default() }, background_deadline()).await;
         crash::reached("one-resolved");
         (shard, result)
     });
@@ -71,7 +72,8 @@ pub async fn inquire(host: &impl Host, coordinator: ShardId, orphans: &[Arc<Prep
             Kind::Inquire(wire::Participant { shard: host.id().get(), entry: orphan.entry }),
         )
     };
-    let steps = wire::Steps { units: orphans.iter().take(UNITS_MAX).map(inquiry).collect(), wait: false };
+    let steps =
+        wire::Steps { units: orphans.iter().take(UNITS_MAX).map(inquiry).collect(), ..Default::default() };
     let answers = if defect::has(Defect::CommitByGuess) {
         vec![in_state(State::Aborted); orphans.len()]
     } else {

@@ -2,6 +2,7 @@
 
 mod cases;
 mod cluster;
+mod fairness;
 mod invariants;
 mod oracle;
 mod workload;

@@ -220,7 +220,13 @@ impl Forwarder {
         if let Err(detail) = self.check_format(shard, &units) {
             return Err(tries.error(Why::OutdatedNode, &detail));
         }
+        let first_sent = std::sync::OnceLock::new();
+        let age_ms = || {
+            let now = Instant::now();
+            u32::try_from((now - *first_sent.get_or_init(|| now)).as_millis()).unwrap_or(u32::MAX)
+        };
         let command = || wire::Command {
+            age_ms: age_ms(),
             stamp_ms: 0,
             session: Some(ticket.session()),
             units: units.clone(),

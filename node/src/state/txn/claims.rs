@@ -22,6 +22,16 @@ pub fn covers(expected: &[ValueChange], actual: &[ValueChange]) -> bool {
         && expected.iter().all(|change| is_in(actual, change))
 }
 
+/// A value that a document releases later in the same transaction needs no claim.
+pub fn drop_superseded(changes: &mut Vec<ValueChange>) {
+    for change in std::mem::take(changes) {
+        if change.kind() == Kind::Released {
+            changes.retain(|earlier| (&earlier.claim, &earlier.owner) != (&change.claim, &change.owner));
+        }
+        changes.push(change);
+    }
+}
+
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Writes the claims and returns those that belong to other documents.
     pub(super) fn claim(&mut self, claims: &[wire::Claim]) -> Result<Vec<wire::Claim>, StoreError> {

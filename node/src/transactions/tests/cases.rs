@@ -150,6 +150,17 @@ async fn a_locked_read_returns_documents_within_its_limit_and_logs_none() {
     assert!(!format!("{:?}", log_of(&cluster, 0)).contains("email"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_the_final_value_of_a_document_must_be_unique() {
+    let (cluster, bob) = (Cluster::new(0), r#"{"email":"bob"}"#);
+    build_index(&cluster).await;
+    write(&cluster, put("owner", ADA)).await.unwrap();
+    for (first, last, status) in [(ADA, bob, OpStatus::Replaced), (bob, ADA, OpStatus::Taken)] {
+        let request = command(0, vec![unit(vec![put("a", first), put("a", last)])]);
+        assert_eq!(statuses(&cluster.write(request, in_ms(1000)).await.unwrap().0.units[0])[1], status);
+    }
+}
+
 #[test]
 fn a_locked_read_is_bounded_and_cannot_write() {
     let validate = |ops| crate::state::validate(&command(0, vec![unit(ops)]));

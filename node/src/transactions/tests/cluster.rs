@@ -87,6 +87,8 @@ pub struct Cluster {
     pub oracle: Mutex<Oracle>,
     /// The chance of each fault, for each message and entry.
     pub fault_percent: AtomicU64,
+    /// The bound on ordinary delays.
+    pub delay_ms: AtomicU64,
     /// The wall clock at the start.
     pub epoch_ms: AtomicU64,
     started: Instant,
@@ -110,6 +112,7 @@ impl Cluster {
             map: ArcSwap::new(map),
             shards: std::array::from_fn(|_| Mutex::new(shard())),
             fault_percent: AtomicU64::new(0),
+            delay_ms: AtomicU64::new(4),
             epoch_ms: AtomicU64::new(1000),
             started: Instant::now(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
@@ -126,7 +129,7 @@ impl Cluster {
     }
 
     async fn delay(&self) {
-        sleep_ms(self.below(if self.fault() { 150 } else { 4 })).await;
+        sleep_ms(self.below(if self.fault() { 150 } else { self.delay_ms.load(Relaxed) })).await;
     }
 
     pub fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {

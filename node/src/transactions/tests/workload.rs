@@ -152,7 +152,9 @@ pub async fn call(cluster: &Arc<Cluster>, mut units: Vec<wire::Unit>) -> Result<
     }
     let (mut outcomes, mut in_doubt) = (vec![None; units.len()], false);
     let (mut request, faulty) = (command(0, units), cluster.fault_percent.load(Relaxed) > 0);
+    let began = tokio::time::Instant::now();
     for _ in 0..if faulty { 1 + cluster.below(4) } else { 1 } {
+        request.age_ms = if keyed { 0 } else { began.elapsed().as_millis() as u32 };
         if keyed || request.session.is_none() {
             request.session = Some(cluster.oracle.lock().begin_session(call));
         }
