@@ -78,6 +78,12 @@ async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
         }
         error => error.into(),
     })?;
+    for index in indexes.iter().filter(|index| !index.is_ready()) {
+        say(&format!(
+            "warning: index {} of {collection} is not ready; documents that block its build will block it after an import too",
+            index.name
+        ));
+    }
     Ok(indexes
         .into_iter()
         .map(|index| NamedIndex { definition: index.definition(), name: index.name })

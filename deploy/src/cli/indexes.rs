@@ -72,6 +72,9 @@ pub struct CountArgs {
 }
 
 fn field(text: &str) -> Result<IndexField, String> {
+    if text.contains(',') {
+        return Err("repeat --field for each field instead of using commas".to_owned());
+    }
     match text.rsplit_once(':').unwrap_or((text, "string")) {
         (path, "string") => Ok(IndexField::string(path)),
         (path, "number") => Ok(IndexField::number(path)),

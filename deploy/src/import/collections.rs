@@ -52,7 +52,7 @@ async fn prepare_options(
     args: &ImportArgs,
     destination: &Destination,
 ) -> Result<Option<String>> {
-    let Destination { name, options, restore, .. } = destination;
+    let Destination { name, options, restore, indexes, .. } = destination;
     let found = match client.admin().collection(name).await {
         // The collection must exist, and the writes will show whether it has a sort key.
         Err(Error::Forbidden(_)) => {
@@ -79,6 +79,17 @@ async fn prepare_options(
         (true, false, true) => bail!("{name} has a sort key but the export has none: {remedy}"),
         (false, true, true) => bail!("{name} has no sort key but the export has one: {remedy}"),
         (true, true, _) | (false, false, _) => {}
+    }
+    if !indexes.is_empty() {
+        for existing in client.admin().indexes(name).await? {
+            ensure!(
+                indexes
+                    .iter()
+                    .all(|index| index.name != existing.name || index.definition == existing.definition()),
+                "index {} of {name} has another definition than in the export: delete the index first",
+                existing.name
+            );
+        }
     }
     if !restore || found == *options {
         return Ok(None);

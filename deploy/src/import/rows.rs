@@ -74,6 +74,7 @@ pub struct Destination {
     pub changes: Option<ChangeOptions>,
     /// Whether the rows and options come from a full export.
     pub restore: bool,
+    pub indexes: Vec<crate::export::format::NamedIndex>,
 }
 
 /// Consecutive rows for one collection. No key appears twice.

@@ -87,5 +87,8 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
     };
     name("duplicate", |shard| &shard.duplicates);
     name("wrong type or size of", |shard| &shard.bad_values);
+    if reports.iter().any(|shard| !shard.duplicates.is_empty()) {
+        text += "; one more document has each duplicate value, and it may be the newer one";
+    }
     Some(text)
 }

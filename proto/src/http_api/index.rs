@@ -40,7 +40,7 @@ impl IndexDefinition {
 /// One field of an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "an object with a \"field\" member")]
 #[non_exhaustive]
 pub struct IndexField {
     /// A path such as `address.city`.

@@ -97,16 +97,21 @@ impl<'a> Shape<'a> {
             collection.name,
             suggested_name(&paths)
         );
+        let caution = if paths.iter().all(|path| indexed(path).is_some()) {
+            ""
+        } else {
+            "check the guessed types, because an index rejects writes of any other type, then "
+        };
         let mut parameters =
             self.criteria.comparisons.iter().filter(|term| matches!(term.operand, Operand::Parameter(_)));
         if let Some(unknown) = parameters.find(|term| indexed(&term.field).is_none()) {
             let detail = format!(
-                "unknown parameter, and no index has this field; to query by it, create one with {advice}"
+                "unknown parameter, and no index has this field; to query by it, {caution}create one with {advice}"
             );
             return FullProblem::invalid(ProblemType::BadParameter, Invalid::new(&*unknown.field, detail));
         }
         let parameter = if self.criteria.comparisons.is_empty() { "orderBy" } else { "filter" };
-        let detail = format!("needs an index on ({}); create it with {advice}", paths.join(", "));
+        let detail = format!("needs an index on ({}); {caution}create it with {advice}", paths.join(", "));
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail))
     }
 

@@ -98,6 +98,7 @@ struct Search<'a> {
     info: &'a CollectionInfo,
     partition: Option<&'a str>,
     criteria: Criteria<'a>,
+    supported: &'a [&'static str],
 }
 
 impl<'a> Search<'a> {
@@ -110,7 +111,7 @@ impl<'a> Search<'a> {
         let criteria = Criteria::parse(&query.filter, &query.order_by, &query.equal);
         let criteria =
             criteria.map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
-        Ok(Self { call, info, partition, criteria })
+        Ok(Self { call, info, partition, criteria, supported: &query.supported })
     }
 
     fn plan_now(&self) -> Result<Plan, FullProblem> {
@@ -124,7 +125,15 @@ impl<'a> Search<'a> {
         }
         // If the catalog is unreachable, the cached map still gives the most useful error.
         let _ = Box::pin(self.call.app.catalog.catch_up(self.call)).await;
-        Ok(self.plan_now()?)
+        self.plan_now().map_err(|mut problem| {
+            if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into())
+                && !self.supported.is_empty()
+            {
+                problem.detail +=
+                    &format!(" (supported here besides indexed fields: {})", self.supported.join(", "));
+            }
+            problem.into()
+        })
     }
 
     /// Nodes report an index that was deleted during the query as an unknown collection.

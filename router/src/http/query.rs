@@ -85,6 +85,8 @@ pub struct Query {
     /// `FIELD=VALUE` parameters.
     pub equal: Vec<(String, String)>,
     pub watch: WatchQuery,
+    /// If there are any: the names of the route's own parameters, in case one was misspelt.
+    pub supported: Vec<&'static str>,
 }
 
 impl Default for Query {
@@ -106,6 +108,7 @@ impl Default for Query {
             order_by: String::new(),
             equal: Vec::new(),
             watch: WatchQuery::default(),
+            supported: Vec::new(),
         }
     }
 }
@@ -140,6 +143,9 @@ impl Query {
             seen.push(param);
             let value = text(value, &name)?;
             query.set(param, value)?;
+        }
+        if !query.equal.is_empty() {
+            query.supported = allowed.iter().map(|param| param.name()).collect();
         }
         Ok(query)
     }

@@ -59,8 +59,14 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         args.all || is_first,
                         "line {number}: the file holds several collections: use --all"
                     );
-                    sink.indexes.extend(indexes.into_iter().map(|index| (target.clone(), index)));
-                    sink.start_collection(Destination { name: target, options, changes, restore: true })?;
+                    sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
+                    sink.start_collection(Destination {
+                        name: target,
+                        options,
+                        changes,
+                        restore: true,
+                        indexes,
+                    })?;
                 }
             }
             (Line::Record(record), Some(export)) if export.collections > 0 => {

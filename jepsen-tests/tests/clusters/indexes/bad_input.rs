@@ -63,6 +63,9 @@ async fn queries(http: &Http) -> Result<()> {
         detail.ends_with(r#"strict/indexes/byAge {"fields":[{"field":"age","type":"number"}]}"#),
         "{detail}"
     );
+    ensure!(detail.contains("guessed types"), "{detail}");
+    let detail = http.get("/v1/strict?limit=3").refused(ProblemType::BadParameter).await?.detail;
+    ensure!(detail.contains("pageSize"), "{detail}");
     Ok(())
 }
 

@@ -56,6 +56,7 @@ async fn repair(http: &Http) -> Result<()> {
 
 async fn cancel(http: &Http) -> Result<()> {
     let operation = blocked_build(http, "abandoned").await?;
+    crate::transfer::borough(http, "export abandoned --full", "", 0).await?.says("is not ready")?;
     http.post(&format!("{operation}:cancel"), &json!({})).expect(200).await?;
     wait_for(http, &operation, "state", "cancelled").await?;
     is_gone(http, "abandoned").await

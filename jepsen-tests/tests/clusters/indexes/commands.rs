@@ -11,6 +11,7 @@ pub async fn round_trip(http: &Http) -> Result<()> {
     borough(http, "import parts -", "id,sku,price\n1,a,30\n2,b,10\n3,c,20\n", 0).await?;
     borough(http, "list parts --filter price>10", "", 1).await?.says("borough index create")?;
     borough(http, "index create parts bad --field price:date", "", 2).await?.says("unknown type")?;
+    borough(http, "index create parts bad --field sku,price", "", 2).await?.says("repeat --field")?;
     borough(http, "index create parts bySku --field sku --unique --ignore-case", "", 0).await?;
     let created = borough(http, "index create parts byPrice --field price:number --wait", "", 0).await?.out;
     check_eq!(serde_json::from_str::<Value>(&created)?["state"], "ready");
@@ -27,6 +28,10 @@ pub async fn round_trip(http: &Http) -> Result<()> {
     borough(http, "index delete spares bySku", "", 0).await?;
     borough(http, "index delete spares bySku", "", 1).await?.says("has no index")?;
     borough(http, "import spares - --verify", &backup, 1).await?.says("has no index")?;
+    borough(http, "index create spares bySku --field other", "", 0).await?;
+    http.delete("/v1/spares/1").expect(204).await?;
+    borough(http, "import spares -", &backup, 1).await?.says("another definition")?;
+    http.get("/v1/spares/1").expect(404).await?;
     Ok(())
 }
 
