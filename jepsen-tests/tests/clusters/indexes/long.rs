@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
@@ -38,8 +38,8 @@ async fn an_import_names_the_duplicate_that_blocks_its_index() -> Result<()> {
     http.put("/v1/source/twin1", &json!({"email": "same"})).expect(201).await?;
     http.put("/v1/users/twin2", &json!({"email": "same"})).expect(201).await?;
     let export = borough(http, "export source --full", "", 0).await?.out;
-    let failed = borough(http, "import users -", &export, 1).await?.err;
-    ensure!(failed.contains("index main of users is not ready") && failed.contains("twin"), "{failed}");
+    let failed = borough(http, "import users -", &export, 1).await?;
+    failed.says("index main of users is not ready")?.says("twin")?;
     http.delete("/v1/users/twin2").expect(204).await?;
     wait_for(http, &index_path("users"), "state", "ready").await?;
     borough(http, "import users - --verify", &export, 0).await.map(drop)
