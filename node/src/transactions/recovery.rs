@@ -41,15 +41,14 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
     let calls = by_shard.into_iter().map(|(shard, units)| async move {
-        let result =
-            host.send(shard, wire::Steps { units, ..Default::default() }, background_deadline()).await;
+        let result = send_in_batches(host, shard, &units).await;
         crash::reached("one-resolved");
         (shard, result)
     });
     let mut replies = Vec::new();
     for (shard, result) in join_all(calls).await {
         match result {
-            Ok((reply, _)) => replies.extend(reply.units),
+            Ok(units) => replies.extend(units),
             Err(_) => {
                 for undelivered in resolutions.iter().filter(|one| one.shard == shard) {
                     finished.remove(&undelivered.txn);
@@ -59,6 +58,19 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
     }
     host.machine().locks.finished.lock().extend(finished);
     replies
+}
+
+async fn send_in_batches(
+    host: &impl Host,
+    shard: ShardId,
+    units: &[wire::Unit],
+) -> Result<Vec<wire::UnitReply>, Fault> {
+    let mut replies = Vec::with_capacity(units.len());
+    for batch in units.chunks(UNITS_MAX) {
+        let steps = wire::Steps { units: batch.to_vec(), ..Default::default() };
+        replies.extend(host.send(shard, steps, background_deadline()).await?.0.units);
+    }
+    Ok(replies)
 }
 
 /// As a participant: asks the `coordinator` shard about `orphans`, and resolves those that have an outcome.
