@@ -1,10 +1,10 @@
 //! Where backup files are kept: a directory or a bucket. Writes are atomic, and durable when they return.
 
+mod directory;
 mod files;
 #[cfg(feature = "s3")]
 mod s3;
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Storage {
         ensure!(!location.trim().is_empty(), "the location is empty; {EXPECTED}");
         ensure!(options.endpoint.is_none(), "--endpoint needs a location of the form s3://BUCKET/PREFIX");
         if options.create {
-            create_directory(&path).map_err(|error| explain("create", location, error))?;
+            directory::create(&path).map_err(|error| explain("create", location, error))?;
         }
         Self::directory(&path)
     }
@@ -76,7 +76,7 @@ impl Storage {
         let location = path.display().to_string();
         let opened = fs::read_dir(path).and_then(|_| path.canonicalize());
         let path = opened.map_err(|error| explain("open", &location, error))?;
-        let store = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true);
+        let store = LocalFileSystem::new_with_prefix(&path)?;
         Ok(Self { store: Arc::new(store), location, directory: Some(path) })
     }
 
@@ -95,7 +95,7 @@ impl Storage {
         self.directory.as_ref().map_or_else(|| self.location.clone(), |path| path.display().to_string())
     }
 
-    /// The store would treat a vanished directory as empty, and recreate it on whatever disk is mounted there now.
+    /// The store would treat a vanished directory as empty.
     async fn check_directory(&self) -> Result<()> {
         let Some(path) = &self.directory else { return Ok(()) };
         tokio::fs::metadata(path).await.map(drop).map_err(|error| explain("open", &self.location, error))
@@ -106,7 +106,11 @@ impl Storage {
     }
 
     pub(crate) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
-        self.check_directory().await?;
+        if let Some(root) = self.directory.clone() {
+            let file = name.to_owned();
+            let written = tokio::task::spawn_blocking(move || directory::write(&root, &file, &bytes)).await?;
+            return written.map_err(|error| self.error("write", name, error));
+        }
         let written = self.store.put(&name.into(), bytes.into()).await;
         written.map(drop).map_err(|error| self.error("write", name, error))
     }
@@ -174,14 +178,6 @@ impl Storage {
         let deleted = self.store.delete_stream(names).map_ok(drop).try_collect::<()>().await;
         deleted.map_err(|error| self.error("delete", folder, error))
     }
-}
-
-/// Creates missing directories durably, and readable only by their owner.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|path| !path.exists()).count();
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
 /// The cause of a storage error and its remedy.

@@ -56,6 +56,7 @@ pub struct Worker<'a> {
     lease: Lease<'a>,
     /// The last run succeeded, so the chain's files need no new check.
     succeeded: bool,
+    has_stored: bool,
 }
 
 impl<'a> Worker<'a> {
@@ -65,7 +66,15 @@ impl<'a> Worker<'a> {
         options: BackupOptions,
         observer: Observer<'a>,
     ) -> Self {
-        Self { client, storage, options, observer, lease: Lease::new(client, storage), succeeded: false }
+        Self {
+            client,
+            storage,
+            options,
+            observer,
+            lease: Lease::new(client, storage),
+            succeeded: false,
+            has_stored: false,
+        }
     }
 
     /// Stores one cut. Parts other than the first only copy documents, and return `None`.
@@ -79,6 +88,7 @@ impl<'a> Worker<'a> {
         self.succeeded = result.is_ok();
         let cut = result?;
         self.options.full = false;
+        self.has_stored = true;
         if let Some(keep) = self.options.keep {
             Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
         }
@@ -153,6 +163,9 @@ impl<'a> Worker<'a> {
 
     async fn start_chain(&self) -> Result<Chain> {
         let old = self.newest_chain().await?;
+        if old.is_none() && self.has_stored {
+            self.notice(format!("the earlier backups in {} are gone; starting a new chain", self.storage));
+        }
         let first = old.as_ref().map_or(1, |old| old.cuts.end.max(old.cuts.start + 1));
         let name = Chain::new_name(first);
         let head = self.start_recording(&name).await;

@@ -33,10 +33,10 @@ impl Output {
         match event {
             Event::Phase(phase, steps) => {
                 self.records.store(0, Relaxed);
+                self.bar.reset();
                 self.bar.set_prefix(format!("{phase:?}").to_lowercase());
                 self.bar.set_message("");
                 self.bar.set_length(steps as u64);
-                self.bar.reset();
                 self.bar.enable_steady_tick(TICK);
                 if self.json {
                     drop(print_event("phase", &json!({"phase": phase})));
