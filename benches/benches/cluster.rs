@@ -4,6 +4,8 @@
 //! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
+#[path = "cluster/backup.rs"]
+mod backup;
 #[path = "cluster/direct.rs"]
 mod direct;
 #[path = "cluster/large.rs"]
@@ -71,6 +73,8 @@ enum Command {
     },
     /// Throughput, memory and recovery at a multiple of the peak load (open loop).
     Overload(overload::Args),
+    /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
+    Backup(backup::Args),
     /// Read latency right after a node is paused.
     Pause,
     /// Count elections while a closed-loop load saturates all CPUs. None are expected.
@@ -195,6 +199,7 @@ fn run(cli: &Cli) -> Result<()> {
                 cost(&cluster, load).await?;
             }
             Command::Overload(args) => overload::run(&cluster, args).await?,
+            Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
             Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {
                 let load = Options {

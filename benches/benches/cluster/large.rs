@@ -31,7 +31,7 @@ const READERS: u64 = 16;
 /// # Errors
 /// When a step fails.
 pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache_bytes: u64) -> Result<()> {
-    let bytes = import(cluster, binary, &load).await?;
+    let (bytes, _) = import(cluster, binary, &load).await?;
     Usage::of(cluster)?.print_memory("after the import");
     disk(cluster, bytes)?;
     read_each(cluster, load.keys).await?;
@@ -78,8 +78,8 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
     Ok(())
 }
 
-/// Writes a file of the documents and has `borough import` read it; the documents' bytes.
-pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<u64> {
+/// Runs `borough import`. Returns the bytes of the documents and the seconds it took.
+pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<(u64, f64)> {
     let path = cluster.data_dir().join("documents.ndjson");
     let mut file = BufWriter::new(File::create(&path).context("make the file to import")?);
     let mut bytes = 0;
@@ -118,7 +118,7 @@ pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Re
         (spent.nodes() + spent.router()) * 1e6 / load.keys as f64,
     );
     std::fs::remove_file(&path).context("remove the file that was imported")?;
-    Ok(bytes)
+    Ok((bytes, seconds))
 }
 
 /// Asks for each document once, so that the nodes that answer keep it.
@@ -243,7 +243,7 @@ impl Cached {
     }
 }
 
-async fn page(node: &Server, path: &str) -> Result<(bool, String)> {
+pub async fn page(node: &Server, path: &str) -> Result<(bool, String)> {
     let answer = reqwest::get(format!("http://{}/{path}", node.admin)).await?;
     Ok((answer.status().is_success(), answer.text().await?))
 }

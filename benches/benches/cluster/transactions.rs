@@ -70,13 +70,13 @@ fn load(cluster: &LocalCluster, request: &Value, options: &Options) -> Result<Lo
     Load::new(service.map_err(|error| anyhow!(error))?, options)
 }
 
-async fn measure(load: Load) -> Result<Latency> {
+pub async fn measure(load: Load) -> Result<Latency> {
     let report = load.measure().await?;
     ensure!(report.failed() == 0, "requests failed:\n{report}");
     Ok(report.all)
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
