@@ -3,6 +3,7 @@
 //! `cargo test` replays `corpus/` through them as they are; `.ci/fuzz` runs them instrumented under libFuzzer, which
 //! looks for bytes that reach new code. See "Fuzzing" in `docs/testing.md`.
 
+pub mod backup;
 pub mod input;
 pub mod query;
 pub mod rest;
@@ -21,10 +22,11 @@ pub enum Target {
     Rest,
     Tokens,
     Query,
+    Backup,
 }
 
 impl Target {
-    pub const ALL: [Self; 5] = [Self::Wal, Self::Wire, Self::Rest, Self::Tokens, Self::Query];
+    pub const ALL: [Self; 6] = [Self::Wal, Self::Wire, Self::Rest, Self::Tokens, Self::Query, Self::Backup];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -33,6 +35,7 @@ impl Target {
             Self::Rest => "rest",
             Self::Tokens => "tokens",
             Self::Query => "query",
+            Self::Backup => "backup",
         }
     }
 
@@ -47,6 +50,7 @@ impl Target {
             Self::Rest => rest::run(bytes),
             Self::Tokens => tokens::run(bytes),
             Self::Query => query::run(bytes),
+            Self::Backup => backup::run(bytes),
         }
     }
 

@@ -57,6 +57,11 @@ fn filters_and_query_tokens() {
     replay(Target::Query);
 }
 
+#[test]
+fn backup_files() {
+    replay(Target::Backup);
+}
+
 /// A corpus of which everything is refused at the door would hold everything against nothing.
 #[test]
 fn requests_of_the_corpus_get_through() {

@@ -10,7 +10,7 @@ use jepsen_tests::process::run;
 
 mod addresses;
 mod long;
-mod terminal;
+pub mod terminal;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

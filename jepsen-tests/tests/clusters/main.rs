@@ -3,6 +3,7 @@
 //! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
 
 mod auth;
+mod backups;
 mod bounded_disk;
 mod chaos;
 mod cli;

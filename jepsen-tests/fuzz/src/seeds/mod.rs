@@ -18,7 +18,7 @@ pub fn of(target: Target) -> Vec<Seed> {
         Target::Wire => wire::seeds(),
         Target::Rest => requests::seeds(),
         Target::Tokens => tokens::seeds(),
-        // Its inputs are plain text, kept only in the corpus.
-        Target::Query => Vec::new(),
+        // Their inputs are kept only in the corpus.
+        Target::Query | Target::Backup => Vec::new(),
     }
 }

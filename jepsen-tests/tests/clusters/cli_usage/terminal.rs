@@ -45,6 +45,12 @@ async fn on_terminal(router: &str, line: &str, rows: u16, typed: &str) -> Result
     Ok((code, text))
 }
 
+pub async fn shows(router: &str, line: &str, expected: &str) -> Result<()> {
+    let (code, text) = on_terminal(router, line, 24, "").await?;
+    ensure!(code == Some(0) && text.contains(expected), "{line}: {text}");
+    Ok(())
+}
+
 pub async fn status(router: &str) -> Result<()> {
     let (code, text) = on_terminal(router, "cluster status", 24, "").await?;
     ensure!(code == Some(0) && text.contains("4 shards, all healthy"), "{text}");

@@ -1,0 +1,136 @@
+//! `borough backup` and `borough restore` against real clusters.
+
+#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
+
+mod failures;
+mod fixture;
+mod round_trip;
+mod s3;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use borough::local_cluster::{self, LocalCluster};
+use jepsen_tests::cases::Cases;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::process::{Process, run};
+use jepsen_tests::wait::until;
+use jepsen_tests::{binary, check_eq};
+use serde_json::Value;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands() -> Result<()> {
+    let three_nodes = Box::pin(Cluster::start(Options { shards: 3, ..options() }));
+    let (source, target) = &tokio::try_join!(three_nodes, Box::pin(one_node()))?;
+    let mut cases = Cases::new();
+    cases.run("every cut is restored into other shards", round_trip::every_cut(source, target)).await;
+    cases.run("expiry is absolute or remaining", round_trip::expiry(target)).await;
+    cases.run("a backup in format 1 is restored", fixture::restore(target)).await;
+    cases.run("damage is named, refused and replaced", failures::damage(target)).await;
+    cases.run("a scheduled backup outlives its directory", failures::vanished(target)).await;
+    cases.run("interrupted commands resume", failures::interrupted(target)).await;
+    cases.finish().with_context(|| target.logs(10))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_tls_and_tokens() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let defaults = local_cluster::Options::new(binary::path()?.to_owned(), dir.path());
+    let options = local_cluster::Options { nodes: 1, shards: 1, secure: true, ..defaults };
+    let mut cluster = Box::pin(LocalCluster::start(options)).await?;
+    cluster.wait_ready(HEAL_LIMIT).await?;
+    let shell = Shell { backup: dir.path().join("backup"), env: Vec::new() }
+        .with("BOROUGH_ROUTER", cluster.router_url())
+        .with("BOROUGH_CA", dir.path().join("certs/ca.crt").display());
+    shell.fails("backup run --to @", "BOROUGH_TOKEN").await?;
+    let shell = shell.with("BOROUGH_TOKEN", std::fs::read_to_string(dir.path().join("admin.token"))?.trim());
+    shell.fails("backup run --to @", "--cert-dir").await?;
+    let shell = shell.with("BOROUGH_CERT_DIR", dir.path().join("certs").display());
+    shell.ok("put users 1 {}").await?;
+    for line in ["backup run --to @", "restore --from @ --collection users --as copy"] {
+        let printed = shell.ok(line).await?;
+        check_eq!(printed.lines().count(), 1, "{printed}");
+    }
+    shell.ok("get copy 1").await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+/// Tests share the machine, so a cut may take long.
+fn options() -> Options {
+    Options { env: vec![("BOROUGH_LIMITS__CUT_HOLD_MAX".into(), "2s".into())], ..Options::default() }
+}
+
+async fn one_node() -> Result<Cluster> {
+    Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..options() }).await
+}
+
+/// Runs `borough` commands in which `@` stands for the backup's location.
+#[derive(Clone)]
+struct Shell {
+    backup: PathBuf,
+    env: Vec<(String, String)>,
+}
+
+impl Shell {
+    /// `backup` is relative to the cluster's directory.
+    fn new(cluster: &Cluster, backup: impl AsRef<Path>) -> Self {
+        Self { backup: cluster.dir().join(backup), env: Vec::new() }
+            .with("BOROUGH_ROUTER", cluster.http().base())
+    }
+
+    fn with(&self, name: &str, value: impl ToString) -> Self {
+        let mut shell = self.clone();
+        shell.env.push((name.to_owned(), value.to_string()));
+        shell
+    }
+
+    fn words(&self, line: &str) -> Vec<String> {
+        let word = |word: &str| if word == "@" { self.backup.display().to_string() } else { word.to_owned() };
+        line.split(' ').map(word).collect()
+    }
+
+    /// Everything that the command prints. It must include `text`.
+    async fn exits(&self, line: &str, code: i32, text: &str) -> Result<String> {
+        let output = run(&self.words(line), &self.env, b"", HEAL_LIMIT).await?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let as_expected = output.status.code() == Some(code) && printed.contains(text);
+        ensure!(as_expected, "{line}: expected {code} and {text:?}, got {}: {printed}", output.status);
+        Ok(printed)
+    }
+
+    async fn ok(&self, line: &str) -> Result<String> {
+        self.exits(line, 0, "").await
+    }
+
+    async fn says(&self, line: &str, text: &str) -> Result<String> {
+        self.exits(line, 0, text).await
+    }
+
+    async fn fails(&self, line: &str, text: &str) -> Result<String> {
+        self.exits(line, 1, text).await
+    }
+
+    async fn cuts(&self) -> Result<Vec<Value>> {
+        self.ok("backup list --from @ --json")
+            .await?
+            .lines()
+            .map(|line| Ok(serde_json::from_str(line)?))
+            .collect()
+    }
+
+    /// Keys, bytes, expiry times, options and indexes, without the collection's name.
+    async fn export(&self, collection: &str) -> Result<String> {
+        Ok(self.ok(&format!("export {collection} --full")).await?.replace(&format!("\"{collection}\""), ""))
+    }
+}
+
+/// Waits until the process has printed `text` at least `times` times.
+async fn printed(process: &Process, text: &str, times: usize) -> Result<()> {
+    until(HEAL_LIMIT, text, || async {
+        let output = process.stdout() + &process.stderr();
+        ensure!(output.matches(text).count() >= times, "{output}");
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,119 @@
+//! Damaged files, vanished storage and interrupted commands.
+
+use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_backup::{BackupOptions, Event, Phase, RestoreOptions, Storage, Worker, connect, restore};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::http::Http;
+use jepsen_tests::process::Process;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{Shell, printed};
+
+pub async fn damage(cluster: &Cluster) -> Result<()> {
+    let shell = Shell::new(cluster, "damage");
+    shell.fails("backup verify --from @", "check the path").await?;
+    for line in ["backup run --to @", "put users a {}", "backup run --to @", "put users b {}"] {
+        shell.ok(line).await?;
+    }
+    let chain = shell.backup.join(shell.cuts().await?[0]["chain"].as_str().context("chain")?);
+    let file = fs::read_dir(chain.join("changes"))?.last().context("no changes")??;
+    fs::File::options().write(true).open(file.path())?.set_len(10)?;
+    let problem = format!("{}: truncated", file.file_name().display());
+    let before = shell.ok("export --all").await?;
+    shell.fails("backup verify --from @", &problem).await?;
+    shell.fails("restore --from @ --replace", &problem).await?;
+    check_eq!(shell.ok("export --all").await?, before);
+    ensure!(shell.says("backup run --to @", &problem).await?.contains("full backup"));
+    shell.says("backup run --to @ --full-every 1ms --keep 1d", "full backup").await?;
+    check_eq!(shell.cuts().await?.len(), 4);
+    shell.says("backup run --to @ --full --keep 1ms --one-off", "deleted chain").await?;
+    check_eq!(shell.cuts().await?.len(), 1);
+    shell.ok("backup verify --from @").await.map(drop)
+}
+
+pub async fn vanished(cluster: &Cluster) -> Result<()> {
+    let (shell, away) = (Shell::new(cluster, "vanished"), cluster.dir().join("away"));
+    let line = shell.words("backup run --to @ --every 300ms --metrics-listen 127.0.0.1:0");
+    let mut worker = Process::start("backup", cluster.dir(), &line, &shell.env)?;
+    printed(&worker, "incremental", 1).await?;
+    fs::rename(&shell.backup, &away)?;
+    printed(&worker, "its disk is mounted", 1).await?;
+    shell.ok("put users meanwhile {}").await?;
+    let cuts = worker.stdout().lines().count();
+    fs::rename(&away, &shell.backup)?;
+    printed(&worker, "incremental", cuts + 1).await?;
+    let log = worker.stderr();
+    let url = log.lines().find_map(|line| line.strip_prefix("metrics: ")?.strip_suffix("/metrics"));
+    let page = String::from_utf8(Http::new(url.context("no URL")?)?.get("/metrics").expect(200).await?.body)?;
+    ensure!(page.contains("\nborough_backup_full_total 1\n") && !page.contains("failures_total 0"), "{page}");
+    for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        ensure!(include_str!("../../../../docs/backup.md").contains(name), "{name} is not documented");
+    }
+    ensure!(worker.terminate(HEAL_LIMIT).await?.success());
+    shell.ok("restore --from @ --collection users --as survivors").await?;
+    shell.ok("get survivors meanwhile").await.map(drop)
+}
+
+/// One partition that fills more than a file. Each document is a batch of a restore.
+const LARGE_DOCUMENTS: usize = 14;
+
+pub async fn interrupted(cluster: &Cluster) -> Result<()> {
+    let (shell, http) = (Shell::new(cluster, "interrupted"), cluster.http());
+    http.create_collection("large", &json!({"sortKey": true})).await?;
+    for sort in 0..LARGE_DOCUMENTS {
+        let body = format!(r#"{{"text":"{}"}}"#, "x".repeat(900_000 + sort));
+        let put = http.call(jepsen_tests::http::Method::PUT, &format!("/v1/large/a/{sort}"));
+        put.body("application/json", body).expect(201).await?;
+    }
+    fs::create_dir(&shell.backup)?;
+    let (storage, nodes) =
+        (Storage::directory(&shell.backup)?, connect(cluster.seeds(), None, None, HEAL_LIMIT)?);
+
+    // Part 1 stops before it has copied anything, and part 2 works alone.
+    let stop = CancellationToken::new();
+    let observer = |event| {
+        if let Event::Phase(Phase::Documents, _) = event {
+            stop.cancel();
+        }
+    };
+    let mut worker = Worker::new(&nodes.client, &storage, BackupOptions::default(), &observer);
+    ensure!(stop.run_until_cancelled(worker.run()).await.transpose()?.is_none());
+    worker.release().await;
+    shell.says("backup run --to @ --part 2/2", "(files: 2)").await?;
+    shell.fails("restore --from @", "no finished backup").await?;
+    shell.ok("delete large a --sort 0").await?;
+    shell.says("backup run --to @ --part 1/2", "resuming the full backup").await?;
+
+    let mut options = RestoreOptions::default();
+    (options.collection, options.rename) = (Some("large".into()), Some("resumed".into()));
+    let (stop, sent) = (CancellationToken::new(), AtomicUsize::new(0));
+    let observer = |event| {
+        if let Event::Records(count) = event
+            && sent.fetch_add(count, Relaxed) > LARGE_DOCUMENTS / 2
+        {
+            stop.cancel();
+        }
+    };
+    let attempt = || Box::pin(restore(&nodes.client, &storage, &options, &observer));
+    ensure!(stop.run_until_cancelled(attempt()).await.transpose()?.is_none());
+    http.get("/v1/resumed/a/1").expect(503).await?;
+    shell.fails("restore --from @ --collection users --as resumed", "unfinished restore of cut 1").await?;
+    shell.says("backup run --to @", "cut 2").await?;
+    check_eq!(attempt().await?.cut, 1);
+    // There is one removal, and each of the two slices may repeat one batch.
+    ensure!(sent.load(Relaxed) <= LARGE_DOCUMENTS + 3, "the restore started over: {sent:?}");
+    for sort in 0..LARGE_DOCUMENTS {
+        let read = async |name: &str| {
+            let found =
+                http.get(&format!("/v1/{name}/a/{sort}")).expect(if sort == 0 { 404 } else { 200 }).await?;
+            anyhow::Ok(found.etag().ok().map(|etag| (etag, found.body)))
+        };
+        ensure!(read("resumed").await? == read("large").await?, "document {sort} differs");
+    }
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! A checked-in backup that every later version must restore. A new format gets a new folder.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use borough_backup::format::VERSION;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::Cluster;
+use serde_json::Value;
+
+use super::round_trip::{change, populate, state};
+use super::{Shell, one_node};
+use crate::external::stdout;
+
+fn folder(format: u32) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/backup-format-{format}"))
+}
+
+pub async fn restore(cluster: &Cluster) -> Result<()> {
+    // A copy, because a restore marks the chain that it reads.
+    let shell = Shell::new(cluster, "fixture");
+    stdout(Command::new("cp").arg("-R").arg(folder(1)).arg(&shell.backup))?;
+    let expected: Value = serde_json::from_slice(&fs::read(shell.backup.join("expected.json"))?)?;
+    shell.says("restore --from @ --replace", "restored cut 2").await?;
+    check_eq!(state(&cluster.http()).await?, expected);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes into the repository: run once for each new backup format"]
+async fn write() -> Result<()> {
+    let cluster = one_node().await?;
+    let (shell, http) = (&Shell::new(&cluster, folder(VERSION)), &cluster.http());
+    ensure!(!shell.backup.exists(), "this format already has a fixture");
+    populate(http, shell).await?;
+    shell.ok("backup run --to @").await?;
+    change(http, shell).await?;
+    shell.ok("backup run --to @").await?;
+    Ok(fs::write(shell.backup.join("expected.json"), format!("{:#}\n", state(http).await?))?)
+}
