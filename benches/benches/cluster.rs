@@ -8,6 +8,8 @@
 mod backup;
 #[path = "cluster/direct.rs"]
 mod direct;
+#[path = "cluster/feed.rs"]
+mod feed;
 #[path = "cluster/large.rs"]
 mod large;
 #[path = "cluster/overload.rs"]
@@ -75,6 +77,8 @@ enum Command {
     Overload(overload::Args),
     /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
     Backup(backup::Args),
+    /// The change feed: CPU cost of recording, catch-up rate, and time from write to event.
+    Feed(feed::Args),
     /// Read latency right after a node is paused.
     Pause,
     /// Count elections while a closed-loop load saturates all CPUs. None are expected.
@@ -200,6 +204,7 @@ fn run(cli: &Cli) -> Result<()> {
             }
             Command::Overload(args) => overload::run(&cluster, args).await?,
             Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
+            Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
             Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {
                 let load = Options {

@@ -195,10 +195,28 @@ impl Call<'_> {
     /// # Errors
     /// Of the connection; [`is_connect`] tells whether anything was sent.
     pub async fn send(self) -> anyhow::Result<Answer> {
+        self.send_and_hang_up(None).await
+    }
+
+    /// [`Call::send`], but reads a successful response only for the time `after`, if that is given.
+    ///
+    /// # Errors
+    /// As [`Call::send`].
+    pub async fn send_and_hang_up(self, after: Option<Duration>) -> anyhow::Result<Answer> {
         let Self { http, what, request } = self;
-        let response = request.send().await.with_context(|| what.clone())?;
+        let mut response = request.send().await.with_context(|| what.clone())?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let body = response.bytes().await.with_context(|| format!("{what}: body"))?.to_vec();
+        let mut body = Vec::new();
+        let reading = async {
+            while let Some(chunk) = response.chunk().await? {
+                body.extend_from_slice(&chunk);
+            }
+            reqwest::Result::Ok(())
+        };
+        match after.filter(|_| status == 200) {
+            Some(time) => drop(tokio::time::timeout(time, reading).await),
+            None => reading.await.with_context(|| format!("{what}: body"))?,
+        }
         let answer = Answer { what, status, headers, body };
         http.inspect(&answer);
         Ok(answer)

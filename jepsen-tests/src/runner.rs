@@ -20,7 +20,7 @@ use crate::record::{
     Call, Found, Kind, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of,
     write_edn,
 };
-use crate::workload::{Site, Workload};
+use crate::workload::{CHANGES_BYTES_MAX, Site, Workload};
 use crate::{indexes, replicas};
 
 mod backups;
@@ -249,6 +249,9 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     if plan.workload == Workload::Backup {
         env.push(("BOROUGH_LIMITS__CUT_HOLD_MAX".to_owned(), backups::CUT_HOLD_MAX.to_owned()));
     }
+    if plan.workload == Workload::Feed {
+        env.push(("BOROUGH_LIMITS__CHANGES_BYTES_MAX".to_owned(), CHANGES_BYTES_MAX.to_string()));
+    }
     let journal = plan.needs_journal();
     Options {
         nodes: plan.nodes,
@@ -352,6 +355,7 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
         | Workload::Backup
         | Workload::Set
         | Workload::Counter
+        | Workload::Feed
         | Workload::Idempotent
         | Workload::Session
         | Workload::Stale

@@ -25,6 +25,7 @@ pub(crate) mod backup;
 mod claims;
 mod counter;
 mod document;
+mod feed;
 mod idempotent;
 mod indexed;
 mod kind;
@@ -41,6 +42,7 @@ mod ttl;
 
 use document::Clients;
 pub use document::Through;
+pub(crate) use feed::CHANGES_BYTES_MAX;
 pub use kind::Workload;
 
 /// What callers wait for an answer: longer than the routers' own deadline, so that a router that lives tells the outcome.
@@ -91,6 +93,8 @@ pub struct Site {
     /// Absent when calls go over REST.
     clients: Option<Clients>,
     keys: Vec<String>,
+    /// Of `feed`. Any caller may continue one.
+    watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
     callers: u64,
     seed: u64,
     /// Of `append`: the keys that are in use now. Of `indexed`: queries that temporary indexes have served.
@@ -165,6 +169,7 @@ impl Site {
             | Workload::Append
             | Workload::Register
             | Workload::Counter
+            | Workload::Feed
             | Workload::Idempotent
             | Workload::AppendAcross
             | Workload::Indexed => keys(cluster, workload, 1).await?,
@@ -175,6 +180,7 @@ impl Site {
             Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
+        let mut watchers = Vec::new();
         let mut breaches = Vec::new();
         match workload {
             Workload::Set => first.create_collection(set::COLLECTION, &json!({"sortKey": true})).await?,
@@ -186,6 +192,7 @@ impl Site {
             Workload::Counter => breaches = fill(first, &keys, &json!({"count": 0})).await?,
             Workload::Idempotent => breaches = fill(first, &keys, &json!({"list": []})).await?,
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
+            Workload::Feed => watchers = feed::prepare(first, &keys).await?,
             Workload::Claims => claims::prepare(first).await?,
             Workload::Queue => queue::prepare(first).await?,
             Workload::Indexed => indexed::prepare(first).await?,
@@ -205,6 +212,7 @@ impl Site {
             impatient,
             clients,
             keys,
+            watchers,
             callers,
             seed,
             generation,
@@ -306,6 +314,7 @@ impl Caller {
             Workload::Session => session::step(self).await,
             Workload::Stale => stale::step(self).await,
             Workload::Scan => scan::step(self).await,
+            Workload::Feed => Box::pin(feed::step(self)).await,
             Workload::Transfer => Box::pin(transfer::step(self)).await,
             Workload::Claims => claims::step(self).await,
             Workload::Queue => Box::pin(queue::step(self)).await,
@@ -343,6 +352,7 @@ impl Caller {
             Workload::Session => session::last_read(self, key).await,
             Workload::Stale => stale::read(self, key, 0).await,
             Workload::Scan => scan::scan(self).await,
+            Workload::Feed => Box::pin(feed::last_read(self, key)).await,
             Workload::Transfer => transfer::audit(self).await,
             Workload::Claims => claims::last_read(self, key).await,
             Workload::Queue => Box::pin(queue::last_read(self, key)).await,

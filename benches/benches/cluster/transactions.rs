@@ -49,7 +49,7 @@ fn request(method: &str, path: &str, body: &Value) -> Value {
 }
 
 /// Writes a document of about 300 bytes.
-fn put(path: &str, email: &str) -> Value {
+pub fn put(path: &str, email: &str) -> Value {
     request("PUT", path, &json!({"email": email, "visit": "{random}", "text": "x".repeat(240)}))
 }
 
@@ -63,7 +63,7 @@ fn transfer(from: &str, to: &str) -> Value {
 }
 
 /// A load of one request template.
-fn load(cluster: &LocalCluster, request: &Value, options: &Options) -> Result<Load> {
+pub fn load(cluster: &LocalCluster, request: &Value, options: &Options) -> Result<Load> {
     let service = Service::described(&[cluster.router_url()], &json!({"put": request}).to_string());
     // A repeated seed would overwrite the documents that a load is meant to create.
     let options = Options { mix: Mix::only(Kind::Put), seed: rand::random(), ..options.clone() };

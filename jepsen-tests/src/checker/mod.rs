@@ -13,6 +13,7 @@ pub mod counter;
 mod elements;
 pub mod epoch;
 pub mod equality;
+pub mod feed;
 pub mod idempotent;
 pub mod indexed;
 pub mod linearizable;

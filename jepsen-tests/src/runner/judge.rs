@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::checker::linearizable::Bounds;
 use crate::checker::stale::Tolerance;
 use crate::checker::{
-    Findings, Report, Verdict, append, backup, claims, counter, idempotent, indexed, linearizable, queue,
-    scan, session, set, stale, transfer, ttl,
+    Findings, Report, Verdict, append, backup, claims, counter, feed, idempotent, indexed, linearizable,
+    queue, scan, session, set, stale, transfer, ttl,
 };
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
@@ -52,6 +52,7 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Session => session::check(calls),
         Workload::Stale => stale::check(calls, tolerance),
         Workload::Scan => scan::check(calls),
+        Workload::Feed => feed::check(calls),
         Workload::Transfer => transfer::check(calls),
         Workload::Queue => queue::check(calls),
         Workload::Claims => {

@@ -19,10 +19,11 @@ pub enum Workload {
     Queue,
     Mixed,
     Backup,
+    Feed,
 }
 
 impl Workload {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Register,
         Self::Ttl,
         Self::Set,
@@ -39,6 +40,7 @@ impl Workload {
         Self::Queue,
         Self::Mixed,
         Self::Backup,
+        Self::Feed,
     ];
 
     pub fn name(self) -> &'static str {
@@ -52,6 +54,7 @@ impl Workload {
             Self::Session => "session",
             Self::Stale => "stale",
             Self::Scan => "scan",
+            Self::Feed => "feed",
             Self::Transfer => "transfer",
             Self::AppendAcross => "append-across",
             Self::Claims => "claims",
@@ -74,6 +77,7 @@ impl Workload {
             Self::Session => "sessions get read-your-writes and monotonic reads from any replica",
             Self::Stale => "a max-stale read is at most that stale",
             Self::Scan => "a paginated listing neither skips nor repeats documents that exist throughout",
+            Self::Feed => "watchers get every acknowledged change in order, and no other",
             Self::Transfer => "transfers between shards keep the total and apply exactly once",
             Self::AppendAcross => "transactions across shards are strict-serializable",
             Self::Claims => "a unique value has at most one owner, and is free when it has none",
@@ -109,6 +113,7 @@ impl Workload {
                 | Self::Indexed
                 | Self::Queue
                 | Self::Mixed
+                | Self::Feed
         )
     }
 
@@ -124,6 +129,7 @@ impl Workload {
             Self::Append | Self::AppendAcross => "txn",
             Self::Scan | Self::Indexed => "scan",
             Self::Queue => "pull",
+            Self::Feed => "watch",
             Self::Transfer => "audit",
             Self::Register
             | Self::Ttl

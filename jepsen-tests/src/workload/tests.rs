@@ -26,6 +26,7 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
         routers: vec![http.clone()],
         impatient: vec![http],
         clients: None,
+        watchers: Vec::new(),
         keys: vec!["k".to_owned()],
         callers: 1,
         seed: 1,

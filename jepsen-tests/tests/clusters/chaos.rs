@@ -68,6 +68,11 @@ async fn backups_are_consistent_while_meta_leaders_die() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_miss_no_change_while_leaders_die() -> anyhow::Result<()> {
+    passes(Workload::Feed, &[Nemesis::KillLeader], 41).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documents_go_when_their_time_is_over_while_leaders_die() -> anyhow::Result<()> {
     passes(Workload::Ttl, &[Nemesis::KillLeader], 20).await
 }

@@ -127,6 +127,16 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_missing_and_phantom_change_events() -> anyhow::Result<()> {
+        found("skip-change", Workload::Feed, &[Nemesis::None], &["lost event"]).await?;
+        found("tell-aborted", Workload::Feed, &[Nemesis::None], &["phantom event", "wrong event"]).await?;
+        found("finish-at-version", Workload::Feed, &[Nemesis::None], &["lost event", "watchers disagree"])
+            .await?;
+        found("trim-silently", Workload::Feed, &[Nemesis::None], &["watchers disagree at stalled"]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
     async fn detects_ignored_epochs() -> anyhow::Result<()> {
         found("ignore-epoch", Workload::Set, &[Nemesis::Membership], &["answer at an older epoch"]).await
     }

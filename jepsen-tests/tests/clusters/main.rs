@@ -5,6 +5,7 @@
 mod auth;
 mod backups;
 mod bounded_disk;
+mod change_records;
 mod chaos;
 mod cli;
 mod cli_usage;

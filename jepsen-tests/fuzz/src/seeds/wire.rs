@@ -107,6 +107,36 @@ fn commands() -> Vec<wire::Command> {
     ]
 }
 
+/// [`commands`] with their changes recorded, held and trimmed.
+fn recorded_commands() -> Vec<wire::Command> {
+    let action = wire::hold_change::Action::Create.into();
+    let task = wire::ChangeTask {
+        limits: Some(wire::ChangeLimits { bytes_max: 100, held_bytes_max: 200 }),
+        settings: Some(wire::ChangeSettings {
+            version: 1,
+            collections: [(1, wire::Images::Both.into())].into(),
+        }),
+        hold: Some(wire::HoldChange {
+            name: "h".to_owned(),
+            action,
+            ttl_ms: 50,
+            position: 0,
+            record_all: true,
+        }),
+        trim_before_ms: Some(12),
+    };
+    [vec![wire::Command { change_task: Some(Box::new(task)), ..Default::default() }], commands()].concat()
+}
+
+fn change_record() -> wire::ChangeRecord {
+    let (id, sort, body) = ("a\"".to_owned(), Some("s\n".to_owned()), "{\r\n\"n\": 1}".into());
+    wire::ChangeRecord::current(
+        1,
+        wire::Document { id, sort, version: 7, expires_ms: Some(9), flags: 3, body },
+        5,
+    )
+}
+
 fn changes() -> Vec<wire::CatalogCommand> {
     let join = |number: u64| {
         let (incarnation, addr) = (format!("n{number}"), format!("127.0.0.1:{number}"));
@@ -245,6 +275,8 @@ pub fn seeds() -> Vec<Seed> {
         ("applied", behind(&[3], &applied)),
         ("chunk", b"\x04\0\0\0\x01k\0\0\0\0".to_vec()),
         ("commands", script(5, &commands())),
+        ("recorded-commands", script(5, &recorded_commands())),
+        ("change-record", message("ChangeRecord", &change_record())),
         ("catalog", script(6, &changes())),
         ("updates", updates()),
     ]

@@ -28,6 +28,7 @@ messages! {
     InitRequest InitReply JoinRequest JoinReply PutCollectionRequest PutCollectionReply
     DeleteCollectionRequest DeleteCollectionReply StatusRequest StatusReply NodeReport ReportReply
     ProposeReply ReconfigureRequest ReconfigureReply OperateRequest OperateReply
+    ChangeRecord ChangesRequest ChangesReply
 }
 
 pub fn round_trip(message: u8, bytes: &[u8]) {

@@ -10,6 +10,7 @@
 //! | 7 | a cluster map and updates of it, each behind its length (`maps`) |
 
 pub(crate) mod catalog;
+mod changes;
 mod entries;
 mod maps;
 mod messages;
@@ -32,7 +33,9 @@ pub fn run(bytes: &[u8]) {
     match input.byte() % 8 {
         0..=2 => {
             let message = input.byte();
-            messages::round_trip(message, input.rest());
+            let rest = input.rest();
+            messages::round_trip(message, rest);
+            changes::decoded(rest);
         }
         3 => entries::run(input.rest()),
         4 => chunk(input.rest()),

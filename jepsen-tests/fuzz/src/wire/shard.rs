@@ -67,6 +67,7 @@ pub fn run(commands: &[wire::Command]) {
     assert_eq!(contents(&*grouped), held, "it matters how entries are grouped");
     assert_eq!(good(state::load_header(&*single)), header);
     counted(&held, &header);
+    super::changes::stored(&*single, &header);
     shown(&*single, &header);
 }
 
