@@ -30,7 +30,7 @@ pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
 pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
-pub use watch::{WatchArgs, WatchStart};
+pub use watch::{SinkCommand, WatchArgs, WatchStart};
 
 /// A sharded, Raft-replicated JSON store with a built-in cache.
 #[derive(Debug, Parser)]
@@ -139,6 +139,9 @@ pub enum Command {
     /// The collection must record its changes: see `borough collection changes`. Once started, the command retries
     /// through outages. After a crash, the last batch may be printed again.
     Watch(WatchArgs),
+    /// Deliver changes to webhooks and Kafka
+    #[command(subcommand, after_help = "Example:\n  borough sink run --config sinks.toml")]
+    Sink(SinkCommand),
     /// Count documents exactly
     Count(CountArgs),
     Import(ImportArgs),
@@ -329,7 +332,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 66, "a command was added or lost");
+        assert_eq!(count, 68, "a command was added or lost");
     }
 
     #[test]

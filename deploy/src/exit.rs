@@ -24,6 +24,8 @@ pub enum Failure {
     Usage(String),
     #[error("{0}")]
     Config(#[from] ConfigError),
+    #[error("borough: {0:#}")]
+    SinkConfig(anyhow::Error),
     /// Unusable certificates or keys, or settings that a guarded cluster does not allow.
     #[error("borough: {0}")]
     Security(String),
@@ -37,7 +39,7 @@ impl Failure {
     pub fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => USAGE,
-            Self::Config(_) | Self::Security(_) => CONFIG,
+            Self::Config(_) | Self::SinkConfig(_) | Self::Security(_) => CONFIG,
             Self::DataDir(_) => DATA_DIR,
             Self::Failed(_) => FAILED,
         }

@@ -38,6 +38,7 @@ mod scheduling;
 mod service;
 pub mod settings;
 mod shutdown;
+mod sink;
 mod status;
 mod subscriptions;
 mod systemd;
@@ -64,12 +65,20 @@ pub fn run() -> ExitCode {
 
 fn start(cli: Cli) -> Result<(), Failure> {
     let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_));
-    logging::init(&cli.log, if is_service { logging::SERVICE } else { logging::COMMAND })?;
+    let filter = match cli.command {
+        Command::Sink(_) => logging::SINK,
+        _ if is_service => logging::SERVICE,
+        _ => logging::COMMAND,
+    };
+    logging::init(&cli.log, filter)?;
     open_files::raise_limit();
     let handles_signals = is_service
         || matches!(
             cli.command,
-            Command::Dev(_) | Command::Import(_) | Command::Backup(cli::BackupCommand::Run(_))
+            Command::Dev(_)
+                | Command::Sink(_)
+                | Command::Import(_)
+                | Command::Backup(cli::BackupCommand::Run(_))
         );
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
@@ -135,6 +144,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
             Ok(Plan { threads: args.threads, ..Plan::new(bench::run(args).boxed_local()) })
         }
         Command::Dev(args) => Ok(Plan::new(dev::run(args).boxed_local())),
+        Command::Sink(command) => Ok(Plan::new(sink::run(command).boxed_local())),
         Command::Cert(command) => failing(cert::run(command)),
         Command::Token(command) => failing(tokens::token(command)),
         Command::Auth(command) => failing(tokens::auth(command)),

@@ -9,6 +9,8 @@ use crate::exit::Failure;
 
 /// What services log. openraft warns of every message to a peer that is away; what a person can act on is logged above it.
 pub const SERVICE: &str = "info,openraft=error";
+/// What `borough sink` logs. It reports the Kafka client's errors itself.
+pub const SINK: &str = "info,rskafka=off";
 /// What other commands log.
 pub const COMMAND: &str = "warn,openraft=error";
 

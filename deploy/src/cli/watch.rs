@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use borough_proto::http_api::Images;
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::Target;
 
@@ -43,6 +43,23 @@ pub enum WatchStart {
     Oldest,
     /// All documents, then the changes
     Documents,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SinkCommand {
+    /// Deliver the events of subscriptions until stopped
+    ///
+    /// Any number of workers can run the same file and share the work. Each sink needs a subscription of its own.
+    /// Delivery is at least once, and in order for each id.
+    #[command(after_help = "Example:\n  borough sink run --config sinks.toml")]
+    Run {
+        /// TOML file of `[[webhook]]` tables (subscription, url, secret-file) and `[[kafka]]` tables (subscription,
+        /// brokers, topic)
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 fn slice(text: &str) -> Result<(u32, u32), &'static str> {

@@ -34,6 +34,7 @@ mod relay;
 mod replicas;
 mod rest_contract;
 mod security;
+mod sink;
 mod size;
 mod subscriptions;
 mod transfer;

@@ -53,6 +53,7 @@ fn configuration_examples_load() -> Result<()> {
             let loaded = match block.lines().next() {
                 Some("# node.toml") => settings::load::<borough_node::Config>(&sources).map(drop),
                 Some("# router.toml") => settings::load::<borough_router::Config>(&sources).map(drop),
+                Some("# sinks.toml") => Ok(borough_sink::Config::load(file.path()).map(drop)?),
                 Some("# Cargo.toml") => continue,
                 _ => bail!("{}: start TOML blocks with a comment that names the file", page.name),
             };

@@ -1,0 +1,72 @@
+//! An event as a Kafka record, in the binary mode of CloudEvents, and the partition of its key.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::Result;
+use borough_client::{Change, Json};
+use rskafka::chrono::DateTime;
+use rskafka::record::Record;
+use serde_json::value::RawValue;
+
+pub fn of(change: &Change<Json>, event: &str, tombstones: bool) -> Result<Record> {
+    // The items of a sorted collection share a key, so a tombstone for one would stand for all of them.
+    let is_tombstone = tombstones && change.kind.is_removal() && change.sort.is_none();
+    let mut headers = BTreeMap::new();
+    for (name, value) in serde_json::from_str::<BTreeMap<&str, &RawValue>>(event)? {
+        let header = match name {
+            "data" => continue,
+            "datacontenttype" if is_tombstone => continue,
+            "datacontenttype" => "content-type".to_owned(),
+            _ => format!("ce_{name}"),
+        };
+        let text: String = serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned());
+        headers.insert(header, text.into_bytes());
+    }
+    let millis = change.time.unwrap_or_else(SystemTime::now).duration_since(UNIX_EPOCH)?.as_millis();
+    Ok(Record {
+        key: Some(change.id.clone().into_bytes()),
+        value: (!is_tombstone).then(|| change.document.as_deref().map_or("null", RawValue::get).into()),
+        headers,
+        timestamp: DateTime::from_timestamp_millis(millis.try_into()?).unwrap_or_default(),
+    })
+}
+
+/// The partition that Kafka's Java client chooses, so that topics with the same keys can be joined.
+pub fn partition(key: &[u8], partitions: usize) -> usize {
+    (murmur2(key) & 0x7fff_ffff) as usize % partitions
+}
+
+/// MurmurHash2 with Kafka's seed.
+fn murmur2(key: &[u8]) -> u32 {
+    let multiply = |value: u32| value.wrapping_mul(0x5bd1_e995);
+    let (words, rest) = key.as_chunks();
+    let mut hash = 0x9747_b28c ^ key.len() as u32;
+    for word in words.iter().map(|word| multiply(u32::from_le_bytes(*word))) {
+        hash = multiply(hash) ^ multiply(word ^ (word >> 24));
+    }
+    if !rest.is_empty() {
+        hash = multiply(hash ^ rest.iter().rfold(0, |word, &byte| (word << 8) | u32::from(byte)));
+    }
+    hash = multiply(hash ^ (hash >> 13));
+    hash ^ (hash >> 15)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_removal_of_a_whole_key_can_be_a_tombstone() {
+        for (sort, tombstones, value) in
+            [("", true, None), ("", false, Some("null")), (r#","sortkey":"a""#, true, Some("null"))]
+        {
+            let event = format!(
+                r#"{{"type":"borough.document.expired","id":"e","source":"s","partitionkey":"a\"b"{sort}}}"#
+            );
+            let record = of(&serde_json::from_str(&event).unwrap(), &event, tombstones).unwrap();
+            assert_eq!(record.value.as_deref(), value.map(str::as_bytes));
+            assert_eq!(record.headers["ce_partitionkey"], br#"a"b"#);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! `borough sink` between a real cluster and receivers on loopback.
+
+#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
+
+mod kafka;
+mod receiver;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
+use jepsen_tests::process::Process;
+use jepsen_tests::wait::until;
+use serde_json::json;
+
+use crate::watch::write_round;
+use receiver::{HANG, Receiver};
+
+const IDS: usize = 20;
+
+/// A cluster with the subscription `out` on `users`.
+async fn start() -> Result<Cluster> {
+    let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::default() }).await?;
+    cluster.http().put("/admin/v1/subscriptions/out", &json!({"collection": "users"})).expect(201).await?;
+    Ok(cluster)
+}
+
+fn worker(cluster: &Cluster, name: &str, config: &str) -> Result<Process> {
+    let file = cluster.dir().join(format!("{name}.toml"));
+    std::fs::write(&file, format!("lease = '3s'\n{config}"))?;
+    let args = ["sink", "run", "--config", &file.to_string_lossy(), "--router", cluster.router.http.base()]
+        .map(str::to_owned);
+    Process::start(name, cluster.dir(), &args, &[])
+}
+
+async fn logged(worker: &Process, text: &str) -> Result<()> {
+    until(HEAL_LIMIT, text, || async {
+        ensure!(worker.stderr().contains(text), "{}", worker.log_tail(5));
+        Ok(())
+    })
+    .await
+}
+
+async fn drained(cluster: &Cluster) -> Result<()> {
+    until(HEAL_LIMIT, "an empty backlog", || async {
+        let status = cluster.http().get("/admin/v1/subscriptions/out").expect(200).await?.json()?;
+        check_eq!(status["backlog"]["events"], 0);
+        Ok(())
+    })
+    .await
+}
+
+/// Checks that every id got the rounds 0 to 2 in order, apart from duplicates.
+fn check_rounds(deliveries: impl IntoIterator<Item = (String, u64)>) -> Result<()> {
+    let mut rounds = BTreeMap::<_, Vec<_>>::new();
+    for (id, round) in deliveries {
+        let seen = rounds.entry(id).or_default();
+        if !seen.contains(&round) {
+            seen.push(round);
+        }
+    }
+    check_eq!(Vec::from_iter(rounds.into_values()), [[0, 1, 2]; IDS]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhooks_lose_nothing_to_a_failing_receiver_or_a_killed_worker() -> Result<()> {
+    let cluster = start().await?;
+    let (http, receiver) = (&cluster.http(), Receiver::start(cluster.dir()).await?);
+    let config = |url: &str| {
+        format!(
+            "[[webhook]]\nsubscription = 'out'\nurl = '{url}/MARKER'\nsecret-file = 'secret'\nconcurrency = 4\n"
+        )
+    };
+    for (from, to, code, text) in
+        [("'out'", "'absent'", 1, "sink absent stopped"), ("url", "uri", 78, "line 4")]
+    {
+        let mut refused = worker(&cluster, "refused", &config(&receiver.http).replace(from, to))?;
+        check_eq!(refused.wait_end(HEAL_LIMIT).await?.code(), Some(code));
+        logged(&refused, text).await?;
+    }
+
+    write_round(http, "users", IDS, 0).await?;
+    logged(&worker(&cluster, "untrusting", &config(&receiver.https))?, "set `ca`").await?;
+    let mut first = worker(&cluster, "first", &config(&receiver.http))?;
+    logged(&first, "answered 500 Internal Server Error; look for the cause").await?;
+    receiver.log().status = 307;
+    logged(&first, "redirects are not followed").await?;
+
+    // The first worker dies in the middle of a delivery, after the second has joined.
+    receiver.log().status = HANG;
+    until(HEAL_LIMIT, "a delivery in progress", || async {
+        ensure!(receiver.log().hanging > 0);
+        Ok(())
+    })
+    .await?;
+    write_round(http, "users", IDS, 1).await?;
+    receiver.log().status = 204;
+    let mut second = worker(&cluster, "second", &(config(&receiver.https) + "ca = 'receiver.crt'"))?;
+    logged(&second, "sink started").await?;
+    write_round(http, "users", IDS, 2).await?;
+    first.kill()?;
+    drained(&cluster).await?;
+
+    ensure!(second.terminate(STOP_LIMIT).await?.success());
+    ensure!(!first.stderr().contains("MARKER"), "the URL's path was logged");
+    let log = receiver.log();
+    check_eq!(log.faults, [""; 0]);
+    check_rounds(log.accepted.clone())
+}
