@@ -99,7 +99,7 @@ async fn serve_one(
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
-        if request.uri().path().ends_with(":pull") {
+        if [":pull", ":watch"].iter().any(|method| request.uri().path().ends_with(method)) {
             request.extensions_mut().insert(hangup.clone());
         }
         let entry = entry.clone();

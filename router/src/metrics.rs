@@ -106,7 +106,7 @@ impl Metrics {
     pub fn request(&self, route: Route, status: StatusCode, took: Duration) {
         let Some(per_route) = self.routes.get(route as usize) else { return };
         // A long poll's wait is not latency.
-        if route != Route::Watch {
+        if !matches!(route, Route::Watch | Route::Pull) {
             per_route.seconds.record(took.as_secs_f64());
         }
         if let Some(slot) = per_route.counters.get(usize::from(status.as_u16()).saturating_sub(100)) {

@@ -22,8 +22,9 @@ use crate::changes::watcher::{Subject, Watcher, is_temporary};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::Start;
+use crate::patience::Hangup;
 
-/// Renews an idle stream's token, keeps proxies from closing it, and detects consumers that have left.
+/// Renews an idle stream's token, and keeps proxies from closing it.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
 
 /// # Errors
@@ -58,11 +59,7 @@ pub async fn watch(call: &Call<'_>, subject: Subject) -> Result<Response, Refusa
         _ => {}
     }
     let first = batch.finish(&after)?;
-    let body = if format == Format::Page {
-        first.into()
-    } else {
-        streamed(Arc::clone(call.app), watcher, format, first)
-    };
+    let body = if format == Format::Page { first.into() } else { streamed(call, watcher, format, first) };
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
@@ -82,18 +79,29 @@ async fn long_poll(
     let deadline =
         if call.head.headers.contains_key(headers::TIMEOUT) { call.deadline } else { call.deadline + wait };
     let _waiting = call.app.waiting();
-    watcher.wait(batch, deadline.min(call.arrived + wait), deadline).await
+    tokio::select! {
+        result = watcher.wait(batch, deadline.min(call.arrived + wait), deadline) => result,
+        () = disconnected(call.head.extensions.get().cloned()) => Ok(()),
+    }
+}
+
+async fn disconnected(hangup: Option<Hangup>) {
+    match hangup {
+        Some(hangup) => hangup.wait().await,
+        None => std::future::pending().await,
+    }
 }
 
 /// The next batch is read only when the connection can take it.
-fn streamed(app: Arc<App>, watcher: Watcher, format: Format, first: Bytes) -> Body {
-    let rest = stream::unfold(Some((app, Box::new(watcher))), move |state| async move {
+fn streamed(call: &Call<'_>, watcher: Watcher, format: Format, first: Bytes) -> Body {
+    let rest = stream::unfold(Some((Arc::clone(call.app), Box::new(watcher))), move |state| async move {
         let (app, mut watcher) = state?;
         Some(match next_batch(&app, &mut watcher, format).await {
             Ok(bytes) => (bytes, Some((app, watcher))),
             Err(refusal) => (format.problem(refusal), None),
         })
     });
+    let rest = rest.take_until(disconnected(call.head.extensions.get().cloned()));
     Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>))
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use borough_client::{Client, ProblemType};
 use futures::{StreamExt as _, TryStreamExt as _};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router, STOP_LIMIT};
 use jepsen_tests::http::{Http, Method};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
@@ -50,22 +50,31 @@ pub async fn small_cluster(other: &Http) -> Result<()> {
     is_expired(&router.http, "users", &token, "trimmed").await
 }
 
+/// Waits until that share of `limits.watches-max` is used, and no watch counts as a request in flight.
+async fn limit_is_used(http: &Http, ratio: f64) -> Result<()> {
+    until(STOP_LIMIT, "the number of watches", || async {
+        let page = String::from_utf8(http.get("/metrics").expect(200).await?.body)?;
+        ensure!(page.contains(&format!("{{limit=\"watches\"}} {ratio}\n")));
+        ensure!(page.contains("borough_router_requests_in_flight 1\n"));
+        Ok(())
+    })
+    .await
+}
+
 pub async fn limit_and_shutdown(cluster: &Cluster) -> Result<()> {
     let args = ["--set=limits.watches-max=2", "--set=limits.requests-max=2", "--set=drain-delay=0s"];
     let mut router = Router::start_with(cluster.dir(), "limited", &cluster.seeds(), &args).await?;
     let http = router.http.clone();
     record(&http, "quiet").await?;
     let mut stream = Stream::open(&http, "/v1/quiet:watch", &[SSE]).await?;
+    tokio::select! {
+        early = http.get("/v1/quiet:watch?wait=60s").send() => anyhow::bail!("the poll did not wait: {}", early?),
+        waiting = limit_is_used(&http, 1.0) => waiting?,
+    }
+    // The abandoned poll frees its slot long before its wait ends.
+    limit_is_used(&http, 0.5).await?;
     let stop = async {
-        until(HEAL_LIMIT, "a waiting poll that is not in flight", || async {
-            let page = String::from_utf8(http.get("/metrics").expect(200).await?.body)?;
-            ensure!(
-                page.contains("{limit=\"watches\"} 1\n")
-                    && page.contains("borough_router_requests_in_flight 1\n")
-            );
-            Ok(())
-        })
-        .await?;
+        limit_is_used(&http, 1.0).await?;
         let problem = http.get("/v1/quiet:watch").refused(ProblemType::Overloaded).await?;
         ensure!(problem.detail.contains("limits.watches-max"), "{problem:?}");
         http.get("/v1/quiet").expect(200).await?;
