@@ -38,7 +38,13 @@ pub async fn leases(http: &Http) -> Result<()> {
     ensure!(expiry(&again[0])? - 600_000 >= expiry(&shortened[0])? + 200, "the retry delay was skipped");
     check_eq!(queue.acknowledge(&first).await?, [410, 410]);
     check_eq!(queue.extend(&first, "1h").await?, [410, 410]);
-    check_eq!(queue.acknowledge(&again).await?, [200, 200]);
+    queue.extend(&again, "0s").await?;
+    // The second event waited behind the first, so it has not failed.
+    for attempt in [3, 1] {
+        let items = queue.take(1).await?;
+        check_eq!(items[0]["attempt"], attempt);
+        check_eq!(queue.acknowledge(&items).await?, [200]);
+    }
     check_eq!(queue.backlog("bytes").await?, 0);
     Ok(())
 }

@@ -25,6 +25,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_entry(&queue, &entry);
             outcome.leases.push(entry.last_lease());
         }
+        let retried =
+            outcome.leases.iter().filter(|lease| lease.attempt > 1).map(|lease| lease.hash).collect();
+        self.reset_followers(&mut queue, &retried)?;
         if !outcome.leases.is_empty() {
             self.store_queue(Queue { first: selection.first, used_ms: now_ms, ..queue });
         }
@@ -52,6 +55,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.store_queue(Queue { used_ms: now_ms, ..queue });
         Ok(outcome)
+    }
+
+    /// Forgets the ended leases of the ids in `failed`: no worker got past their failed event to try the later ones.
+    fn reset_followers(&mut self, queue: &mut Queue, failed: &BTreeSet<u64>) -> Result<(), StoreError> {
+        if failed.is_empty() {
+            return Ok(());
+        }
+        for entry in self.oldest_entries(queue, WINDOW)? {
+            if entry.lease != 0 && entry.until_ms <= self.header.time_ms && failed.contains(&entry.hash) {
+                queue.delivered = queue.delivered.saturating_sub(1);
+                self.store_entry(queue, &entry.undelivered());
+            }
+        }
+        Ok(())
     }
 
     /// The entry whose last lease is `lease`.
@@ -83,13 +100,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             outcome.accepted.push(stored);
         }
-        // The events behind a dead letter have not had their first attempt.
-        for entry in self.oldest_entries(&queue, WINDOW)? {
-            if entry.lease != 0 && entry.until_ms <= self.header.time_ms && moved.contains(&entry.hash) {
-                queue.delivered = queue.delivered.saturating_sub(1);
-                self.store_entry(&queue, &entry.undelivered());
-            }
-        }
+        self.reset_followers(&mut queue, &moved)?;
         self.store_queue(queue);
         Ok(outcome)
     }

@@ -125,6 +125,11 @@ impl World {
             .collect();
         assert_eq!((outcome.leases.len(), found), (expected.len(), expected));
         for lease in outcome.leases {
+            for behind in
+                self.pending.iter_mut().filter(|other| lease.attempt > 1 && other.lease.hash == lease.hash)
+            {
+                behind.lease = wire::Lease::default();
+            }
             let pending = self.pending.iter_mut().find(|pending| pending.event == lease.event).unwrap();
             (pending.lease, pending.until_ms) = (lease, self.now_ms + 10);
             self.granted.push(lease);
