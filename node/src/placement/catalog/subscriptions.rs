@@ -110,3 +110,69 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
         (info.dead_letters, info.max_attempts, info.revision) = (0, 0, *epoch);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn apply(catalog: &mut wire::Catalog, change: Change) -> wire::CatalogReply {
+        super::super::apply(catalog, wire::CatalogCommand { change: Some(change) })
+    }
+
+    fn collection(name: &str) -> wire::CollectionInfo {
+        wire::CollectionInfo { name: name.to_owned(), sort_key: true, ..Default::default() }
+    }
+
+    /// One node of `version`, with the collections `users` and `dead`.
+    fn catalog(version: &str) -> wire::Catalog {
+        let mut catalog = wire::Catalog::default();
+        let node = Some(wire::JoinRequest { version: version.to_owned(), ..Default::default() });
+        apply(&mut catalog, Change::Init(wire::InitCatalog { node, ..Default::default() }));
+        apply(
+            &mut catalog,
+            Change::PutCollection(wire::PutCollectionRequest { collection: Some(collection("dead")) }),
+        );
+        catalog
+    }
+
+    fn subscribe(catalog: &mut wire::Catalog, number: usize) -> wire::CatalogReply {
+        let action = Some(Action::Put(SubscriptionInfo {
+            collection: 1,
+            dead_letters: 2,
+            max_attempts: 1,
+            ..Default::default()
+        }));
+        apply(catalog, Change::Subscription(wire::SubscriptionChange { name: format!("s{number}"), action }))
+    }
+
+    #[test]
+    fn subscriptions_need_upgraded_nodes_and_are_limited() {
+        let reply = subscribe(&mut catalog("0.1.0"), 0);
+        assert!(reply.outdated_node && reply.refused.contains("node 1"), "{reply:?}");
+        let mut catalog = catalog("0.1.0+f2.run");
+        assert!((0..COLLECTION_SUBSCRIPTIONS_MAX).all(|number| subscribe(&mut catalog, number).changed));
+        assert!(subscribe(&mut catalog, 99).refused.contains("limit"));
+        assert_eq!(subscribe(&mut catalog, 0).refused, "");
+        assert_eq!(catalog.map.unwrap().format, 2);
+    }
+
+    #[test]
+    fn a_restore_leaves_no_reference_to_a_replaced_collection() {
+        let mut catalog = catalog("0.1.0+f2.run");
+        subscribe(&mut catalog, 0);
+        for (id, name, left) in [(2, "dead", 1), (1, "users", 0)] {
+            let begin = wire::BeginRestore { collections: vec![collection(name)], replaces: vec![id] };
+            let action = Some(wire::backup_change::Action::BeginRestore(begin));
+            apply(
+                &mut catalog,
+                Change::Backup(wire::BackupChange { name: name.to_owned(), action, ..Default::default() }),
+            );
+            let all = &catalog.map.as_ref().unwrap().subscriptions;
+            assert_eq!(all.len(), left);
+            assert!(
+                all.iter()
+                    .all(|info| (info.dead_letters, info.max_attempts) == (0, 0) && info.revision > info.id)
+            );
+        }
+    }
+}
