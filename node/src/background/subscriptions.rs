@@ -4,17 +4,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::wire;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::ticker;
+use crate::clock::now_ms;
 use crate::node::Node;
+use crate::raft::proposal;
 use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
 
 const POLL: Duration = Duration::from_millis(200);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A shard's time may be this far ahead of its leader's clock before the leader advances it.
+const AHEAD_MS_MAX: u64 = 1000;
+/// Less than [`POLL`], so that the clock still catches up.
+const ADVANCE_MS: u64 = 150;
 
 /// Runs until the node stops. A shard without a quorum does not delay the others.
 pub async fn run(node: Arc<Node>) {
@@ -37,6 +44,7 @@ pub async fn run(node: Arc<Node>) {
 
 /// Gives each subscription a step in turn until none has work left.
 async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
+    keep_time_running(&leader).await;
     let mut more = true;
     while std::mem::take(&mut more) {
         let map = node.map.get();
@@ -55,4 +63,15 @@ async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
         }
     }
     leader
+}
+
+/// After a leader whose clock was ahead, the shard's time would stand still, and no lease would end for that long.
+async fn keep_time_running(leader: &Leader) {
+    let time_ms = leader.machine().header().time_ms;
+    let has_leases = leader.machine().queues.borrow().all().any(|queue| queue.delivered > 0);
+    if has_leases && time_ms > now_ms().saturating_add(AHEAD_MS_MAX) {
+        let tick = wire::Command { stamp_ms: time_ms.saturating_add(ADVANCE_MS), ..Default::default() };
+        // The next poll tries again.
+        let _ = tokio::time::timeout(STEP_TIMEOUT, leader.shard.group.propose(proposal(&tick))).await;
+    }
 }

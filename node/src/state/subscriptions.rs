@@ -52,7 +52,7 @@ pub struct Queue {
     pub used_ms: u64,
     /// Entries that have been leased.
     #[prost(uint64, tag = "7")]
-    delivered: u64,
+    pub delivered: u64,
     /// No entry is below this event number. Scans start here, past the engine's tombstones.
     #[prost(uint64, tag = "8")]
     first: u64,
