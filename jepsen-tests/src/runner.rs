@@ -285,6 +285,7 @@ async fn live(
     }
     tasks.close();
     let events = schedule(&plan.nemeses, plan.seed, plan.length, plan.means());
+    let faults_over = CancellationToken::new();
     let faults = async {
         let directed = director.run(cluster, &events, plan.length).await;
         // Callers go on while it heals: what comes back must come back under load.
@@ -292,11 +293,13 @@ async fn live(
             Ok(()) => director.heal(cluster).await.context("heal"),
             Err(error) => Err(error),
         };
-        stop.cancel();
+        faults_over.cancel();
         healed
     };
-    let cuts = OptionFuture::from(backups.as_ref().map(|backups| backups.run(&director.recorder, &stop)));
+    let cuts =
+        OptionFuture::from(backups.as_ref().map(|backups| backups.run(&director.recorder, &faults_over)));
     let (healed, cut) = tokio::join!(Box::pin(faults), Box::pin(cuts));
+    stop.cancel();
     prober.stop().await;
     let ended = tokio::time::timeout(CALLS_LIMIT, tasks.wait()).await.context("clients did not finish");
     // The violation first: it may be why callers wait.

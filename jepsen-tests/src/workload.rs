@@ -162,7 +162,7 @@ impl Site {
         let clients = Clients::new(cluster, through)?;
         let first = routers.first().context("no router")?;
         let keys = match workload {
-            // It has no final reads: the last backup reads everything.
+            // It has no final reads: every backup reads everything.
             Workload::Backup => Vec::new(),
             Workload::Scan => vec![scan::COLLECTION.to_owned()],
             Workload::Set

@@ -21,7 +21,7 @@ use crate::{indexes, replicas};
 /// Leaves time for debug builds on a busy machine.
 pub(super) const CUT_HOLD_MAX: &str = "1s";
 const PATIENCE: Duration = Duration::from_secs(30);
-const FULL_EVERY: Duration = Duration::from_secs(5);
+const CUTS_PER_CHAIN: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Backups {
@@ -36,21 +36,25 @@ impl Backups {
         Ok(Self { seeds: cluster.seeds(), storage: Storage::directory(&dir)? })
     }
 
-    /// Backs up until `stop`. Returns the last incremental cut, or else the last one.
-    pub async fn run(&self, recorder: &Recorder, stop: &CancellationToken) -> Result<u64> {
+    /// Backs up until a cut has followed the faults. Returns the last incremental cut, or else the last one.
+    pub async fn run(&self, recorder: &Recorder, faults_over: &CancellationToken) -> Result<u64> {
         let connection = connect(self.seeds.clone(), None, None, PATIENCE)?;
         let mut options = BackupOptions::default();
-        options.full_every = FULL_EVERY;
-        let mut worker = Worker::new(&connection.client, &self.storage, options, &|_| ());
+        options.full = true;
+        let new_chain = || Worker::new(&connection.client, &self.storage, options.clone(), &|_| ());
+        let mut worker = new_chain();
         let (process, mut best) = (recorder.process(), (false, 0));
         loop {
-            let healed = stop.is_cancelled();
+            let healed = faults_over.is_cancelled();
             recorder.invoke(process, "cut", COLLECTION, Value::Null);
             match Box::pin(worker.run()).await.and_then(|summary| summary.context("no cut")) {
                 Ok(summary) => {
                     let documents = read_documents(&self.storage, Point::Cut(summary.cut)).await?;
                     recorder.end(process, Kind::Ok, "cut", COLLECTION, json!(contents(&documents)?), None);
                     best = best.max((!summary.full, summary.cut));
+                    if summary.cut.is_multiple_of(CUTS_PER_CHAIN) {
+                        worker = new_chain();
+                    }
                 }
                 Err(error) if healed => return Err(error.context("back up the healed cluster")),
                 Err(error) => recorder.end(
