@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod clock;
 mod definitions;
 mod delivery;
 #[path = "../../../client/examples/job_queue/job_queue.rs"]
