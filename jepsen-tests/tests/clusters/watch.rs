@@ -22,6 +22,7 @@ async fn contract() -> Result<()> {
     cases.run("every kind of write has its event", pages::events(http)).await;
     cases.run("slices cover each document once", pages::slices(http)).await;
     cases.run("a partition spans collections", pages::partition(http)).await;
+    cases.run("a pause in recording ends a partition's feed", pages::paused(http)).await;
     cases.run("bad input and gaps are refused", pages::refusals(http)).await;
     cases.run("streams deliver, resume and end", streams::formats(http)).await;
     cases.run("watchers share their reads", streams::shared(http)).await;

@@ -28,6 +28,8 @@ pub struct Cursor {
     pub snapshot: Option<Snapshot>,
     /// For a partition: hashes of the names of the collections in its feed so far.
     pub followed: BTreeSet<u32>,
+    /// For a partition read from its oldest change: the current position when the watch began.
+    pub began: u64,
 }
 
 /// How far the initial snapshot has come.
@@ -61,6 +63,8 @@ struct Encoded {
     snapshot: Option<Snapshot>,
     #[prost(fixed32, repeated, tag = "6")]
     followed: Vec<u32>,
+    #[prost(uint64, tag = "7")]
+    began: u64,
 }
 
 impl Cursor {
@@ -87,6 +91,7 @@ impl Cursor {
             positions,
             snapshot: self.snapshot.clone(),
             followed: self.followed.iter().copied().collect(),
+            began: self.began,
         };
         let mut bytes = [vec![VERSION], encoded.encode_to_vec()].concat();
         bytes.extend(xxh3_64_with_seed(&bytes, query).to_be_bytes());
@@ -100,10 +105,10 @@ impl Cursor {
         if xxh3_64_with_seed(payload, query) != u64::from_be_bytes(*checksum) {
             return None;
         }
-        let Encoded { cluster, collection, lasts, positions, snapshot, followed } =
+        let Encoded { cluster, collection, lasts, positions, snapshot, followed, began } =
             Encoded::decode(payload.strip_prefix(&[VERSION])?).ok()?;
         let steps: Vec<_> = lasts.into_iter().map(|last| !last.reverse_bits()).zip(positions).collect();
         let (positions, followed) = (steps.try_into().ok()?, followed.into_iter().collect());
-        Some(Self { cluster, collection, positions, snapshot, followed })
+        Some(Self { cluster, collection, positions, snapshot, followed, began })
     }
 }

@@ -97,7 +97,7 @@ impl Feed {
     where
         I: DoubleEndedIterator<Item = &'a ChangeRecord> + Clone,
     {
-        self.check_restarts(run.started)?;
+        self.check_restarts(run.started, &run.records)?;
         let (Self { scope, cursor }, range, mut through) = (self, run.range, run.through);
         let unfinished = run.records.clone().next_back().filter(|last| !last.ends_unit).map(|last| last.unit);
         let seen = cursor.positions.restricted(range);
@@ -129,22 +129,34 @@ impl Feed {
             cursor.follow(&collection.name);
             previous = Some(record);
         }
+        let passed = seen.lowest(range).saturating_add(1)..=through;
+        let joined = run.started.iter().filter(|(_, since)| passed.contains(*since));
+        joined.filter_map(|(&id, _)| scope.readable(id)).for_each(|info| cursor.follow(&info.name));
         cursor.positions.advance(range, through);
         result
     }
 
     /// A new collection simply joins a partition's feed, but one that joins for the second time has a gap.
-    fn check_restarts(&self, started: &BTreeMap<u32, u64>) -> Result<(), Refusal> {
+    fn check_restarts<'a>(
+        &self,
+        started: &BTreeMap<u32, u64>,
+        records: &(impl Iterator<Item = &'a ChangeRecord> + Clone),
+    ) -> Result<(), Refusal> {
         if self.scope.filter.partition.is_none() {
             return Ok(());
         }
-        let after = self.cursor.positions.lowest(self.scope.range);
-        for (&id, _) in started.iter().filter(|(_, since)| **since > after) {
+        let after = self.cursor.positions.lowest(self.scope.range).max(self.cursor.began);
+        for (&id, &since) in started.iter().filter(|(_, since)| **since > after) {
             if self.scope.is_new(id) {
                 return Err(stale_map());
             }
+            let is_before_gap = |record: &ChangeRecord| {
+                record.collection == id
+                    && (after + 1..since).contains(&record.position)
+                    && self.scope.includes(record)
+            };
             if let Some(CollectionInfo { name, .. }) = self.scope.readable(id)
-                && self.cursor.follows(name)
+                && (self.cursor.follows(name) || records.clone().any(is_before_gap))
             {
                 return Err(expired(&format!(
                     "after this position, collection {name:?} was recreated, restored or not recorded for a while"

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::changes::ChangeQuery;
+use borough_proto::exchange::changes::{ChangeBounds, ChangeQuery, ChangesError};
 use borough_proto::positions::HashRange;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -36,6 +36,8 @@ pub struct Watcher {
     subject: Subject,
     fingerprint: u64,
     feed: Feed,
+    /// For `from=oldest`: what was retained when the watch began.
+    history: Option<ChangeBounds>,
     /// The watched range of each shard, with its tail. Empty until the watcher first waits.
     tails: Vec<(HashRange, watch::Receiver<Tail>)>,
     /// When the watcher last got positions from somewhere other than its tails.
@@ -154,7 +156,8 @@ impl Watcher {
         deadline: Instant,
     ) -> Result<(), Refusal> {
         ranges.shuffle(&mut rand::rng());
-        let (app, mut reads, mut result) = (&*self.app, FuturesUnordered::new(), Ok(()));
+        let app = Arc::clone(&self.app);
+        let (app, mut reads, mut result) = (&*app, FuturesUnordered::new(), Ok(()));
         while !batch.is_full() {
             // The reads in flight share the rest of the batch, so that little is read in vain.
             let shares = (ranges.len() + reads.len()).clamp(1, PARALLEL_MAX);
@@ -174,6 +177,12 @@ impl Watcher {
             }
             let Some((range, page)) = reads.next().await else { break };
             self.positioned = Instant::now();
+            if matches!(page, Err(ChangesError::Expired { .. }))
+                && Box::pin(self.skip_trimmed(range, deadline)).await
+            {
+                ranges.push(range);
+                continue;
+            }
             match page.map_err(|error| refusal(error, self.subject.collection_name())) {
                 Ok(page) => {
                     let (records, started) = (page.records.iter(), &page.started);

@@ -47,7 +47,23 @@ pub async fn small_cluster(other: &Http) -> Result<()> {
     ensure!(trimmed.json()?["oldest"].is_string(), "{trimmed}");
     // The first router still has the events in memory.
     let router = Router::start(cluster.dir(), "fresh", &cluster.seeds()).await?;
-    is_expired(&router.http, "users", &token, "trimmed").await
+    is_expired(&router.http, "users", &token, "trimmed").await?;
+    oldest_while_trimming(http, &large).await
+}
+
+/// Each write trims the record that the requests beside it are about to read.
+async fn oldest_while_trimming(http: &Http, large: &str) -> Result<()> {
+    let poll = || async {
+        for _ in 0..8 {
+            http.get("/v1/users:watch?from=oldest&images=none&pageSize=1").expect(200).await?;
+        }
+        anyhow::Ok(())
+    };
+    for _ in 0..5 {
+        let write = http.call(Method::PUT, "/v1/users/a").body("application/json", large.to_owned());
+        tokio::try_join!(write.expect(200), futures::future::try_join_all((0..3).map(|_| poll())))?;
+    }
+    Ok(())
 }
 
 /// Waits until that share of `limits.watches-max` is used, and no watch counts as a request in flight.

@@ -108,6 +108,24 @@ pub async fn partition(http: &Http) -> Result<()> {
     Ok(())
 }
 
+/// None of these watchers has had an event of the collection.
+pub async fn paused(http: &Http) -> Result<()> {
+    const PATH: &str = "/v1/partitions/quiet:watch?";
+    const BUSY: &str = "/v1/partitions/busy:watch?";
+    let (earlier, unread) = (drain(http, PATH, "").await?.1, drain(http, BUSY, "").await?.1);
+    record(http, "paused").await?;
+    http.put("/v1/paused/busy", &json!({})).expect(201).await?;
+    let joined = drain(http, PATH, &earlier).await?.1;
+    let oldest = drain(http, &format!("{PATH}from=oldest"), "").await?.1;
+    configure(http, "paused", json!({"changes": null})).await?;
+    http.put("/v1/paused/quiet", &json!({})).expect(201).await?;
+    record(http, "paused").await?;
+    for (path, token) in [(PATH, joined), (PATH, oldest), (BUSY, unread)] {
+        http.get(&format!("{path}pageToken={token}")).refused(ProblemKind::POSITION_EXPIRED).await?;
+    }
+    Ok(())
+}
+
 pub async fn refusals(http: &Http) -> Result<()> {
     let token = record(http, "gaps").await?;
     for query in

@@ -75,6 +75,7 @@ impl Watcher {
             fingerprint,
             feed: Feed { scope: Scope { filter, range, images, principal: None, map }, cursor },
             tails: Vec::new(),
+            history: None,
             positioned: call.arrived,
             checked: call.arrived,
             _slot: slot,
@@ -95,14 +96,39 @@ impl Watcher {
         let bounds = self.app.forwarder.change_bounds(scope.range, &scope.filter, deadline).await;
         let bounds = bounds.map_err(|error| refusal(error, self.subject.collection_name()))?;
         if from == Start::Oldest {
-            cursor.positions = bounds.oldest;
+            cursor.positions = bounds.oldest.clone();
+            if cursor.collection.is_none() {
+                cursor.began = bounds.current.lowest(scope.range);
+            }
+            self.history = Some(bounds);
         } else {
             cursor.positions = bounds.current;
             cursor.snapshot = (from == Start::Documents).then(Snapshot::default);
-            scope.collections().for_each(|info| cursor.follow(&info.name));
         }
+        scope.collections().for_each(|info| cursor.follow(&info.name));
         self.positioned = Instant::now();
         Ok(())
+    }
+
+    /// Moves the start of `from=oldest` past what was trimmed before the first read of `range`, and returns whether it
+    /// did. It never skips a change that was made after the watch began.
+    pub(super) async fn skip_trimmed(&mut self, range: HashRange, deadline: Instant) -> bool {
+        let Feed { scope, cursor } = &mut self.feed;
+        let Some(history) = &mut self.history else { return false };
+        if !history.oldest.has_reached(&cursor.positions, range) {
+            return false;
+        }
+        let Ok(bounds) = self.app.forwarder.change_bounds(range, &scope.filter, deadline).await else {
+            return false;
+        };
+        let oldest = bounds.oldest.restricted(range);
+        let skips =
+            history.current.has_reached(&oldest, range) && !history.oldest.has_reached(&oldest, range);
+        if skips {
+            history.oldest.join(&oldest);
+            cursor.positions.join(&oldest);
+        }
+        skips
     }
 
     /// Takes the current map, and authorizes the request again.
