@@ -3,6 +3,7 @@
 
 mod install;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -135,6 +136,12 @@ fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
     Ok(vec![found])
 }
 
+/// The subscriptions that read the collection or keep their dead letters in it.
+fn subscriptions_using(map: &wire::ClusterMap, id: u32) -> impl Iterator<Item = &str> {
+    let users = map.subscriptions.iter().filter(move |info| info.collection == id || info.dead_letters == id);
+    users.map(|info| info.name.as_str())
+}
+
 struct Job<'a> {
     client: &'a BackupClient,
     storage: &'a Storage,
@@ -152,7 +159,14 @@ impl Job<'_> {
         let started_ms = unfinished.unwrap_or_else(now_ms);
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let infos = self.collections.iter().map(Collection::info).collect();
+        let map = self.client.map().await?;
+        let affected: BTreeSet<_> =
+            replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
         let restore = self.client.begin_restore(&name, infos, replaced).await?;
+        for name in affected {
+            let text = format!("subscription {name} used a replaced collection; create it again afterwards");
+            (self.observer)(Event::Notice(text));
+        }
         self.fill(&restore, started_ms).await.with_context(|| {
             format!("the restore of cut {} is unfinished; run the same command to resume it", cut.number)
         })
@@ -179,6 +193,8 @@ impl Job<'_> {
                 occupied.push(format!("collection {name} belongs to an unfinished restore of cut {cut} (to resume it, repeat its flags)"));
             } else if self.client.has_documents(existing.id).await? {
                 occupied.push(format!("collection {name} is not empty"));
+            } else if let Some(user) = subscriptions_using(map.wire(), existing.id).next() {
+                occupied.push(format!("collection {name} is used by subscription {user}"));
             }
         }
         ensure!(

@@ -18,6 +18,9 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
     let mut chains = Chain::all(storage).await?;
     let Some(newest) = chains.pop().filter(|chain| chain.last().is_some()) else { return Ok(()) };
     let mut verified = false;
+    let Ok(Head { cluster, .. }) = &newest.head else { return Ok(()) };
+    // A chain that may be another cluster's is left to the operator.
+    chains.retain(|chain| chain.head.as_ref().is_ok_and(|head| head.deleted || head.cluster == *cluster));
     for chain in chains {
         if !is_expired(storage, &chain, keep).await? {
             continue;

@@ -6,6 +6,7 @@ mod cut;
 mod lease;
 mod pages;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -84,12 +85,21 @@ impl<'a> Worker<'a> {
             (self.succeeded, self.options.full) = (true, false);
             return Ok(None);
         }
+        let mut restoring = self.restoring().await?;
         let result = self.lease.hold(self.observer, Box::pin(self.back_up())).await;
         self.succeeded = result.is_ok();
         let cut = result?;
         self.options.full = false;
         self.has_stored = true;
-        if let Some(keep) = self.options.keep {
+        restoring.extend(self.restoring().await?);
+        restoring.retain(|name| !cut.collections.contains(name));
+        for name in &restoring {
+            self.notice(format!(
+                "this cut lacks collection {name}, which is being restored; back up again afterwards"
+            ));
+        }
+        // An old chain may hold the only copy of those collections.
+        if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
             Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
         }
         Ok(Some(cut))
@@ -98,6 +108,13 @@ impl<'a> Worker<'a> {
     /// After a run was dropped, lets the next worker start without waiting for the lease to expire.
     pub async fn release(&self) {
         self.lease.release().await;
+    }
+
+    /// The collections of unfinished restores, which cuts leave out.
+    async fn restoring(&self) -> Result<BTreeSet<String>> {
+        let map = self.client.map().await?;
+        let closed = map.wire().collections.iter().filter(|info| map.restore_of(info.id).is_some());
+        Ok(closed.map(|info| info.name.clone()).collect())
     }
 
     fn notice(&self, text: String) {
@@ -125,7 +142,9 @@ impl<'a> Worker<'a> {
 
     async fn newest_chain(&self) -> Result<Option<Chain>> {
         let (newest, map) = (Chain::newest(self.storage).await?, self.client.map().await?);
-        if let Some(Chain { head: Ok(head), .. }) = &newest {
+        let is_damaged = newest.as_ref().is_some_and(|chain| chain.head.is_err());
+        let others = if is_damaged { Chain::all(self.storage).await? } else { Vec::new() };
+        if let Some(head) = others.iter().chain(&newest).rev().find_map(|chain| chain.head.as_ref().ok()) {
             // Otherwise an empty replacement cluster would bury, and with --keep delete, the backup that it needs.
             ensure!(
                 head.deleted || head.cluster == map.cluster_id(),

@@ -28,6 +28,8 @@ async fn commands() -> Result<()> {
     cases.run("a backup in format 1 is restored", fixture::restore(target)).await;
     cases.run("damage is named, refused and replaced", failures::damage(target)).await;
     cases.run("a scheduled backup outlives its directory", failures::vanished(target)).await;
+    cases.run("another cluster's chains are kept", failures::foreign(source, target)).await;
+    cases.run("subscriptions are not dropped silently", failures::subscribed(target)).await;
     cases.run("interrupted commands resume", failures::interrupted(target)).await;
     cases.finish().with_context(|| target.logs(10))
 }

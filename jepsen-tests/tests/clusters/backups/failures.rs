@@ -36,6 +36,33 @@ pub async fn damage(cluster: &Cluster) -> Result<()> {
     shell.ok("backup verify --from @").await.map(drop)
 }
 
+/// The files that name the chains' cluster are lost, one after the other.
+pub async fn foreign(owner: &Cluster, other: &Cluster) -> Result<()> {
+    let shell = Shell::new(owner, "foreign");
+    let mistaken = Shell::new(other, &shell.backup);
+    for _ in 0..2 {
+        shell.ok("backup run --to @ --one-off").await?;
+    }
+    let cuts = shell.cuts().await?;
+    let chain = |cut: usize| shell.backup.join(cuts[cut]["chain"].as_str().unwrap_or_default());
+    fs::remove_file(chain(1).with_extension("json"))?;
+    mistaken.fails("backup run --to @ --keep 1ms", "its own directory").await?;
+    fs::remove_file(chain(0).with_extension("json"))?;
+    mistaken.ok("backup run --to @ --keep 1ms --one-off").await?;
+    shell.ok("restore --from @ --cut 2 --collection users --as kept").await.map(drop)
+}
+
+pub async fn subscribed(cluster: &Cluster) -> Result<()> {
+    let shell = Shell::new(cluster, "subscribed");
+    for line in
+        ["collection create jobs", "subscription create mailer --collection jobs", "backup run --to @"]
+    {
+        shell.ok(line).await?;
+    }
+    shell.fails("restore --from @ --collection jobs", "used by subscription mailer").await?;
+    shell.says("restore --from @ --collection jobs --replace", "subscription mailer").await.map(drop)
+}
+
 pub async fn vanished(cluster: &Cluster) -> Result<()> {
     let (shell, away) = (Shell::new(cluster, "vanished"), cluster.dir().join("away"));
     let line = shell.words("backup run --to @ --every 300ms --metrics-listen 127.0.0.1:0");
@@ -104,6 +131,9 @@ pub async fn interrupted(cluster: &Cluster) -> Result<()> {
     http.get("/v1/resumed/a/1").expect(503).await?;
     shell.fails("restore --from @ --collection users --as resumed", "unfinished restore of cut 1").await?;
     shell.says("backup run --to @", "cut 2").await?;
+    let elsewhere = Shell::new(cluster, "damage");
+    elsewhere.says("backup run --to @ --full --keep 1ms", "lacks collection resumed").await?;
+    check_eq!(elsewhere.cuts().await?.len(), 2);
     check_eq!(attempt().await?.cut, 1);
     // There is one removal, and each of the two slices may repeat one batch.
     ensure!(sent.load(Relaxed) <= LARGE_DOCUMENTS + 3, "the restore started over: {sent:?}");
