@@ -4,7 +4,7 @@ groups:
   - name: borough
     rules:
       - alert: ShardsUnavailable
-        # Only a meta leader reports borough_cluster_*. Without one, each node's own view counts.
+        # Only a meta leader reports the cluster metrics. Without one, each node's own view counts.
         expr: |
           max(borough_cluster_shards{state="unavailable"}) > 0
           or (max(borough_replicas_leaderless) > 0 and sum(borough_meta_leader) < 1)
