@@ -59,7 +59,7 @@ fn a_wide_transaction_is_not_starved_by_narrow_ones() {
         futures::try_join!(try_join_all(narrow), wide).map(drop)
     };
     for seed in 0..3 {
-        simulate(seed, &test).unwrap();
+        simulate(seed, test).unwrap();
     }
 }
 
