@@ -1,4 +1,4 @@
-//! Indexes, `add` and transactions across shards are rejected until the last node of the release is upgraded.
+//! The features of data format 2 are rejected until the last node of the release is upgraded.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
 use jepsen_tests::{binary, check_eq, indexes};
 use serde_json::{Value, json};
@@ -41,6 +42,10 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
         let problem = request.send().await?.problem(409)?;
         ensure!(problem.detail.contains(&format!("node {last} ")), "{problem:?}");
     }
+    let location = cluster.dir().join("backups").display().to_string();
+    let backup = ["backup", "run", "--to", &location, "--router", http.base()];
+    let refusal = String::from_utf8(run_plain(&backup).await?.stderr)?;
+    ensure!(refusal.contains(&format!("node {last} ")), "{refusal}");
     http.get(&indexes::path("accounts", "email")).expect(404).await?;
     check_eq!(http.document("/v1/accounts?pageSize=100").await?, before);
     http.get("/v1/accounts:count").expect(409).await?;
@@ -63,6 +68,12 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
     node.launch().await?;
     cluster.wait_whole(LIMIT).await?;
     load.stop(50).await?;
+    let restore = ["restore", "--from", &location, "--router", http.base(), "--replace"];
+    for command in [backup, restore] {
+        let output = run_plain(&command).await?;
+        ensure!(output.status.success(), "{output:?}");
+    }
+    expect_count(http, "", ACCOUNTS - 1).await?;
     indexes::verify(&cluster).await
 }
 
@@ -82,7 +93,7 @@ async fn switch(cluster: &mut Cluster, load: &Load, node: u64, binary: Option<Pa
     load.progress(5, LIMIT).await
 }
 
-fn new_features(http: &Http) -> [Call<'_>; 3] {
+fn new_features(http: &Http) -> [Call<'_>; 5] {
     let patch = |id: usize| json!({"collection": "accounts", "id": id.to_string(), "patch": {"n": 5}});
     [
         http.post("/v1:transact", &json!({"ops": (0..10).map(patch).collect::<Value>()})).key("first"),
@@ -91,11 +102,13 @@ fn new_features(http: &Http) -> [Call<'_>; 3] {
             &indexes::path("accounts", "email"),
             &json!({"fields": [{"field": "email"}], "unique": true}),
         ),
+        http.put("/admin/v1/collections/accounts", &json!({"changes": {"images": "after"}})),
+        http.put("/admin/v1/subscriptions/audit", &json!({"collection": "accounts"})),
     ]
 }
 
 async fn use_new_features(http: &Http) -> Result<()> {
-    for (request, status) in new_features(http).into_iter().zip([200, 200, 202]) {
+    for (request, status) in new_features(http).into_iter().zip([200, 200, 202, 200, 201]) {
         request.expect(status).await?;
     }
     indexes::wait_ready(http, "accounts", "email").await?;
