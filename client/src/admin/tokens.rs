@@ -38,7 +38,8 @@ impl Admin {
         check_token_name(name)
             .map_err(|rule| Error::refused("revoke token", ProblemType::BadId, rule.to_owned()))?;
         let out = Outgoing::write(Method::DELETE, format!("/admin/v1/tokens/{name}")).repeatable();
-        match self.send(format!("revoke token {name}"), out).await {
+        // Errors leave the name out, because a secret may have been given in its place.
+        match self.send("revoke token".to_owned(), out).await {
             Ok(_) => Ok(true),
             // A 404 without the field is for the route, from an older router.
             Err(error)
