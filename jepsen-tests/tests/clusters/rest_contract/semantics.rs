@@ -154,7 +154,11 @@ async fn examples(http: &Http) -> anyhow::Result<()> {
     for method in [Method::PUT, Method::PATCH, Method::POST] {
         for (path, item) in api["paths"].as_object().context("paths")? {
             let collection = if path.contains("{sort}") { "orders" } else { "examples" };
-            let path = path.replace("{collection}", collection).replace("{name}", "orders");
+            // The example subscription `mailer` follows `users`.
+            let leases = [":pull", ":acknowledge", ":extendLease"].iter().any(|verb| path.ends_with(verb));
+            let collection = if leases { "users" } else { collection };
+            let name = if path.contains("/subscriptions/") { "mailer" } else { "orders" };
+            let path = path.replace("{collection}", collection).replace("{name}", name);
             let path = path.replace("{id}", "example").replace("{sort}", "a").replace("{index}", "byEmail");
             let bodies = item[method.as_str().to_lowercase()]["requestBody"]["content"].as_object();
             for (kind, body) in bodies.into_iter().flatten() {
