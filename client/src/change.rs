@@ -51,7 +51,7 @@ pub struct Change<T> {
     /// The document's id.
     pub id: String,
     pub sort: Option<String>,
-    /// Orders the changes of one id.
+    /// Orders the changes of one id, within one collection of one cluster.
     pub sequence: u64,
     pub time: Option<SystemTime>,
     /// The version after the change. Removals have none.

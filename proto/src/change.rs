@@ -106,12 +106,18 @@ impl Event<'_> {
         // An implied expiry precedes the write that found it. Its sequence must lie between the two versions, or
         // consumers that drop repeated sequences would drop the write.
         let implied = self.kind != record.kind();
-        let (suffix, sequence) =
-            if implied { ("-x", record.position.saturating_sub(1)) } else { ("", record.position) };
+        let (suffix, sequence) = match self.kind {
+            _ if implied => ("-x", record.position.saturating_sub(1)),
+            // A listed document has the position of the change that wrote it, but is another event.
+            ChangeKind::Current => ("-c", record.position),
+            _ => ("", record.position),
+        };
+        // A cluster restored from a backup reuses the positions that the old one reached after that backup.
+        let prefix = record.id_hash() ^ hash_id(cluster_id);
         write!(out, r#"{{"specversion":"1.0","type":"{name}","#)?;
         write!(out, r#""source":"/clusters/{cluster_id}/collections/{collection}""#)?;
         put_text(out, r#","subject":"#, &record.id);
-        write!(out, r#","id":"{:016x}-{:x}{suffix}""#, record.id_hash(), record.position)?;
+        write!(out, r#","id":"{prefix:016x}-{:x}{suffix}""#, record.position)?;
         write!(out, r#","sequence":"{sequence:016x}""#)?;
         put_text(out, r#","partitionkey":"#, &record.id);
         if let Some(sort) = &record.sort {
@@ -175,12 +181,13 @@ mod tests {
     }
 
     fn events(record: &ChangeRecord, images: Images) -> Vec<Value> {
+        events_in("7c", record, images)
+    }
+
+    fn events_in(cluster_id: &str, record: &ChangeRecord, images: Images) -> Vec<Value> {
         let parse = |event: Event<'_>| {
             let mut out = BytesMut::new();
-            event.write(
-                &mut out,
-                EventContext { cluster_id: "7c", collection: "users", images, ends_unit: true },
-            );
+            event.write(&mut out, EventContext { cluster_id, collection: "users", images, ends_unit: true });
             assert!(!out.contains(&b'\n') && !out.contains(&b'\r'), "{out:?}");
             serde_json::from_slice(&out).unwrap()
         };
@@ -191,7 +198,7 @@ mod tests {
     fn an_event_is_one_line_of_json() {
         let expected = json!({
             "specversion": "1.0", "type": "borough.document.replaced", "source": "/clusters/7c/collections/users",
-            "subject": "a", "id": "e6c632b61e964e1f-30000", "sequence": "0000000000030000", "partitionkey": "a",
+            "subject": "a", "id": "42500b0741518a30-30000", "sequence": "0000000000030000", "partitionkey": "a",
             "time": "1970-01-01T00:00:01.512Z", "datacontenttype": "application/json", "etag": "\"20000\"",
             "unit": "last", "data": {"document": {"id": "a", "text": "x\ny"}, "previous": {"id": "a"}},
         });
@@ -207,11 +214,28 @@ mod tests {
     #[test]
     fn a_write_over_an_expired_document_is_two_ordered_events() {
         let [expired, created] = &events(&record(ChangeKind::Created), Images::Both)[..] else { panic!() };
-        assert_eq!(expired["id"], "e6c632b61e964e1f-30000-x");
+        assert_eq!(expired["id"], "42500b0741518a30-30000-x");
         assert_eq!(expired["data"], json!({"document": null, "previous": {"id": "a"}}));
         assert!(
             expired["etag"].is_null() && expired["unit"].is_null() && created["data"]["previous"].is_null()
         );
         assert!(expired["sequence"].as_str() < created["sequence"].as_str());
+    }
+
+    #[test]
+    fn clusters_do_not_share_event_ids() {
+        for kind in [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::Current] {
+            let [old, new] = ["7c", "7d"].map(|cluster| events_in(cluster, &record(kind), Images::None));
+            assert!(old.iter().all(|old| new.iter().all(|new| old["id"] != new["id"])), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_listed_document_has_the_sequence_of_its_write_but_another_id() {
+        let written = record(ChangeKind::Replaced);
+        let document = wire::Document { id: "a".into(), version: written.position, ..Default::default() };
+        let listed = &events(&ChangeRecord::current(0, document, 0), Images::None)[0];
+        assert_eq!(listed["id"], "42500b0741518a30-30000-c");
+        assert_eq!(listed["sequence"], events(&written, Images::None)[0]["sequence"]);
     }
 }

@@ -36,6 +36,8 @@ impl Model {
                 self.token = watch.token().map(str::to_owned);
             }
             Err(Error::PositionExpired(_)) => {
+                // A model that kept its users would have to remove the unlisted ones at `Complete`,
+                // and count a `Current` event as listed even if it is not newer.
                 *self = Self::default();
                 *watch = self.watch(users);
             }
