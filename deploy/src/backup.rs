@@ -23,6 +23,7 @@ const CONTINUOUS: Duration = Duration::from_secs(10);
 /// The first pause after a failed run. It doubles up to `RETRY_MAX`.
 const RETRY_FIRST: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(300);
+const CHECK_MOUNT: &str = "if you expected earlier backups there, check the location and its mount";
 
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
@@ -44,8 +45,11 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
     let storage = open(&args.to, &args.bucket, true)?;
-    let connection = nodes::connect(&args.cluster).await?;
     let (output, metrics) = (Output::new(args.json)?, Metrics::default());
+    if storage.was_created() {
+        output.notice(&format!("created the directory {storage}; {CHECK_MOUNT}"));
+    }
+    let connection = nodes::connect(&args.cluster).await?;
     if let Some(addr) = args.metrics_listen {
         output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks).await?));
     }
@@ -63,6 +67,15 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     };
     let mut worker = Worker::new(&connection.client, &storage, options, &observer);
     let work = async {
+        // If the storage fails, the run reports that.
+        if args.part.is_first()
+            && storage.has_chains().await.is_ok_and(|found| !found)
+            && nodes::records_backup(&connection, &args.cluster).await
+        {
+            output.notice(&format!(
+                "found no backup in {storage}, although this cluster has been backed up; {CHECK_MOUNT}"
+            ));
+        }
         let Some(every) = every else { return worker.run().await.map(drop) };
         // Other parts must notice a full backup whenever the first part starts one.
         repeat(&mut worker, if args.part.is_first() { every } else { CONTINUOUS }, &output, &metrics).await

@@ -16,8 +16,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
-use crate::age;
 use crate::format::{Damage, FILE_BYTES_MAX};
+use crate::{Chain, age};
 
 /// How to open a [`Storage`].
 #[derive(Debug, Clone, Default)]
@@ -37,6 +37,7 @@ pub struct Storage {
     store: Arc<dyn ObjectStore>,
     location: String,
     directory: Option<PathBuf>,
+    created: bool,
 }
 
 pub(crate) struct Entry {
@@ -65,10 +66,19 @@ impl Storage {
         };
         ensure!(!location.trim().is_empty(), "the location is empty; {EXPECTED}");
         ensure!(options.endpoint.is_none(), "--endpoint needs a location of the form s3://BUCKET/PREFIX");
-        if options.create {
-            directory::create(&path).map_err(|error| explain("create", location, error))?;
-        }
-        Self::directory(&path)
+        let created =
+            options.create && directory::create(&path).map_err(|error| explain("create", location, error))?;
+        Ok(Self { created, ..Self::directory(&path)? })
+    }
+
+    /// Whether [`Self::open`] created the directory. Its disk may not be mounted.
+    pub fn was_created(&self) -> bool {
+        self.created
+    }
+
+    /// Whether the location holds a chain, finished or not.
+    pub async fn has_chains(&self) -> Result<bool> {
+        Ok(Chain::newest(self).await?.is_some())
     }
 
     /// Opens an existing directory.
@@ -77,12 +87,17 @@ impl Storage {
         let opened = fs::read_dir(path).and_then(|_| path.canonicalize());
         let path = opened.map_err(|error| explain("open", &location, error))?;
         let store = LocalFileSystem::new_with_prefix(&path)?;
-        Ok(Self { store: Arc::new(store), location, directory: Some(path) })
+        Ok(Self { store: Arc::new(store), location, directory: Some(path), created: false })
     }
 
     #[cfg(feature = "s3")]
     fn bucket(path: &str, options: &StorageOptions) -> Result<Self> {
-        Ok(Self { store: s3::open(path, options)?, location: format!("s3://{path}"), directory: None })
+        Ok(Self {
+            store: s3::open(path, options)?,
+            location: format!("s3://{path}"),
+            directory: None,
+            created: false,
+        })
     }
 
     #[cfg(not(feature = "s3"))]

@@ -172,3 +172,14 @@ fn decompression_stops_at_the_size_limit() {
     gzip.write_all(&vec![0; FILE_BYTES_MAX as usize + 1]).unwrap();
     assert!(decompress(&gzip.finish().unwrap()).unwrap_err().to_string().contains("more than 64 MiB"));
 }
+
+#[tokio::test]
+async fn a_new_or_empty_location_is_recognized() {
+    let backup = Backup::new();
+    let options = crate::StorageOptions { create: true, ..Default::default() };
+    let open = || Storage::open(backup.dir.path().join("disk/backups").to_str().unwrap(), &options).unwrap();
+    assert!(open().was_created());
+    assert!(!open().was_created() && !open().has_chains().await.unwrap());
+    backup.add_chain(1).await;
+    assert!(backup.storage.has_chains().await.unwrap());
+}

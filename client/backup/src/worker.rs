@@ -183,7 +183,7 @@ impl<'a> Worker<'a> {
     async fn start_chain(&self) -> Result<Chain> {
         let old = self.newest_chain().await?;
         if old.is_none() && self.has_stored {
-            self.notice(format!("the earlier backups in {} are gone; starting a new chain", self.storage));
+            self.notice(format!("the earlier backups in {} are gone; starting a new chain\nhint: check the location, and that its disk is mounted", self.storage));
         }
         let first = old.as_ref().map_or(1, |old| old.cuts.end.max(old.cuts.start + 1));
         let name = Chain::new_name(first);

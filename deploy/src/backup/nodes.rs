@@ -38,6 +38,27 @@ pub async fn connect(args: &NodeAccess) -> Result<Connection> {
     borough_backup::connect(nodes, args.certs.path(), token, PATIENCE)
 }
 
+/// Whether the cluster knows of an earlier backup, to any location.
+pub async fn records_backup(connection: &Connection, args: &NodeAccess) -> bool {
+    let Ok(map) = connection.client.map().await else { return false };
+    // The map lists only chains that still record changes. The status also has one-off and expired ones.
+    if !map.wire().backup_chains.is_empty() {
+        return true;
+    }
+    let calls: Vec<_> =
+        map.wire().nodes.iter().map(|node| Box::pin(status(&node.addr, args.certs.path()))).collect();
+    !calls.is_empty()
+        && select_ok(calls)
+            .await
+            .is_ok_and(|(status, _)| status.get("backup").is_some_and(serde_json::Value::is_object))
+}
+
+async fn status(addr: &str, cert_dir: Option<&Path>) -> Result<serde_json::Value> {
+    let mut node = cluster_client(channel(addr, cert_dir)?);
+    let reply = tokio::time::timeout(PROBE_TIMEOUT, node.status(wire::StatusRequest::default())).await??;
+    Ok(serde_json::from_str(&reply.into_inner().json)?)
+}
+
 async fn probe(addr: &str, cert_dir: Option<&Path>) -> Result<()> {
     let mut node = cluster_client(channel(addr, cert_dir)?);
     let reply = tokio::time::timeout(PROBE_TIMEOUT, node.watch(wire::WatchRequest::default())).await;

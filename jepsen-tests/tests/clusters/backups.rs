@@ -28,6 +28,7 @@ async fn commands() -> Result<()> {
     cases.run("a backup in format 1 is restored", fixture::restore(target)).await;
     cases.run("damage is named, refused and replaced", failures::damage(target)).await;
     cases.run("a scheduled backup outlives its directory", failures::vanished(target)).await;
+    cases.run("a single run reports a missing or empty directory", failures::unmounted(target)).await;
     cases.run("another cluster's chains are kept", failures::foreign(source, target)).await;
     cases.run("subscriptions are not dropped silently", failures::subscribed(target)).await;
     cases.run("interrupted commands resume", failures::interrupted(target)).await;
@@ -54,6 +55,9 @@ async fn a_cluster_with_tls_and_tokens() -> Result<()> {
         check_eq!(printed.lines().count(), 1, "{printed}");
     }
     shell.ok("get copy 1").await?;
+    // The restore ended the chain, so only the cluster's status shows the backup.
+    std::fs::remove_dir_all(&shell.backup)?;
+    shell.says("backup run --to @", "found no backup").await?;
     cluster.stop().await;
     Ok(())
 }

@@ -5,12 +5,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-/// Creates missing directories durably, and readable only by their owner.
-pub fn create(path: &Path) -> io::Result<()> {
+/// Creates missing directories durably, and readable only by their owner. Returns whether any was missing.
+pub fn create(path: &Path) -> io::Result<bool> {
     let path = std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|path| !path.exists()).count();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())?;
+    Ok(missing > 0)
 }
 
 pub fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {

@@ -86,6 +86,22 @@ pub async fn vanished(cluster: &Cluster) -> Result<()> {
     shell.ok("get survivors meanwhile").await.map(drop)
 }
 
+pub async fn unmounted(cluster: &Cluster) -> Result<()> {
+    let shell = Shell::new(cluster, "unmounted");
+    shell.says("backup run --to @", "created the directory").await?;
+    ensure!(!shell.ok("backup run --to @ --one-off").await?.contains("its mount"));
+    fs::remove_dir_all(&shell.backup)?;
+    fs::create_dir(&shell.backup)?;
+    let printed = shell.says("backup run --to @ --one-off", "found no backup").await?;
+    ensure!(printed.contains("its mount") && !printed.contains("created the"), "{printed}");
+    fs::remove_dir_all(&shell.backup)?;
+    let line = "backup run --to @ --one-off --json";
+    for line in shell.says(line, r#""notice","message":"created the directory"#).await?.lines() {
+        serde_json::from_str::<serde_json::Value>(line)?;
+    }
+    Ok(())
+}
+
 /// One partition that fills more than a file. Each document is a batch of a restore.
 const LARGE_DOCUMENTS: usize = 14;
 
