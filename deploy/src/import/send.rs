@@ -1,5 +1,8 @@
 //! Writes or verifies one batch, retrying until every document has a result.
 
+use std::fmt::Display;
+use std::io::{IsTerminal as _, stderr};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -9,15 +12,36 @@ use borough_proto::http_api::Record;
 use super::compare::compare;
 use super::rows::{Body, Destination, Document, Item, Status};
 use crate::cli::ImportArgs;
+use crate::exit::say;
 use crate::export::{explain, router_lacks_records};
 
 /// A batch that makes no progress for this long ends the import.
 pub const STALL_MAX: Duration = Duration::from_secs(120);
+/// After this long without progress, the cause is printed.
+const STALL_QUIET: Duration = Duration::from_secs(3);
 /// Time for a new collection to become known everywhere.
 const CREATED_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PRECONDITION_REQUIRED: Option<u16> = Some(428);
+
+/// Shared by all batches, because they usually stall together.
+static STALLS: Stalls = Stalls(Mutex::new(None));
+
+/// When a stall was last reported.
+struct Stalls(Mutex<Option<Instant>>);
+
+impl Stalls {
+    /// The notice to print, at most once in the time that a stall can last.
+    fn notice(&self, cause: &impl Display, progressed: Instant, now: Instant) -> Option<String> {
+        let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if now - progressed < STALL_QUIET || reported.is_some_and(|reported| now - reported < STALL_MAX) {
+            return None;
+        }
+        *reported = Some(now);
+        Some(format!("waiting, for up to {STALL_MAX:?} without progress: {cause}"))
+    }
+}
 
 pub struct Sender<'a> {
     pub client: &'a Client,
@@ -82,6 +106,12 @@ impl Sender<'_> {
             let limit = if matches!(fault, Error::CollectionNotFound(_)) { CREATED_MAX } else { STALL_MAX };
             if progressed.elapsed() > limit {
                 return Err(anyhow::Error::new(fault).context(format!("no progress for {limit:?}")));
+            }
+            if limit == STALL_MAX
+                && let Some(notice) = STALLS.notice(&fault, progressed, Instant::now())
+            {
+                // On a terminal, erase the progress bar. It is drawn again on the next line.
+                say(&format!("{}{notice}", if stderr().is_terminal() { "\r\x1b[2K" } else { "" }));
             }
             tokio::time::sleep(fault.retry_after().unwrap_or_default().max(pause)).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -153,4 +183,22 @@ impl Sender<'_> {
 /// Includes a missing collection, because a new one may not be known everywhere yet.
 fn is_transient(error: &Error) -> bool {
     error.is_retryable() || matches!(error, Error::CollectionNotFound(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_stall_is_explained_once_after_a_few_seconds() {
+        let (stalls, start) = (Stalls(Mutex::new(None)), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let notice = |progressed, now| stalls.notice(&"mailer is full", at(progressed), at(now));
+        assert_eq!(notice(0, 1), None);
+        assert!(notice(0, 4).unwrap().ends_with("mailer is full"));
+        assert_eq!(notice(1, 5), None, "another batch");
+        assert_eq!(notice(0, 119), None);
+        assert_eq!(notice(300, 301), None);
+        assert!(notice(300, 304).is_some());
+    }
 }
