@@ -62,6 +62,7 @@ pub async fn bad_input(http: &Http) -> Result<()> {
         (http.delete(&queue.path).header("if-match", "*"), 400, "ETags"),
         (http.post("/admin/v1/subscriptions/strict:rewind", &json!({})), 404, ":seek"),
         (seek("2026-12-24 18:00"), 400, "offset"),
+        (seek("2999-01-01T00:00:00Z"), 400, "in the future"),
         (http.get("/v1/strict:pull"), 405, "POST"),
         (http.post("/v1/strict:pull", &json!({})), 400, "subscription"),
         (http.post("/v1/users:pull", &json!({"subscription": "strict"})), 404, "has no subscription"),

@@ -11,6 +11,7 @@ use borough_proto::http_api::{
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::problem::ProblemKind;
 use borough_proto::subscription::TYPES;
+use borough_proto::token::now_ms;
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
 use borough_proto::{ShardId, format};
@@ -29,6 +30,8 @@ use crate::http::refusal::Refusal;
 const NAME_BYTES_MAX: usize = 64;
 const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 const SEEK_POLL: Duration = Duration::from_millis(50);
+/// Allows for a caller whose clock is ahead.
+const SEEK_AHEAD_MAX_MS: u64 = 60_000;
 
 /// Lists the definitions.
 ///
@@ -76,17 +79,32 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
 /// 400, 404, 503, 504.
 pub async fn seek(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     let request: SeekRequest = read_body(call, body).await?;
-    let parse = |time: &str| match time.to_ascii_lowercase().as_str() {
-        "oldest" => Ok(0),
-        "now" => Ok(u64::MAX),
-        _ => parse_time(time).ok_or_else(|| {
-            invalid("time", "must be oldest, now, or a time with an offset such as 2026-12-24T18:00:00Z")
-        }),
-    };
-    let time_ms = request.time.as_deref().map(parse).transpose()?;
+    let time_ms = request.time.as_deref().map(|time| seek_time(time, now_ms())).transpose()?;
     find(call, name).await?;
     change(call, name, Action::Seek(Seek { time_ms })).await?;
     show(call, name, StatusCode::OK).await
+}
+
+/// A time in the future is probably a mistake, and would discard the whole backlog.
+fn seek_time(time: &str, now_ms: u64) -> Result<u64, Refusal> {
+    match time.to_ascii_lowercase().as_str() {
+        "oldest" => Ok(0),
+        "now" => Ok(u64::MAX),
+        _ => match parse_time(time) {
+            Some(time_ms) if time_ms.saturating_sub(now_ms) <= SEEK_AHEAD_MAX_MS => Ok(time_ms),
+            Some(_) => {
+                let now = format_time(now_ms);
+                Err(invalid(
+                    "time",
+                    &format!("is in the future (it is {now}); to discard the backlog, use \"now\""),
+                ))
+            }
+            None => Err(invalid(
+                "time",
+                "must be oldest, now, or a time with an offset such as 2026-12-24T18:00:00Z",
+            )),
+        },
+    }
 }
 
 async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<SubscriptionInfo, Refusal> {
@@ -200,6 +218,24 @@ async fn settled_backlog(
                 tokio::time::sleep(SEEK_POLL).await
             }
             backlog => return Ok(backlog),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seek_may_be_at_most_a_minute_ahead() {
+        let seek = |time| seek_time(time, 1000);
+        assert_eq!(seek("oldest").unwrap(), 0);
+        assert_eq!(seek("Now").unwrap(), u64::MAX);
+        assert_eq!(seek("1970-01-01T00:01:01Z").unwrap(), 61_000);
+        for time in ["1970-01-01T00:01:01.001Z", "1970-01-01T00:00:00-01:00", "2999-01-01T00:00:00Z", "soon"]
+        {
+            let refusal = seek(time).unwrap_err();
+            assert!(refusal.status() == 400 && refusal.is_of("time"), "{time}: {refusal:?}");
         }
     }
 }
