@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use borough_client::{Client, Error};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::mpsc;
@@ -20,6 +20,7 @@ use crate::exit::{print, say};
 use crate::export::one_line;
 use crate::shutdown;
 
+mod advice;
 mod collections;
 mod compare;
 mod indexes;
@@ -32,6 +33,7 @@ mod rows;
 mod send;
 
 use progress::Progress;
+use read::{Findings, Resemblance};
 use report::Report;
 use rows::{Status, Window, counted};
 
@@ -82,11 +84,24 @@ pub async fn run(args: ImportArgs) -> Result<()> {
     };
     let resumable = result.is_err();
     if result.is_ok() {
-        let indexes = reader.await.context("the reader thread failed")?;
-        let restore = async { indexes::restore(&client.admin(), &args, &indexes?, &report).await };
-        result = stop.run_until_cancelled(restore).await.context("interrupted").flatten();
+        let findings = reader.await.context("the reader thread failed")?;
+        let conclude = conclude(&client, &args, findings, &report);
+        result = stop.run_until_cancelled(conclude).await.context("interrupted").flatten();
     }
     report.finish(result, resumable)
+}
+
+/// Acts on what the reader found, once all rows have their result.
+async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report: &Report<'_>) -> Result<()> {
+    let target = advice::Target::find(client, args, &findings, report.has_stored()).await;
+    advice::warnings(args, &findings, target).iter().for_each(|warning| report.note(warning));
+    match findings.result {
+        Ok(()) => indexes::restore(&client.admin(), args, &findings.indexes, report).await,
+        Err(error) if findings.sorted_export == Resemblance::RepeatedId => {
+            Err(anyhow!("{error:#}. {}", advice::after_repeated_id(args, target)))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The input, and its size if it is a regular file. Only those can be resumed.

@@ -26,17 +26,28 @@ mod mongodb;
 mod sink;
 mod table;
 
+pub use duplicates::Resemblance;
 pub use sink::Sink;
 
 /// The most input that is held for one row. Escapes and wrappers can make a row larger than its document.
 const ROW_BYTES_MAX: usize = 3 * DOCUMENT_BYTES_MAX;
 
-/// Reads `input` to its end, or until the windows' receiver is gone. Returns a full export's indexes, each with
-/// the name of its collection.
-pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Result<Vec<(String, NamedIndex)>> {
+/// What is known once the input has ended.
+pub struct Findings {
+    /// Whether the input was read to its end.
+    pub result: Result<()>,
+    /// Describes the rows that share a key, if any do.
+    pub duplicates: Option<String>,
+    pub sorted_export: Resemblance,
+    pub full_export: bool,
+    /// A full export's indexes, each with the name of its collection.
+    pub indexes: Vec<(String, NamedIndex)>,
+}
+
+/// Reads `input` to its end, or until the windows' receiver is gone.
+pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Findings {
     let result = read_rows(input, args, &mut sink);
-    let indexes = std::mem::take(&mut sink.indexes);
-    sink.finish(result).map(|()| indexes)
+    sink.finish(result)
 }
 
 fn read_rows(input: Box<dyn Read>, args: &ImportArgs, sink: &mut Sink) -> Result<()> {

@@ -55,6 +55,11 @@ impl<'a> Report<'a> {
         self.bar.suspend(|| say(text));
     }
 
+    /// Whether a collection has accepted rows of this input.
+    pub fn has_stored(&self) -> bool {
+        !self.progress.collections.is_empty()
+    }
+
     pub fn row(&mut self, place: Place, status: Status) -> Result<()> {
         let progress = &mut self.progress;
         progress.done.insert(place.row);
@@ -165,8 +170,8 @@ impl<'a> Report<'a> {
         if !self.args.dry_run && !self.args.verify {
             let seconds = self.started.elapsed().as_secs_f64().max(0.001);
             say(&format!(
-                "{} documents in all; this run: {} in {seconds:.1} s, {:.0} documents/s, {:.2} MB/s",
-                HumanCount(created + replaced),
+                "{} in all; this run: {} in {seconds:.1} s, {:.0} documents/s, {:.2} MB/s",
+                counted(created + replaced, "document"),
                 HumanBytes(self.bytes),
                 self.written as f64 / seconds,
                 self.bytes as f64 / 1e6 / seconds,

@@ -28,6 +28,7 @@ pub struct Column {
     mixed: bool,
     warned_type: bool,
     warned_spaces: bool,
+    warned_key: bool,
 }
 
 impl Column {
@@ -43,6 +44,7 @@ impl Column {
             mixed: false,
             warned_type: false,
             warned_spaces: false,
+            warned_key: false,
         }
     }
 
@@ -99,6 +101,21 @@ impl Column {
                 excerpt(value)
             ));
         }
+        if self.role == Role::Key
+            && is_text
+            && self.declared.is_none()
+            && let Some(integer) = without_zero_fraction(value)
+            && !std::mem::replace(&mut self.warned_key, true)
+        {
+            let name = excerpt(&self.name);
+            warn(format!(
+                "column `{name}` is text, so the key is {:?}, not {:?}, and likewise in later rows. \
+                 `--columns {name}:text` confirms that; `--columns {name}:number` drops the fraction \
+                 and rejects keys that are not exact integers",
+                excerpt(value),
+                excerpt(integer)
+            ));
+        }
         if let Some(json) = self.convert(self.kind, value) {
             return Ok(Some(json));
         }
@@ -137,4 +154,10 @@ impl Column {
             ColumnType::Json => serde_json::from_str::<IgnoredAny>(value).ok().map(|_| value.to_owned()),
         }
     }
+}
+
+/// `7` for `7.0`, however many digits it has.
+fn without_zero_fraction(value: &str) -> Option<&str> {
+    let (integer, fraction) = value.split_once('.')?;
+    (fraction.bytes().all(|digit| digit == b'0') && is_number(value)).then_some(integer)
 }

@@ -36,36 +36,64 @@ impl Duplicates {
         }
     }
 
-    pub fn warnings(&self, args: &ImportArgs) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.count > 0 {
-            warnings.push(format!(
-                "warning: {} ({}{}); only the {} row with each key is kept. To keep all rows, name a field that tells them apart with --sort",
+    /// Counts the duplicates and names the first few.
+    pub fn describe(&self, args: &ImportArgs) -> Option<String> {
+        let kept = match (args.if_absent, &args.expires) {
+            (true, _) => "first",
+            (false, Some(_)) => "last unexpired",
+            (false, None) => "last",
+        };
+        (self.count > 0).then(|| {
+            format!(
+                "{} ({}{}); only the {kept} row with each key is kept",
                 counted(self.count, "duplicate key"),
                 self.examples.join(", "),
                 if self.count > EXAMPLES_MAX as u64 { ", ..." } else { "" },
-                if args.if_absent { "first" } else if args.expires.is_some() { "last unexpired" } else { "last" },
-            ));
-        }
-        if self.seen.len() >= KEYS_MAX {
-            warnings.push(format!(
+            )
+        })
+    }
+
+    /// A note for input with more keys than are remembered.
+    pub fn overflow(&self) -> Option<String> {
+        (self.seen.len() >= KEYS_MAX).then(|| {
+            format!(
                 "note: after the first {}, duplicates that are far apart only count as replaced",
                 counted(KEYS_MAX as u64, "key")
-            ));
-        }
-        warnings
+            )
+        })
     }
+}
+
+/// How much the input looks like a plain export of a sorted collection that is imported without `--sort`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resemblance {
+    None,
+    /// Every row fits, and no id repeats.
+    OneItemPerId,
+    /// Reading stopped at an id's second item.
+    RepeatedId,
 }
 
 /// Recognises a plain export of a sorted collection: every row has `sort`, in the order of id hash and then sort key.
 pub struct SortedExport {
     possible: bool,
+    repeated: bool,
     previous: Option<(u64, String)>,
 }
 
 impl SortedExport {
     pub fn new(args: &ImportArgs) -> Self {
-        Self { possible: args.sort.is_none() && args.format.is_none(), previous: None }
+        Self { possible: args.sort.is_none() && args.format.is_none(), repeated: false, previous: None }
+    }
+
+    pub fn resemblance(&self) -> Resemblance {
+        if self.repeated {
+            Resemblance::RepeatedId
+        } else if self.possible && self.previous.is_some() {
+            Resemblance::OneItemPerId
+        } else {
+            Resemblance::None
+        }
     }
 
     /// Fails at the first item that would replace another one of its partition.
@@ -79,9 +107,9 @@ impl SortedExport {
         };
         self.possible = current > self.previous;
         if self.possible && current.as_ref().zip(self.previous.as_ref()).is_some_and(|(a, b)| a.0 == b.0) {
+            self.repeated = true;
             bail!(
-                "line {line}: id {} repeats with another `sort` value, as in an export of a sorted collection. \
-                 Add `--sort sort` to keep every item, or set --format to keep only the last row of each id",
+                "line {line}: id {} repeats with another `sort` value, as in an export of a sorted collection",
                 item.key()
             );
         }

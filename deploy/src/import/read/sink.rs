@@ -11,7 +11,7 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use super::duplicates::{Duplicates, SortedExport};
-use super::fields;
+use super::{Findings, fields};
 use crate::cli::ImportArgs;
 use crate::export::format::NamedIndex;
 use crate::import::progress::RowSet;
@@ -156,17 +156,30 @@ impl Sink {
             .map_err(|_| anyhow!("the import has stopped"))
     }
 
+    /// Ends the input. `result` says whether it could be read to its end.
+    pub fn finish(mut self, result: Result<()>) -> Findings {
+        let result = self.flush_last(result);
+        self.duplicates.overflow().iter().for_each(|note| self.note(note));
+        Findings {
+            result,
+            duplicates: self.duplicates.describe(&self.args).filter(|_| self.sent_any),
+            sorted_export: self.sorted_export.resemblance(),
+            full_export: self.destination.restore,
+            indexes: self.indexes,
+        }
+    }
+
     /// Sends the last window, unless the input proved unreadable before anything was sent.
-    pub fn finish(mut self, result: Result<()>) -> Result<()> {
+    fn flush_last(&mut self, result: Result<()>) -> Result<()> {
         if !self.sent_any && result.is_err() {
             return result;
         }
         if !self.sent_any && self.rows == 0 && !self.args.all {
             self.note("warning: the input has no rows");
+            // As released: a script that copies an empty collection expects the copy to exist.
             self.window.destination = Some(Arc::clone(&self.destination));
         }
         self.flush()?;
-        self.duplicates.warnings(&self.args).iter().for_each(|warning| self.note(warning));
         result
     }
 }

@@ -24,7 +24,7 @@ fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<Windo
     let (sender, mut receiver) = mpsc::channel(1000);
     let mut sink = Sink::new(&args, RowSet::default(), sender, |_| {});
     sink.age_max = age_max;
-    let result = read(Box::new(input), &args, sink).map(drop);
+    let result = read(Box::new(input), &args, sink).result;
     (std::iter::from_fn(|| receiver.try_recv().ok()).collect(), result)
 }
 
@@ -32,6 +32,14 @@ pub fn windows(input: impl AsRef<[u8]>, flags: &str) -> Vec<Window> {
     let (windows, result) = run(Cursor::new(input.as_ref().to_vec()), flags, Duration::MAX);
     result.unwrap();
     windows
+}
+
+/// What the reader found, and what it printed.
+pub fn findings(input: &str, args: &ImportArgs) -> (Findings, Vec<String>) {
+    let (sender, _windows) = mpsc::channel(1000);
+    let (note, notes) = std::sync::mpsc::channel();
+    let sink = Sink::new(args, RowSet::default(), sender, move |text| note.send(text.to_owned()).unwrap());
+    (read(Box::new(Cursor::new(input.to_owned())), args, sink), notes.try_iter().collect())
 }
 
 /// The documents, and the errors with their lines.
@@ -191,7 +199,7 @@ fn an_endless_row_is_reported_without_reading_to_its_end() {
         let sink = Sink::new(&args, RowSet::default(), sender, |_| {});
         let counter = ProgressBar::hidden();
         let input = counter.wrap_read(start.as_bytes().chain(std::io::repeat(b'x').take(64 << 20)));
-        read(Box::new(input), &args, sink).unwrap_err();
+        read(Box::new(input), &args, sink).result.unwrap_err();
         assert!((1 << 20..4 << 20).contains(&counter.position()), "{start}: {}", counter.position());
     }
 }
@@ -210,7 +218,7 @@ fn unreadable_input_names_the_cause() {
         (b"PK\x03\x04..", "spreadsheet"),
         (b"\xff\xfe{\0\"", "UTF-16"),
         (&packed[..packed.len() - 4], "gzip"),
-        (b"{\"id\":1,\"sort\":\"a\"}\n{\"id\":1,\"sort\":\"b\"}", "--sort sort"),
+        (b"{\"id\":1,\"sort\":\"a\"}\n{\"id\":1,\"sort\":\"b\"}", "export of a sorted collection"),
         (br#"{"boroughExport":{"version":2,"new":1}}"#, "version 2"),
     ] {
         assert!(failure(input, "").contains(cause), "{cause}: {}", failure(input, ""));
@@ -233,6 +241,36 @@ fn csv_values_get_a_type_only_when_it_is_certain() {
     assert!(errors[0].1.contains("b:json"), "{errors:?}");
     let sample: String = (0..1000).map(|id| format!("{id},5\n")).collect();
     assert_eq!(documents(format!("id,zip\n{sample}x,007"), "")[1000], r#"{"id":"x","zip":"007"}"#);
+}
+
+#[test]
+fn a_key_like_7_0_in_a_text_column_stays_text_with_a_warning() {
+    let warnings = |text: &str, flags: &str| {
+        let (_, notes) = findings(text, &arguments(&format!("c - {flags}")));
+        notes.into_iter().filter(|note| note.contains("the key is")).collect::<Vec<_>>()
+    };
+    let mixed = "id,name\n7.0,a\n8.0,c\nA9,b";
+    assert_eq!(documents(mixed, "")[0], r#"{"id":"7.0","name":"a"}"#);
+    for (text, flags, key, column) in [
+        (mixed, "", "7.0", "id"),
+        ("id\nA\nB\n7.00", "", "7.00", "id"),
+        ("id,at\n1,x\n1,7.0", "--sort at", "7.0", "at"),
+        ("id;n\n1.000;a", "", "1.000", "id"),
+        ("id\n9007199254740993.0", "", "9007199254740993.0", "id"),
+    ] {
+        let [warning] = warnings(text, flags).try_into().unwrap();
+        assert!(warning.contains(&format!("the key is {key:?}")), "{warning}");
+        assert!(warning.contains(&format!("--columns {column}:number")), "{warning}");
+    }
+    for (text, flags) in [
+        (mixed, "--columns id:text"),
+        (mixed, "--columns id:number"),
+        ("id\n7.0\n8", ""),
+        ("id,n\n7,7.0\n7.5,x\nv1.0,y", ""),
+    ] {
+        assert!(warnings(text, flags).is_empty(), "{text:?} {flags}");
+    }
+    assert_eq!(rows(mixed, "--columns id:number").0, [r#"{"id":7,"name":"a"}"#, r#"{"id":8,"name":"c"}"#]);
 }
 
 #[test]
