@@ -12,6 +12,7 @@ use crate::documents::{builder, listing};
 use crate::exit::say;
 
 pub mod format;
+mod omitted;
 mod output;
 mod plain;
 
@@ -36,6 +37,7 @@ pub async fn run(args: ExportArgs) -> Result<()> {
     };
     out.finish()?;
     warnings?.iter().for_each(|warning| say(warning));
+    omitted::subscriptions(&client, args.collection.as_deref()).await.iter().for_each(|warning| say(warning));
     Ok(())
 }
 
@@ -72,11 +74,12 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
 }
 
 async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
-    let indexes = client.admin().indexes(collection).await.map_err(|error| match error {
-        Error::Invalid(_) if error.status() == Some(404) => {
+    let indexes = client.admin().indexes(collection).await.map_err(|error| {
+        if omitted::is_unknown_route(&error) {
             anyhow::anyhow!("the router is too old for a full export: upgrade it first")
+        } else {
+            error.into()
         }
-        error => error.into(),
     })?;
     for index in indexes.iter().filter(|index| !index.is_ready()) {
         say(&format!(

@@ -11,7 +11,7 @@ use borough_proto::http_api::Record;
 use serde_json::{Map, Value};
 
 use super::output::Output;
-use super::{PAGE, router_lacks_records};
+use super::{PAGE, omitted, router_lacks_records};
 use crate::cli::ExportArgs;
 use crate::documents::listing;
 
@@ -42,10 +42,9 @@ pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Out
         let sort = fields.sort.filter(|_| sorted).map(|sort| format!(" --sort {sort}"));
         warnings.push(format!("to import this again: --id {}{}", fields.id, sort.unwrap_or_default()));
     }
-    let omitted = pages.omitted().await;
-    if !omitted.is_empty() {
-        warnings
-            .push(format!("warning: this export omits {}; use --full for a backup", omitted.join(" and ")));
+    if let Some((last, others)) = pages.omitted().await.split_last() {
+        let list = if others.is_empty() { last.clone() } else { format!("{} and {last}", others.join(", ")) };
+        warnings.push(format!("warning: this export omits {list}; use --full for a backup"));
     }
     Ok(warnings)
 }
@@ -94,16 +93,7 @@ impl Pages<'_> {
             1 => omitted.push("1 expiry time".to_owned()),
             count => omitted.push(format!("{count} expiry times")),
         }
-        match self.client.admin().collection(self.name).await {
-            Ok(Some(found))
-                if found.sort_key || found.default_ttl.is_some() || found.require_preconditions =>
-            {
-                omitted.push("the collection's options".to_owned());
-            }
-            Ok(_) => {}
-            // Reading options needs the `admin` right, which a plain export does not.
-            Err(_) => omitted.push("any collection options".to_owned()),
-        }
+        omitted.extend(omitted::settings(self.client, self.name).await);
         omitted
     }
 }

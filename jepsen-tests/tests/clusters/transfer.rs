@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use borough_client::Client;
+use borough_client::http_api::{IndexDefinition, IndexField};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
@@ -57,6 +59,7 @@ async fn export_and_import() -> Result<()> {
     cases.run("a backup is restored in part or under another name", partial_restore(&http)).await;
     cases.run("rows are counted and errors are capped", counts(&cluster)).await;
     cases.run("a backfill keeps newer writes and is verified", backfill(&http)).await;
+    cases.run("an export names the settings that it omits", omitted_settings(&http)).await;
     cases.finish()
 }
 
@@ -90,6 +93,28 @@ async fn plain_export(http: &Http) -> Result<()> {
     let export = borough(http, "export orders --sort at", "", 0).await?;
     borough(http, "import orders3 -", &export.out, 0).await?.says("1 duplicate key")?.says("--sort")?;
     check_eq!(borough(http, "export orders3", "", 0).await?.err, "");
+    borough(http, "import orders4 -", "{\"id\":\"1\",\"sort\":\"a\"}\n", 0)
+        .await?
+        .says("delete orders4 first")?
+        .says("--sort sort")?
+        .says("1 document in all")?;
+    Ok(())
+}
+
+async fn omitted_settings(http: &Http) -> Result<()> {
+    http.create_collection("jobs", &json!({"changes": {"images": "after"}})).await?;
+    http.create_collection("idle", &json!({})).await?;
+    let by_state = IndexDefinition::new([IndexField::string("state")]);
+    let client = Client::builder().router(http.base()).deadline(LIMIT / 6).build()?;
+    client.admin().put_index("jobs", "byState", &by_state).await?;
+    borough(http, "subscription create mailer --collection jobs", "", 0).await?;
+    borough(http, "export jobs", "", 0).await?.says("omits the `changes` option and 1 index;")?;
+    for command in ["export jobs", "export jobs --full", "export --all"] {
+        borough(http, command, "", 0).await?.says("omits subscriptions and their backlogs (mailer)")?;
+    }
+    for command in ["export idle", "export idle --full"] {
+        check_eq!(borough(http, command, "", 0).await?.err, "");
+    }
     Ok(())
 }
 

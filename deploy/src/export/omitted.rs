@@ -1,0 +1,100 @@
+//! Finds what an export leaves out. A lookup that fails never fails the export.
+
+use borough_client::{Client, Error};
+
+/// The options and indexes that a plain export of `name` omits, as phrases. "Any" marks what could not be checked.
+pub async fn settings(client: &Client, name: &str) -> Vec<String> {
+    let found = match client.admin().describe_collection(name).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return Vec::new(),
+        // Reading them needs the `admin` right, which a plain export does not.
+        Err(_) => return vec!["any collection options".to_owned(), "any indexes".to_owned()],
+    };
+    let mut omitted = Vec::new();
+    if found.base.sort_key || found.base.default_ttl.is_some() || found.base.require_preconditions {
+        omitted.push("the collection's options".to_owned());
+    }
+    let indexes = client.admin().indexes(name).await;
+    if found.changes.is_some() {
+        omitted.push("the `changes` option".to_owned());
+    } else if indexes.as_ref().is_err_and(is_unknown_route) {
+        // A router from before indexes does not show this option either.
+        omitted.push("any `changes` option".to_owned());
+    }
+    match indexes.map(|indexes| indexes.len()) {
+        Ok(0) => {}
+        Ok(1) => omitted.push("1 index".to_owned()),
+        Ok(count) => omitted.push(format!("{count} indexes")),
+        Err(_) => omitted.push("any indexes".to_owned()),
+    }
+    omitted
+}
+
+/// A warning about the subscriptions of `collection`, or of all collections. No export contains them.
+pub async fn subscriptions(client: &Client, collection: Option<&str>) -> Option<String> {
+    let found = match client.admin().subscriptions().await {
+        Ok(found) => found,
+        // Only a plain export gets this far, and it has warned that it is no backup.
+        Err(error) if matches!(error, Error::Forbidden(_)) || is_unknown_route(&error) => return None,
+        Err(error) => return Some(format!("warning: this export omits any subscriptions ({error})")),
+    };
+    let names: Vec<_> = found
+        .into_iter()
+        .filter(|subscription| collection.is_none_or(|name| subscription.collection == name))
+        .map(|subscription| subscription.name)
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "warning: this export omits subscriptions and their backlogs ({}); after an import, create them with \
+             `borough subscription create`",
+            names.join(", ")
+        )
+    })
+}
+
+/// Whether the router is too old to have the route.
+pub fn is_unknown_route(error: &Error) -> bool {
+    matches!(error, Error::Invalid(_)) && error.status() == Some(404)
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::StatusCode;
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use borough_proto::error::{Problem, ProblemType};
+    use serde_json::json;
+    use tokio_util::task::TaskTracker;
+
+    use super::*;
+
+    /// A client of a router that has `routes` and answers all other requests with `kind`.
+    async fn serve(routes: Router, kind: ProblemType) -> Client {
+        let status = StatusCode::from_u16(kind.status()).unwrap();
+        let app = routes
+            .fallback(move || async move { (status, Json(Problem::new(kind, "as scripted"))) })
+            .layer(axum::middleware::map_response(crate::testing::as_router));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        TaskTracker::new().spawn(async move { axum::serve(listener, app).await });
+        Client::builder().router(url).build().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_read_only_token_is_told_what_may_be_missing() {
+        let client = serve(Router::new(), ProblemType::Forbidden).await;
+        assert_eq!(settings(&client, "c").await, ["any collection options", "any indexes"]);
+        assert_eq!(subscriptions(&client, Some("c")).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_released_router_cannot_rule_out_changes_or_indexes() {
+        let collection =
+            json!({"name": "c", "sortKey": false, "defaultTtl": null, "requirePreconditions": false});
+        let routes =
+            Router::new().route("/admin/v1/collections/c", get(move || async move { Json(collection) }));
+        let client = serve(routes, ProblemType::NotFound).await;
+        assert_eq!(settings(&client, "c").await, ["any `changes` option", "any indexes"]);
+        assert_eq!(subscriptions(&client, Some("c")).await, None);
+    }
+}
