@@ -9,6 +9,7 @@
 //! says whether its request may have reached the other side (I9). Reconnecting is the owner's business.
 
 use std::collections::VecDeque;
+use std::error::Error as _;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -108,14 +109,23 @@ impl CallError {
 pub enum Ended {
     #[error("closed locally")]
     Closed,
-    #[error("failed to open the stream: {0}")]
+    #[error("failed to open the stream: {}", root_cause(.0))]
     NotOpened(Status),
-    #[error("the stream failed: {0}")]
+    #[error("{}", root_cause(.0))]
     Broken(Status),
     #[error("the peer closed the stream")]
     ClosedByPeer,
     #[error("no response for {0:?} with requests in flight")]
     Stalled(Duration),
+}
+
+/// The innermost error's message. A [`Status`] displays its sources in their `Debug` form.
+fn root_cause(status: &Status) -> String {
+    match std::iter::successors(status.source(), |&cause| cause.source()).last() {
+        Some(cause) => cause.to_string(),
+        None if status.message().is_empty() => status.code().description().to_owned(),
+        None => status.message().to_owned(),
+    }
 }
 
 /// Makes calls. Share it in an [`Arc`]; dropping it closes the stream once what is queued is sent.

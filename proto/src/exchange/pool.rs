@@ -447,17 +447,34 @@ impl Peer {
             Ended::Closed => {}
             Ended::Broken(_) | Ended::ClosedByPeer | Ended::Stalled(_) if opened && lived >= LIVED_MIN => {
                 // It worked until now: the next call connects anew and waits for that.
-                info!(addr = self.addr, %ended, "stream to node lost");
+                info!(addr = self.addr, cause = %ended, "connection to node lost");
             }
             Ended::NotOpened(_) | Ended::Broken(_) | Ended::ClosedByPeer | Ended::Stalled(_) => {
                 if state.failures == 0 {
-                    info!(addr = self.addr, %ended, "node cannot be reached");
+                    info!(addr = self.addr, cause = %ended, "node cannot be reached");
                 } else {
-                    debug!(addr = self.addr, %ended, "node still cannot be reached");
+                    debug!(addr = self.addr, cause = %ended, "node still cannot be reached");
                 }
                 state.probe_at = Some(Instant::now() + PROBES.pause(state.failures));
                 state.failures = state.failures.saturating_add(1);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_logged_cause_is_the_innermost_message() {
+        let mut transport = Status::unknown("error reading a body");
+        transport.set_source(Arc::new(std::io::Error::other("broken pipe")));
+        let mut status = Status::unknown("h2 protocol error");
+        status.set_source(Arc::new(transport));
+        assert_eq!(Ended::Broken(status.clone()).to_string(), "broken pipe");
+        assert_eq!(Ended::NotOpened(status).to_string(), "failed to open the stream: broken pipe");
+        assert_eq!(Ended::Broken(Status::unavailable("shutting down")).to_string(), "shutting down");
+        assert!(!Ended::Broken(Status::unavailable("")).to_string().is_empty());
     }
 }
