@@ -101,6 +101,13 @@ impl ClientBuilder {
     ///
     /// Tokens do not apply: a direct client has access to all data. Nodes that require TLS need
     /// [`node_tls`](Self::node_tls).
+    ///
+    /// The API is the same as through routers, except that:
+    ///
+    /// - page tokens are not interchangeable with a router's;
+    /// - writes carry no idempotency key unless you set one or turn on
+    ///   [`idempotency_keys`](Self::idempotency_keys). Retries within a call are safe either way;
+    /// - admin calls and change feeds still need a [`router`](Self::router).
     #[cfg(feature = "direct")]
     pub fn direct<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = A>) -> Self {
         self.nodes.get_or_insert_default().extend(nodes.into_iter().map(Into::into));
@@ -129,6 +136,10 @@ impl ClientBuilder {
     }
 
     /// The default deadline for a call, including retries: 5 s unless set.
+    ///
+    /// Transient failures are retried with jittered backoff until then. A write is resent only if nothing was
+    /// applied, or under the call's idempotency key. Of Borough's 4xx responses, only 429 is retried. Retries of
+    /// an overloaded cluster share a budget of a tenth of the client's calls.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self

@@ -16,6 +16,8 @@ use crate::transport::{Key, ListQuery};
 use crate::watch::{Subject, Watch};
 
 /// A collection of `T`, keyed by id; made by [`Client::collection`](crate::Client::collection).
+///
+/// The ids `.` and `..` cannot appear in a URL; use [`Self::batch_get`] and [`Self::batch_write`] for them.
 pub struct Collection<T> {
     core: Core,
     name: String,

@@ -296,7 +296,8 @@ impl Error {
         self.problem().map(|problem| problem.status)
     }
 
-    /// The problem details (RFC 9457).
+    /// The problem details (RFC 9457). [`ProblemKind::of`](crate::ProblemKind::of) identifies every problem type,
+    /// including those that [`ProblemType`] lacks.
     pub fn problem(&self) -> Option<&Problem> {
         self.refusal().map(|refusal| &refusal.problem)
     }
