@@ -27,6 +27,9 @@ pub use environment::unread_variables;
 /// Prefix of the environment variables that are settings; `__` separates the levels.
 const ENV_PREFIX: &str = "BOROUGH_";
 
+/// How an optional setting is left unset, since TOML has no null.
+const UNSET: &str = "auto";
+
 /// Variables with the prefix that are no settings of a service but options of the command line.
 const ENV_RESERVED: &[&str] = &[
     "BOROUGH_ROUTER",
@@ -298,8 +301,13 @@ fn readings(text: &str, default: Option<&Value>) -> Vec<Value> {
 
 /// The first reading that the type takes, tried alone on the defaults.
 fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
-    let default = find(defaults, &leaf.key).and_then(Value::as_str);
-    if default.is_some_and(|text| text.parse::<SocketAddr>().is_ok()) {
+    let default = find(defaults, &leaf.key);
+    if let Some(unset @ Value::Empty(..)) = default
+        && leaf.readings.iter().any(|reading| reading.as_str() == Some(UNSET))
+    {
+        return Ok(unset.clone());
+    }
+    if default.and_then(Value::as_str).is_some_and(|text| text.parse::<SocketAddr>().is_ok()) {
         let text = leaf.readings.iter().find_map(Value::as_str).unwrap_or_default();
         return resolve(text).map(|addr| addr.to_string().into());
     }

@@ -10,6 +10,8 @@ use borough_proto::tls::{self, ClusterTlsConfig};
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
+pub mod memory;
+
 /// Which storage engine keeps the documents. A cluster may mix them, so it can change over node by node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -57,12 +59,12 @@ pub struct Config {
     /// The processors that its threads stay on, such as `0-3,8` (Linux); empty: all that the system gives.
     #[garde(skip)]
     pub cpu_affinity: String,
-    /// Bound of the document cache, in bytes.
+    /// Bound of the document cache, in bytes. Unset: sized from the available memory.
     #[garde(range(min = 1 << 20))]
-    pub cache_bytes: u64,
-    /// Bound of the engine's own page cache, over all shards, in bytes.
+    pub cache_bytes: Option<u64>,
+    /// Bound of the engine's own page cache, over all shards, in bytes. Unset: sized from the available memory.
     #[garde(range(min = 8 << 20))]
-    pub engine_cache_bytes: u64,
+    pub engine_cache_bytes: Option<u64>,
     /// Mutual TLS between nodes, routers and direct clients.
     #[garde(skip)]
     pub cluster_tls: ClusterTlsConfig,
@@ -94,6 +96,16 @@ pub struct PlacementConfig {
     /// Concurrent moves in the cluster, at most two per node. Adding a replica to an unwritten shard does not count.
     #[garde(range(min = 1, max = 64))]
     pub moves_max: usize,
+    /// Whether shards split by themselves. Unset: only in clusters that were created without a number of shards.
+    #[garde(skip)]
+    pub auto_split: Option<bool>,
+    /// Bytes of documents above which a shard splits by itself.
+    #[garde(range(min = 1 << 16))]
+    pub split_bytes: u64,
+    /// How long a shard that was split or merged keeps its data and forwards late requests.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub keep_replaced: Duration,
 }
 
 /// The write-ahead log.
@@ -201,8 +213,8 @@ impl Default for Config {
             threads: 0,
             batch_scheduling: true,
             cpu_affinity: String::new(),
-            cache_bytes: 256 << 20,
-            engine_cache_bytes: 256 << 20,
+            cache_bytes: None,
+            engine_cache_bytes: None,
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),
@@ -238,7 +250,14 @@ impl Default for RaftConfig {
 
 impl Default for PlacementConfig {
     fn default() -> Self {
-        Self { rebalance: true, settle: Duration::from_secs(10), moves_max: 4 }
+        Self {
+            rebalance: true,
+            settle: Duration::from_secs(10),
+            moves_max: 4,
+            auto_split: None,
+            split_bytes: 4 << 30,
+            keep_replaced: Duration::from_secs(120),
+        }
     }
 }
 
@@ -273,6 +292,16 @@ impl LimitsConfig {
 }
 
 impl Config {
+    /// `cache-bytes`, with `auto` resolved.
+    pub fn effective_cache_bytes(&self) -> u64 {
+        self.cache_bytes.unwrap_or_else(|| memory::cache_bytes(memory::available()))
+    }
+
+    /// `engine-cache-bytes`, with `auto` resolved.
+    pub fn effective_engine_cache_bytes(&self) -> u64 {
+        self.engine_cache_bytes.unwrap_or_else(|| memory::cache_bytes(memory::available()))
+    }
+
     /// The address that others are told, as far as it is known before binding.
     pub fn own_address(&self) -> String {
         if self.advertise.is_empty() { self.listen.to_string() } else { self.advertise.clone() }

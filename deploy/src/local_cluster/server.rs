@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use borough_node::config::memory::STANDARD_CACHE_BYTES;
 use borough_proto::tls;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -113,9 +114,22 @@ impl Server {
     /// When it is already running or cannot be executed.
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(!self.running(), "{} is already running", self.name);
-        self.process = Some(Process::spawn(&self.name, &self.launch, &self.command_line())?);
+        self.process =
+            Some(Process::spawn(&self.name, &self.launch_with_cache_sizes(), &self.command_line())?);
         self.listening = false;
         Ok(())
+    }
+
+    /// Local nodes share the machine, so their caches have a fixed size unless a variable or a flag sets another.
+    fn launch_with_cache_sizes(&self) -> Launch {
+        let mut launch = self.launch.clone();
+        for name in ["BOROUGH_CACHE_BYTES", "BOROUGH_ENGINE_CACHE_BYTES"] {
+            let inherited = std::env::var_os(name).is_some() && !launch.env_removed.contains(&name.into());
+            if self.role == Role::Node && !inherited && launch.env.iter().all(|(set, _)| set != name) {
+                launch.env.push((name.to_owned(), STANDARD_CACHE_BYTES.to_string()));
+            }
+        }
+        launch
     }
 
     fn command_line(&self) -> Vec<OsString> {

@@ -7,7 +7,7 @@ use anyhow::Result;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Settings, env_name};
+use super::{Settings, UNSET, env_name};
 
 const MIB: u64 = 1 << 20;
 const COMMENT_WIDTH: usize = 100;
@@ -68,6 +68,7 @@ fn leaves(key: &str, value: Value) -> Vec<(String, Value)> {
         Value::Object(table) => {
             table.into_iter().flat_map(|(name, value)| leaves(&format!("{key}.{name}"), value)).collect()
         }
+        Value::Null => leaves(key, UNSET.into()),
         value => vec![(key.trim_start_matches('.').to_owned(), value)],
     }
 }

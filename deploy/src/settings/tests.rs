@@ -46,7 +46,8 @@ fn later_sources_win_key_by_key() {
     assert_eq!(config.raft.heartbeat, Duration::from_millis(222));
     assert_eq!(config.raft.suspect_after, Duration::from_secs(4));
     assert_eq!(config.raft.down_after, Config::default().raft.down_after);
-    assert_eq!(config.cache_bytes, 2 << 20);
+    assert_eq!(config.effective_cache_bytes(), 2 << 20);
+    assert_eq!(config.engine_cache_bytes, None);
     assert_eq!(config.join, ["a:1", "b:2"]);
 }
 
@@ -222,6 +223,26 @@ fn a_table_in_place_of_a_value_and_the_reverse_are_faults() {
     };
     let faults = faults(&sources);
     assert_eq!(faults.len(), 3, "{faults:#?}");
+}
+
+#[test]
+fn an_optional_setting_can_be_set_and_unset_again() {
+    let (_dir, path) = file("data-dir = \"d\"\nplacement.auto-split = true");
+    for (text, expected) in [("true", Some(true)), ("false", Some(false)), ("auto", None)] {
+        let environment = vec![("BOROUGH_PLACEMENT__AUTO_SPLIT".into(), text.into())];
+        let sources = Sources { file: Some(path.clone()), environment, ..Sources::default() };
+        assert_eq!(load::<Config>(&sources).unwrap().placement.auto_split, expected, "{text}");
+    }
+}
+
+#[test]
+fn explicit_cache_sizes_have_a_minimum() {
+    for key in ["cache-bytes", "engine-cache-bytes"] {
+        let with =
+            |text| Sources { flags: vec![flag("data-dir", "/d"), flag(key, text)], ..Sources::default() };
+        assert!(faults(&with("0"))[0].starts_with(&format!("{key}: must be at least")), "{key}");
+        assert!(load::<Config>(&with("auto")).is_ok(), "{key}");
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl wire::traffic_server::Traffic for TrafficService {
         let mut report = NodeDiagnostics::default();
         report.id = node.node_id().get();
         report.engine = format!("{:?}", node.config.engine).to_lowercase();
-        report.engine_cache_bytes = node.config.engine_cache_bytes;
+        report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
         report.disk_full = node.disk_full.load(Ordering::Relaxed);
         report.disk_full_in_seconds =
             node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
@@ -73,7 +73,7 @@ impl wire::traffic_server::Traffic for TrafficService {
         let turn = Arc::clone(&self.warming).acquire_owned().await.map_err(internal)?;
         let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Status::not_found("no such replica"))?;
         // One shard must not evict the others' documents.
-        let bytes_max = node.config.cache_bytes / node.shards.load().len().max(1) as u64;
+        let bytes_max = node.config.effective_cache_bytes() / node.shards.load().len().max(1) as u64;
         self.node.tasks.spawn(blocking::spawn(move || {
             let proceed = |bytes| bytes < bytes_max && !node.stop.is_cancelled();
             if let Err(error) = warm::load(&node.cache, &shard.group, &request.keys, proceed) {
