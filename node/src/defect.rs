@@ -50,8 +50,18 @@ pub enum Defect {
     TellAndOpen,
     /// A late duplicate of a restored batch is installed again.
     InstallOldPage,
-    /// New versions do not start above the restored ones.
+    /// New versions do not start above the restored or inherited ones.
     ReuseVersions,
+    /// A shard is sealed in the middle of a transaction (I16).
+    ReleaseReserved,
+    /// A replaced shard answers reads from its own data (I16).
+    ServeReleased,
+    /// A replaced shard forwards a resent write that it has already applied (I9).
+    ForwardApplied,
+    /// A split or merge does not copy idempotency records.
+    ForgetKeys,
+    /// A replaced shard forwards a listing to its first successor only.
+    ListByMap,
     /// Recovery aborts a prepare without asking the coordinator's shard (I12).
     CommitByGuess,
     /// An inquiry answers "aborted" without writing an abort record (I12).
@@ -114,6 +124,11 @@ mod chosen {
         ("tell-and-open", Defect::TellAndOpen),
         ("install-old-page", Defect::InstallOldPage),
         ("reuse-versions", Defect::ReuseVersions),
+        ("release-reserved", Defect::ReleaseReserved),
+        ("serve-released", Defect::ServeReleased),
+        ("forward-applied", Defect::ForwardApplied),
+        ("forget-keys", Defect::ForgetKeys),
+        ("list-by-map", Defect::ListByMap),
         ("commit-by-guess", Defect::CommitByGuess),
         ("no-fence", Defect::NoFence),
         ("forget-reservation", Defect::ForgetReservation),
@@ -137,7 +152,7 @@ mod chosen {
         match found {
             // The harness looks for it: a binary that cannot break the rule would show nothing by keeping it.
             Some(_) => tracing::warn!(%name, "a rule is broken on purpose"),
-            None => tracing::error!(%name, "JEPSEN_DEFECT names no defect: there is none"),
+            None => tracing::error!(%name, "ignoring an unknown JEPSEN_DEFECT"),
         }
         found.map(|(_, defect)| *defect)
     });

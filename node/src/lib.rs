@@ -27,6 +27,7 @@ pub mod raft;
 pub mod readiness;
 pub mod registry;
 mod reorder;
+pub mod reshard;
 pub mod rpc;
 pub mod shard;
 pub mod state;

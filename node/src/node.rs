@@ -6,8 +6,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::exchange::pool::PoolSettings;
+use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -51,7 +52,7 @@ pub struct Node {
     pub map: MapCell,
     pub groups: Arc<Groups>,
     pub peers: Arc<Peers>,
-    /// Reaches other shards. Started by the first transaction that needs it.
+    /// Started by the first call of [`Self::forwarder`].
     pub forwarder: OnceLock<Arc<Forwarder>>,
     pub cache: Arc<Cache>,
     pub engine: Arc<BufferedEngine>,
@@ -172,6 +173,28 @@ impl Node {
         self.shards.load().get(&shard).cloned()
     }
 
+    /// Reaches other shards the way a router does.
+    pub fn forwarder(&self) -> &Forwarder {
+        self.forwarder.get_or_init(|| {
+            let own = self.advertised.get().map(|own| own.addr.clone());
+            let pool = PoolSettings { channel: self.peers.settings, ..PoolSettings::default() };
+            let settings = ForwardSettings { pool, ..ForwardSettings::default() };
+            Forwarder::start(
+                self.peer_addresses().into_iter().chain(own).collect(),
+                settings,
+                &self.tasks,
+                &self.stop,
+            )
+        })
+    }
+
+    /// The replicas that this node leads and that serve requests, in no order.
+    pub fn led_shards(&self) -> Vec<Shard> {
+        let (map, shards) = (self.map.get(), self.shards.load());
+        let led = shards.iter().filter(|(id, shard)| shard.group.is_leader() && map.is_in_service(**id));
+        led.map(|(_, shard)| shard.clone()).collect()
+    }
+
     /// This node's replica of the meta group, if it has one.
     pub fn meta(&self) -> Option<Arc<Group>> {
         self.groups.group(GroupId::META)
@@ -187,10 +210,8 @@ impl Node {
         }
         let _one_at_a_time = self.reconciling.lock().await;
         let me = self.node_id();
-        let groups = map.meta().map(|info| (GroupId::META, info)).into_iter();
-        let groups = groups.chain(map.shards().iter().map(|info| (GroupId::from(ShardId(info.id)), info)));
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();
-        for (group, info) in groups {
+        for (group, info) in map.wire().groups() {
             // The first replica of a new group makes it; every other one is told by the leader.
             let first = info.replicas.len() == 1 && info.epoch == 1;
             for replica in info.replicas.iter().filter(|replica| replica.node == me.get()) {
@@ -223,6 +244,9 @@ impl Node {
                 failures.push(error.to_string());
             }
         }
+        for target in map.wire().targets() {
+            failures.extend(self.initialize_target(target).await.err());
+        }
         if let Err(error) = self
             .registry
             .forget(&self.dir, map)
@@ -231,6 +255,20 @@ impl Node {
             failures.push(error.to_string());
         }
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+    }
+
+    /// The first replica of a target creates its group, with all members at once.
+    async fn initialize_target(&self, target: &wire::ShardInfo) -> Result<(), String> {
+        match target.replicas.first().and_then(|first| self.groups.replica(ReplicaId(first.id))) {
+            Some(group) if !group.is_initialized().await => {
+                group
+                    .initialize_with(
+                        target.replicas.iter().map(|voter| (ReplicaId(voter.id), NodeId(voter.node))),
+                    )
+                    .await
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Gives a replica up for good: first kept as removed, then stopped and its data removed.

@@ -133,7 +133,7 @@ impl Registry {
             let mut removed: Vec<(u64, u64)> = removed.map(|(&id, held)| (held.epoch, id)).collect();
             let more = removed.len().saturating_sub(REMOVED_MAX);
             if more > 0 {
-                let groups = map.shards().iter().chain(map.meta());
+                let groups = map.wire().groups().map(|(_, info)| info);
                 let given: BTreeSet<u64> =
                     groups.flat_map(|group| &group.replicas).map(|replica| replica.id).collect();
                 removed.retain(|(_, id)| !given.contains(id));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::wire;
+use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
 
 use crate::raft::{Group, ReadError};
@@ -37,6 +37,13 @@ pub enum ShardReadError {
     Store(#[from] StoreError),
     #[error("failed to advance the shard's time: {0}")]
     Time(String),
+    #[error("the shard is being split or merged")]
+    Sealed,
+}
+
+/// The fault of a request that met a sealed shard.
+pub fn sealed() -> wire::Fault {
+    wire::Fault::new(wire::FaultCode::Sealed, ShardReadError::Sealed.to_string())
 }
 
 /// Whose word decides that a document has expired.
@@ -98,6 +105,11 @@ impl Found {
 }
 
 impl Shard {
+    /// False while this replica has not applied the end of the split or merge that created its shard.
+    pub fn has_its_data(&self, map: &ClusterMap) -> bool {
+        !self.group.group.shard().is_some_and(|id| map.was_target(id)) || self.machine.header().is_filled()
+    }
+
     /// Reads documents after the caller's barrier: each with whether the cache answered, and the log index included.
     ///
     /// # Errors
@@ -135,8 +147,8 @@ impl Shard {
     /// # Errors
     /// [`StoreError`] of the engine.
     pub fn read_now(&self, keys: &[wire::DocumentKey], now_ms: u64) -> Result<ReadNow, StoreError> {
-        let time_ms = self.machine.header().time_ms;
-        if !self.machine.locks.holders(|table| holders_of(table, keys)).is_empty() {
+        let header @ state::Header { time_ms, .. } = self.machine.header();
+        if header.is_closed() || !self.machine.locks.holders(|table| holders_of(table, keys)).is_empty() {
             return Ok(ReadNow::Waits);
         }
         let mut found = Found::new(keys.len(), now_ms);
@@ -201,6 +213,10 @@ impl Shard {
         F: Future<Output = Result<(T, u64), ShardReadError>>,
     {
         loop {
+            // A seal after this check falls within the read, and leaves the data as it was then (I16).
+            if self.machine.header().is_closed() {
+                return Err(ShardReadError::Sealed);
+            }
             if let Some(result) = self.machine.read_committed(clock, &holders, read()).await? {
                 return Ok(result);
             }

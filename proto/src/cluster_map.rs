@@ -10,12 +10,16 @@ use crate::id::{CollectionId, NodeId, ShardId};
 use crate::key::hash_id;
 use crate::wire;
 
+mod resharding;
+
 /// A validated map with indexes for the lookups that requests need.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterMap {
     wire: wire::ClusterMap,
     /// Index into `wire.shards` by shard.
     shards: HashMap<ShardId, usize>,
+    /// The highest id in `wire.shards`.
+    newest_shard: ShardId,
     nodes: BTreeMap<NodeId, usize>,
     collections: HashMap<String, Arc<wire::CollectionInfo>>,
     collection_ids: HashMap<CollectionId, Arc<wire::CollectionInfo>>,
@@ -55,7 +59,8 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
         let all: Vec<_> = wire.collections.iter().cloned().map(Arc::new).collect();
         let collections = all.iter().map(|info| (info.name.clone(), Arc::clone(info))).collect();
         let collection_ids = all.into_iter().map(|info| (CollectionId(info.id), info)).collect();
-        Ok(Self { wire, shards, nodes, collections, collection_ids })
+        let newest_shard = ShardId(wire.shards.iter().map(|shard| shard.id).max().unwrap_or(0));
+        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids })
     }
 }
 
@@ -164,7 +169,13 @@ impl ClusterMap {
 
     /// What changed from `old` to `self`, as a message for a holder of `old`.
     pub fn update_since(&self, old: &Self) -> wire::MapUpdate {
-        if old.epoch() == 0 || old.cluster_id() != self.cluster_id() || old.epoch() > self.epoch() {
+        // Released routers and clients cannot remove a shard from their map.
+        let resharded = old.wire.resharding != self.wire.resharding;
+        if old.epoch() == 0
+            || old.cluster_id() != self.cluster_id()
+            || old.epoch() > self.epoch()
+            || resharded
+        {
             return wire::MapUpdate {
                 full: Some(self.wire.clone()),
                 epoch: self.epoch(),

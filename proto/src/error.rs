@@ -67,6 +67,7 @@ impl wire::Fault {
             | Code::Invalid
             | Code::OutdatedNode
             | Code::Contended
+            | Code::Sealed
             | Code::ShuttingDown => wire::Outcome::NotApplied,
         };
         Self {
@@ -101,7 +102,7 @@ impl wire::Fault {
             Code::NotLeader | Code::NotFresh | Code::ShuttingDown | Code::OutcomeUnknown => {
                 Retry::After(pause.max(ELECTION_PAUSE))
             }
-            Code::WrongEpoch | Code::UnknownCollection => Retry::RefreshMap,
+            Code::WrongEpoch | Code::UnknownCollection | Code::Sealed => Retry::RefreshMap,
             Code::Busy => Retry::After(pause.max(Duration::from_millis(10))),
             Code::DeadlineExceeded
             | Code::DiskFull

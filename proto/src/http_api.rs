@@ -307,13 +307,14 @@ pub struct ShardStatus {
     pub writes_per_second: f64,
 }
 
-/// An operation that moves replicas or builds an index (`GET /admin/v1/operations/{id}`).
+/// An operation that moves replicas, builds an index, or splits or merges shards (`GET /admin/v1/operations/{id}`).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
     pub id: String,
-    /// `rebalance`, `drain`, `repair` or `index`. An index build counts shards as its moves.
+    /// `rebalance`, `drain`, `repair`, `index`, `split` or `merge`. An index build counts shards as its moves.
+    /// The moves of a split or merge are its new shards, without `from` and `to`.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::operation_kinds))]
     pub kind: String,
     /// `running`, `paused`, `done`, `failed` or `cancelled`.
@@ -334,7 +335,7 @@ pub struct OperationStatus {
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
-    /// Why the operation is waiting, if it is.
+    /// Why the operation is waiting, or why it failed or was cancelled.
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<String>,

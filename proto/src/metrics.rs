@@ -82,6 +82,8 @@ pub const ALL: &[Metric] = table! {
     Node Counter "borough_requests_total" [kind result] "Data requests answered";
     Node Histogram "borough_request_duration_seconds" [kind] "Time that a data request took on this node";
     Node Counter "borough_data_faults_total" [] "Requests answered with a fault, including those that routers retry";
+    Node Histogram "borough_reshard_switch_duration_seconds" [] "Time from sealing the shards of a split or merge until the new ones were complete";
+    Node Counter "borough_data_forwarded_total" [] "Requests for a shard that was split or merged, answered by its successors";
     Node Counter "borough_data_relayed_total" [] "Requests relayed to a leader that their sender could not reach";
     Node Histogram "borough_log_flush_duration_seconds" [] "Duration of the write-ahead log's fsync";
     Node Counter "borough_log_written_bytes_total" [] "Bytes written to the write-ahead log";

@@ -39,7 +39,7 @@ pub(crate) fn node_states() -> Object {
 
 /// `kind` of an operation.
 pub(crate) fn operation_kinds() -> Object {
-    one_of(["rebalance", "drain", "repair", "index"])
+    one_of(["rebalance", "drain", "repair", "index", "split", "merge"])
 }
 
 /// `state` of an operation.

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::encoding::{decode_varint, encode_varint};
 
+use crate::cluster_map::ClusterMap;
 use crate::id::ShardId;
 use crate::key::hash_id;
 
@@ -83,6 +84,14 @@ impl Session {
     /// The index of `shard` that a read must include; `None` asks for a linearizable read.
     pub fn min_index(&self, shard: ShardId) -> Option<u64> {
         if self.everything { None } else { Some(self.seen.get(&shard).copied().unwrap_or(0)) }
+    }
+
+    /// [`Self::min_index`] for a reader with `map`. A replica of a shard that was split or merged may not know that yet,
+    /// and would hide what the session has seen in the successors.
+    pub fn min_index_in(&self, map: &ClusterMap, shard: ShardId) -> Option<u64> {
+        let newest = self.seen.range(..CLUSTER).next_back();
+        let map_is_behind = newest.is_some_and(|(&seen, _)| seen > map.newest_shard());
+        self.min_index(shard).filter(|_| !map_is_behind && !map.is_gone(shard))
     }
 
     /// The token for `Borough-Session`.

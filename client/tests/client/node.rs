@@ -141,7 +141,7 @@ impl State {
                     None => {
                         let units = command.units.into_iter().map(|unit| self.apply(unit)).collect();
                         self.applied += 1;
-                        wire::CommandReply { units, stale_duplicate: false }
+                        wire::CommandReply { units, stale_duplicate: false, sealed: false }
                     }
                 };
                 self.answered.insert(known, reply.clone());
@@ -292,7 +292,14 @@ impl wire::data_server::Data for Node {
                         (state.answer(request), state.index)
                     };
                     let Some(result) = result else { return };
-                    let reply = wire::DataReply { call, result: Some(result), node: 1, epoch, index };
+                    let reply = wire::DataReply {
+                        call,
+                        result: Some(result),
+                        node: 1,
+                        epoch,
+                        index,
+                        successors: Vec::new(),
+                    };
                     let _ = sender
                         .send(Ok(wire::DataReplies { replies: vec![reply], ..Default::default() }))
                         .await;

@@ -32,8 +32,8 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             return Err(format!("{group} stopped: {failure}"));
         }
         if !node.disk_full.load(Ordering::Relaxed) {
-            let led = node.shards.load_full();
-            let led = led.values().filter(|shard| shard.group.is_leader()).cloned().collect();
+            let mut led = node.led_shards();
+            led.retain(|shard| !shard.machine.header().is_closed());
             sweep(led, &node.map.get(), SweepLimits::new(node.config.limits.idempotency_bytes_max)).await;
         }
         node.groups.learn_latency();

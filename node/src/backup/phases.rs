@@ -28,6 +28,8 @@ pub const HOLD_SECONDS: &str = "borough_cut_hold_duration_seconds";
 enum Refusal {
     #[error("its leader changed")]
     NotLeader,
+    #[error("it is being split or merged")]
+    Sealed,
     #[error("another cut took over")]
     Superseded,
     #[error("a participant of a transaction did not respond")]
@@ -65,6 +67,10 @@ async fn run(
         Phase::Report => {
             widen_planted_race(id, hold_max).await;
             let (applied, header) = (group.state.settle().await, leader.machine().header());
+            // A sealed shard's log goes on, but its positions belong to its successors.
+            if header.is_closed() {
+                return Err(Refusal::Sealed);
+            }
             (report.position, report.time_ms) = (header.end_of(applied), header.time_ms);
             if defect::has(Defect::TellAndOpen) {
                 confirm(&leader, attempt, hold_max).await?;

@@ -18,7 +18,7 @@ use crate::transactions::{Host, Leader, scan};
 const PAGE_BYTES: u32 = 1 << 20;
 
 /// Reads linearizably. Also returns the position that was applied before the read.
-async fn read<T: Send + 'static>(
+pub(crate) async fn read<T: Send + 'static>(
     leader: &Leader,
     read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<(T, u64), Fault> {
@@ -85,6 +85,7 @@ pub async fn changes(
     let mut query =
         Query::new(range, read).map_err(|error| Fault::new(FaultCode::Invalid, error.to_string()))?;
     query.after.advance(range, resume);
+    let range = leader.shard.narrow(&mut query);
     let (end, generation) = (query.through.highest(range), leader.storage().number);
     // The service has limited the number of reads already.
     let page = leader.shard.poll_changes(query, Default::default(), &Semaphore::new(1), deadline).await;
@@ -95,7 +96,13 @@ pub async fn changes(
     };
     let selection = selection(leader, hashes);
     let records = page.records.into_iter().map(|change| copy_of(&selection, change)).collect();
-    Ok(wire::BackupReply { records, more: page.more, number: page.position, ..Default::default() })
+    Ok(wire::BackupReply {
+        records,
+        more: page.more,
+        number: page.position,
+        last: Some(range.last),
+        ..Default::default()
+    })
 }
 
 fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecord {

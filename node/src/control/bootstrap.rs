@@ -140,6 +140,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
             node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),
             meta_replica: FIRST_META_REPLICA.get(),
             format: borough_proto::format::CURRENT,
+            auto_split: request.auto_split,
         })),
     };
     let deadline = Instant::now() + PATIENCE;

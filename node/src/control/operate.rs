@@ -36,8 +36,12 @@ fn answer(body: &impl Serialize) -> wire::OperateReply {
     }
 }
 
-/// Answers a call if this node leads the meta group.
-pub async fn operate(node: &Arc<Node>, call: Call) -> wire::OperateReply {
+/// Answers a call if this node leads the meta group. `plan_reshard` makes the command for a split or merge.
+pub async fn operate<F: Future<Output = Result<Change, String>>>(
+    node: &Arc<Node>,
+    call: Call,
+    plan_reshard: impl FnOnce(wire::StartReshard) -> F,
+) -> wire::OperateReply {
     let Some(meta) = meta_leader::leading(node).await else {
         let leader = node.meta().and_then(|meta| meta.leader_node());
         return wire::OperateReply {
@@ -48,7 +52,9 @@ pub async fn operate(node: &Arc<Node>, call: Call) -> wire::OperateReply {
     };
     let term = meta.view().term;
     match call {
-        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) => hear_all(node, term, Duration::MAX).await,
+        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) | Call::Reshard(_) => {
+            hear_all(node, term, Duration::MAX).await
+        }
         Call::Get(_) | Call::Undrain(_) | Call::Control(_) => hear_all(node, term, REPORTS_DUE).await,
     }
     let _one_at_a_time = match &call {
@@ -98,6 +104,17 @@ pub async fn operate(node: &Arc<Node>, call: Call) -> wire::OperateReply {
         Call::Remove(id) => match drain(&catalog, map, &node.observed.lock(), id, true) {
             Ok(start) => start,
             Err(why) => return refused(Kind::Refused, why),
+        },
+        Call::Reshard(wanted) if !map.shards.iter().any(|info| info.id == wanted.shard) => {
+            let hint = "`borough cluster status --shards` lists the current ones";
+            return refused(Kind::NotFound, format!("there is no shard {}; {hint}", wanted.shard));
+        }
+        Call::Reshard(wanted) => match map.running_reshard().filter(|running| is_same(running, wanted)) {
+            Some(running) => return show(node, &catalog, running.operation),
+            None => match plan_reshard(wanted).await {
+                Ok(start) => start,
+                Err(why) => return refused(Kind::Refused, why),
+            },
         },
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
         Call::Control(control) => {
@@ -152,6 +169,11 @@ pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
         }
         tokio::time::sleep(HEAR_EVERY).await;
     }
+}
+
+/// Whether the call may be a resend of the one that started `running`.
+fn is_same(running: &wire::Reshard, wanted: wire::StartReshard) -> bool {
+    (running.sources.len() > 1) == wanted.merge && running.sources.iter().any(|info| info.id == wanted.shard)
 }
 
 fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {

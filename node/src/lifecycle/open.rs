@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{RunError, preflight};
 use crate::cache::Cache;
-use crate::config::Config;
+use crate::config::{Config, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{runs, seeds};
@@ -62,6 +62,12 @@ pub(crate) async fn build(
     let survey = preflight::check(&config, &dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
     runs::store(&dir, &lineage)?;
+    tracing::info!(
+        available_memory_bytes = memory::available(),
+        cache_bytes = config.effective_cache_bytes(),
+        engine_cache_bytes = config.effective_engine_cache_bytes(),
+        "cache sizes"
+    );
     let registry = Registry::open(&dir)?;
     let mut options = Options::from(&config.log);
     options.driver = environment.log;
@@ -110,7 +116,7 @@ fn assemble(
     let groups = Groups::new(&config, wal.clone(), Arc::clone(&engine) as _, Arc::clone(&peers))
         .map_err(RunError::Config)?;
     Ok(Arc::new(Node {
-        cache: Arc::new(Cache::new(config.cache_bytes)),
+        cache: Arc::new(Cache::new(config.effective_cache_bytes())),
         catalog: CatalogMachine::new(map.clone()),
         observed: Mutex::new(
             Observed::new(config.raft.suspect_after, config.raft.down_after)
@@ -208,7 +214,7 @@ async fn recover_engine(dir: &DataDir, config: &Config, wal: &Wal) -> Result<Arc
             return Err(dir.error(detail).into());
         }
     }
-    let (kind, cache_bytes) = (config.engine, config.engine_cache_bytes);
+    let (kind, cache_bytes) = (config.engine, config.effective_engine_cache_bytes());
     let opening =
         crate::blocking::spawn(move || open_engine(kind, &path, cache_bytes, SPACES_EXPECTED)).await;
     let opened = opening.map_err(|error| RunError::Failed(error.to_string()))?;
@@ -251,7 +257,7 @@ pub(crate) async fn open_stored(node: &Arc<Node>) -> Result<(), RunError> {
 /// Whether a quorum of the replica's group does without it, as far as this node's map knows; or the map does not give
 /// it to anybody any more.
 fn has_peers(map: &ClusterMap, replica: ReplicaId) -> bool {
-    let mut groups = map.shards().iter().chain(map.meta());
+    let mut groups = map.shards().iter().chain(map.wire().targets()).chain(map.meta());
     let group = groups.find(|group| group.replicas.iter().any(|member| member.id == replica.get()));
     let Some(group) = group else { return map.epoch() > 0 };
     let votes = |member: &&wire::ReplicaInfo| member.role() != wire::ReplicaRole::Learner;

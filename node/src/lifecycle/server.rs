@@ -13,6 +13,7 @@ use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::raft_server::RaftServer;
+use borough_proto::wire::resharder_server::ResharderServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
 use futures::Stream;
@@ -33,6 +34,7 @@ use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
 use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
+use crate::rpc::reshard::ReshardService;
 use crate::rpc::subscriptions::SubscriptionService;
 use crate::rpc::traffic::TrafficService;
 
@@ -148,6 +150,10 @@ where
         .add_service(ChangesServer::new(ChangesService::new(Arc::clone(node))))
         .add_service(raft)
         .add_service(backup)
+        .add_service(
+            ResharderServer::new(ReshardService(Arc::clone(node)))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
         .add_service(SubscriptionsServer::new(SubscriptionService(Arc::clone(node))))
         .add_service(cluster)
         .add_service(traffic)

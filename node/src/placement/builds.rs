@@ -35,7 +35,8 @@ pub fn ended(
         let reports = reports(map, observed, build.index);
         let over = match build.state() {
             OperationState::Running => {
-                reports.iter().filter(|shard| is_complete(shard)).count() == map.shards.len()
+                map.running_reshard().is_none()
+                    && reports.iter().filter(|shard| is_complete(shard)).count() == map.shards.len()
             }
             state => state == OperationState::Cancelling,
         };
@@ -62,6 +63,9 @@ pub(super) fn describe(
         status.bytes_done = reports.iter().map(|shard| shard.bytes_done).sum();
         status.bytes_total = reports.iter().map(|shard| shard.bytes_total).sum();
         status.waits = status.waits.take().or_else(|| violations(map, index, &reports));
+        let reshard =
+            map.running_reshard().map(|running| format!("it ends after operation {}", running.operation));
+        status.waits = status.waits.take().or(reshard);
     }
 }
 

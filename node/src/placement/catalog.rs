@@ -11,6 +11,7 @@ pub mod changes;
 pub mod format;
 pub mod indexes;
 pub mod operations;
+pub mod reshard;
 mod security;
 mod subscriptions;
 
@@ -47,11 +48,13 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::ControlOperation(control)) => operations::control(catalog, &control),
         Some(Change::EndOperation(end)) => operations::end(catalog, &end),
         Some(Change::Backup(change)) => backups::apply(catalog, change),
+        Some(Change::Reshard(change)) => reshard::change(catalog, change),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),
     };
     backups::reconcile(catalog);
+    reshard::reconcile(catalog);
     indexes::reconcile(catalog);
     subscriptions::reconcile(catalog);
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
@@ -104,6 +107,7 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
         meta: Some(meta),
         next_collection: 2,
         format: init.format,
+        resharding: init.auto_split.then(|| wire::Resharding { automatic: true, ..Default::default() }),
         ..Default::default()
     });
     wire::CatalogReply { node, ..changed() }

@@ -36,6 +36,10 @@ impl CatalogMachine {
         self.catalog.lock().clone()
     }
 
+    pub fn operation_state(&self, id: u64) -> Option<wire::OperationState> {
+        self.catalog.lock().operations.iter().find(|operation| operation.id == id).map(wire::Operation::state)
+    }
+
     fn publish(&self) {
         let map = self.map();
         if map.epoch == 0 {

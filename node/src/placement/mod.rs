@@ -7,4 +7,5 @@ pub mod catalog_machine;
 pub mod observe;
 pub mod plan;
 pub mod progress;
+pub mod reshard;
 pub mod status;

@@ -10,6 +10,7 @@ use borough_proto::{GroupId, NodeId, ReplicaId, ShardId};
 
 use super::balance::{self, Cluster, Standing};
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
+use super::catalog::reshard::is_reshard;
 use super::observe::{Health, Observed};
 
 mod members;
@@ -329,7 +330,7 @@ fn furthest(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport>
     last.map(|(_, report)| report)
 }
 
-fn bytes_of(shard: ShardId, observed: &Observed) -> u64 {
+pub(super) fn bytes_of(shard: ShardId, observed: &Observed) -> u64 {
     furthest(shard, observed).map_or(0, |report| report.bytes)
 }
 
@@ -396,6 +397,7 @@ fn is_shorter_anew(catalog: &wire::Catalog, observed: &Observed, missing: &[wire
 fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> Vec<Step> {
     let over = |operation: &&wire::Operation| match operation.state() {
         _ if operation.kind() == OperationKind::Index => false,
+        OperationState::Running if is_reshard(operation) => false,
         OperationState::Running if operation.kind() == OperationKind::Drain => {
             !holds_replicas(map, operation.node)
         }

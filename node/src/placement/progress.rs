@@ -64,6 +64,8 @@ pub fn status(
         OperationKind::Drain => "drain",
         OperationKind::Index => "index",
         OperationKind::Repair => "repair",
+        OperationKind::Split => "split",
+        OperationKind::Merge => "merge",
     };
     let state = match operation.state() {
         OperationState::Running | OperationState::Cancelling | OperationState::Unspecified => "running",
@@ -90,6 +92,8 @@ pub fn status(
     };
     if let (OperationKind::Index, Some(map)) = (operation.kind(), &catalog.map) {
         super::builds::describe(map, operation, observed, &mut status);
+    } else if super::catalog::reshard::is_reshard(operation) {
+        super::reshard::describe(operation, observed, &mut status);
     }
     status
 }

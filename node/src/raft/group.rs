@@ -120,7 +120,19 @@ impl Group {
     /// # Errors
     /// A text when the group exists already.
     pub async fn initialize(&self, node: NodeId) -> Result<(), String> {
-        let members = BTreeMap::from([(self.replica.get(), Member { node })]);
+        self.initialize_with([(self.replica, node)]).await
+    }
+
+    /// Makes this replica the first candidate of a new group. No other replica may do the same.
+    ///
+    /// # Errors
+    /// A text when the group exists already.
+    pub async fn initialize_with(
+        &self,
+        voters: impl IntoIterator<Item = (ReplicaId, NodeId)>,
+    ) -> Result<(), String> {
+        let members: BTreeMap<_, _> =
+            voters.into_iter().map(|(id, node)| (id.get(), Member { node })).collect();
         self.raft.initialize(members).await.map_err(|error| error.to_string())
     }
 

@@ -16,6 +16,7 @@ use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::backup_client::BackupClient;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::raft_client::RaftClient;
+use borough_proto::wire::resharder_client::ResharderClient;
 use borough_proto::wire::traffic_client::TrafficClient;
 use borough_proto::{NodeId, wire};
 use parking_lot::Mutex;
@@ -164,6 +165,15 @@ impl Peers {
     pub fn backup_client(&self, node: NodeId) -> Result<BackupClient<FencedChannel>, PeerError> {
         let channel = self.shared_channel(&self.address(node)?)?;
         Ok(BackupClient::new(self.book.headers(node).on(channel)))
+    }
+
+    /// A client for the calls of a split or merge.
+    ///
+    /// # Errors
+    /// [`PeerError`] when the node has no usable address.
+    pub fn reshard_client(&self, node: NodeId) -> Result<ResharderClient<FencedChannel>, PeerError> {
+        let channel = self.book.headers(node).on(self.shared_channel(&self.address(node)?)?);
+        Ok(ResharderClient::new(channel).max_decoding_message_size(borough_proto::limits::MESSAGE_BYTES_MAX))
     }
 
     /// A client for whichever process listens at `addr`.

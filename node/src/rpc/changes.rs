@@ -69,7 +69,7 @@ impl ChangesService {
         let (map, own) = (self.node.map.get(), self.node.node_id().get());
         let info = map.shard_of_hash(range.first)?;
         let here = range.last <= info.last && info.replicas.iter().any(|replica| replica.node == own);
-        self.node.shard(ShardId(info.id)).filter(|_| here)
+        self.node.shard(ShardId(info.id)).filter(|shard| here && shard.has_its_data(&map))
     }
 
     async fn serve(
@@ -85,6 +85,9 @@ impl ChangesService {
         let range = range.ok_or_else(|| invalid("the hash range is empty"))?;
         let mut applied = shard.group.state.applied_index();
         while shard.machine.rules.load().version < request.settings_version {
+            if shard.machine.header().is_closed() {
+                return Err(elsewhere());
+            }
             applied.changed().await.map_err(|_| elsewhere())?;
         }
         let (collection, outcome) = match request.call {
@@ -93,7 +96,9 @@ impl ChangesService {
                 let query = Query::new(range, read).map_err(invalid)?;
                 (query.filter.collection, shard.poll_changes(query, wait, &self.scans, deadline).await)
             }
-            Some(Call::Bounds(filter)) => (filter.collection, shard.change_bounds(&filter, deadline).await),
+            Some(Call::Bounds(filter)) => {
+                (filter.collection, shard.change_bounds(range, &filter, deadline).await)
+            }
             Some(Call::Hold(change)) => return Box::pin(self.hold(shard, change, deadline)).await,
             None => return Err(invalid("this version does not support the call")),
         };

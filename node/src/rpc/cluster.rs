@@ -205,12 +205,13 @@ impl wire::cluster_server::Cluster for ClusterService {
         let Some(call) = request.call else {
             return Err(Status::invalid_argument("this version does not support the call"));
         };
+        let plan_reshard = move |wanted| crate::reshard::schedule::plan(node, wanted, None);
         if request.forwarded {
-            return Ok(Response::new(operate(node, call).await));
+            return Ok(Response::new(operate(node, call, plan_reshard).await));
         }
         let reply = meta_leader::ask(node, Instant::now() + PATIENCE, |target| async move {
             let reply = match target {
-                Target::Local => operate(node, call).await,
+                Target::Local => operate(node, call, plan_reshard).await,
                 Target::Remote(mut client) => {
                     let request = wire::OperateRequest { forwarded: true, call: Some(call) };
                     client.operate(request).await.ok()?.into_inner()

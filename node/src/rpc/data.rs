@@ -31,6 +31,7 @@ use crate::shard::{Clock, Shard, ShardReadError};
 use crate::transactions::unreadable;
 
 mod relay;
+mod reshard;
 #[cfg(test)]
 mod tests;
 mod together;
@@ -56,6 +57,7 @@ const REPLIES_PACKED_BYTES_MAX: usize = 1 << 20;
 /// How long a replica may wait to catch up with a session before the leader is asked instead.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 const FAULTS: &str = "borough_data_faults_total";
+const FORWARDED: &str = "borough_data_forwarded_total";
 
 /// Serves `borough.v1.Data`.
 pub struct DataService {
@@ -66,6 +68,7 @@ pub struct DataService {
 impl DataService {
     pub fn new(node: Arc<Node>) -> Self {
         metrics::counter!(FAULTS).increment(0);
+        metrics::counter!(FORWARDED).increment(0);
         Self { relay: Arc::new(Relay::new(&node)), node }
     }
 }
@@ -254,21 +257,30 @@ struct Served {
     answer: Answer,
     epoch: u64,
     index: u64,
+    successors: Vec<wire::Participant>,
 }
 
 impl Served {
+    fn new(answer: Answer, epoch: u64, index: u64) -> Self {
+        Self { answer, epoch, index, successors: Vec::new() }
+    }
+
     fn fault(fault: Fault) -> Self {
-        Self { answer: Answer::Fault(fault), epoch: 0, index: 0 }
+        Self::new(Answer::Fault(fault), 0, 0)
     }
 
     fn read(node: &Node, epoch: u64, arrived: Instant, items: Vec<wire::ReadItem>, index: u64) -> Self {
         node.groups.answered(false, arrived.elapsed());
-        Self { answer: Answer::Read(wire::ReadReply { items }), epoch, index }
+        Self::new(Answer::Read(wire::ReadReply { items }), epoch, index)
     }
 
-    fn into_reply(self, node: &Node, call: u64) -> wire::DataReply {
-        if matches!(self.answer, Answer::Fault(_)) {
+    fn into_reply(mut self, node: &Node, call: u64) -> wire::DataReply {
+        if let Answer::Fault(fault) = &mut self.answer {
             metrics::counter!(FAULTS).increment(1);
+            // Released callers would not retry a code that they do not know.
+            if fault.code() == FaultCode::Sealed {
+                fault.set_code(FaultCode::NotFresh);
+            }
         }
         wire::DataReply {
             call,
@@ -276,6 +288,7 @@ impl Served {
             node: node.node_id().get(),
             epoch: self.epoch,
             index: self.index,
+            successors: self.successors,
         }
     }
 }
@@ -311,6 +324,11 @@ fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Resul
     if !info.is_some_and(|info| info.replicas.iter().any(|replica| replica.node == own)) {
         // I6: the map has come, and the replica that it takes away is not closed yet.
         return Err(refused(epoch, format!("this node has no replica of shard {id} at epoch {epoch}")));
+    }
+    if !shard.has_its_data(map) {
+        let behind =
+            Fault::new(FaultCode::NotFresh, "this replica has not received all of the new shard yet");
+        return Err(Box::new(Served { epoch, ..Served::fault(behind) }));
     }
     let here = |id: &str| map.shard_of_id(id).is_some_and(|info| info.id == request.shard);
     let all_here = match &request.op {
@@ -359,11 +377,24 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
     let arrived = Instant::now();
     let deadline = deadline(&request, arrived);
     let map = node.map.get();
-    let (shard, epoch) = match admitted(node, &map, &request) {
+    if reshard::involves(&map, request.shard) {
+        return Box::pin(reshard::serve(node, request, arrived, deadline)).await;
+    }
+    serve_here(node, &map, request, arrived, deadline).await
+}
+
+async fn serve_here(
+    node: &Arc<Node>,
+    map: &ClusterMap,
+    request: wire::DataRequest,
+    arrived: Instant,
+    deadline: Instant,
+) -> Served {
+    let (shard, epoch) = match admitted(node, map, &request) {
         Ok(admitted) => admitted,
         Err(refused) => return *refused,
     };
-    let known = |collection: u32| knows(&map, collection);
+    let known = |collection: u32| knows(map, collection);
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
@@ -383,7 +414,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
             if units(&write).flat_map(|unit| &unit.ops).all(|op| known(op.collection)) {
                 let command = write.command.unwrap_or_default();
                 // Boxed, or each read would take the room of a write.
-                Box::pin(serve_write(node, &map, shard, command, deadline)).await
+                Box::pin(serve_write(node, map, shard, command, deadline)).await
             } else {
                 Err(unknown_collection())
             }
@@ -404,7 +435,7 @@ async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
                 // How long a listing takes says how much it listed.
                 Answer::Scan(_) | Answer::IndexScan(_) | Answer::Subscription(_) | Answer::Fault(_) => {}
             }
-            Served { answer, epoch, index }
+            Served::new(answer, epoch, index)
         }
         Err(fault) => Served { epoch, ..Served::fault(fault) },
     }
@@ -468,6 +499,7 @@ async fn barrier(
 pub(super) fn read_failed(error: ShardReadError) -> Fault {
     match error {
         ShardReadError::Barrier(error) => read_fault(error),
+        ShardReadError::Sealed => crate::shard::sealed(),
         ShardReadError::Time(detail) => Fault::new(FaultCode::NotFresh, detail),
         ShardReadError::Store(error) => {
             tracing::error!(%error, "engine read failed");

@@ -47,7 +47,7 @@ fn cluster(node: &Node) {
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
     let age_ms = backup.map_or(0, |backup| clock::now_ms().saturating_sub(backup.time_ms));
     gauge!("borough_cluster_backup_age_seconds").set(age_ms as f64 / 1e3);
-    for kind in ["rebalance", "drain", "repair"] {
+    for kind in ["rebalance", "drain", "repair", "split", "merge"] {
         let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
         let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);
         gauge!("borough_cluster_operation_age_seconds", "kind" => kind).set(age_ms as f64 / 1e3);
@@ -64,7 +64,7 @@ fn replicas(node: &Node) {
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
     gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());
     let shards = node.shards.load();
-    let led = shards.values().filter(|shard| shard.group.is_leader()).map(|shard| shard.machine.header());
+    let led = node.led_shards().into_iter().map(|shard| shard.machine.header());
     let (documents, bytes) =
         led.fold((0, 0), |sum, header| (sum.0 + header.documents, sum.1 + header.document_bytes));
     gauge!("borough_documents").set(documents as f64);
@@ -75,7 +75,7 @@ fn replicas(node: &Node) {
 
 fn subscriptions(node: &Node) {
     let (mut events, mut missing, mut age_ms) = (0, 0, 0);
-    for shard in node.shards.load().values().filter(|shard| shard.group.is_leader()) {
+    for shard in node.led_shards() {
         let queues = shard.machine.queues.borrow().clone();
         for queue in queues.all().filter(|queue| !queue.removed) {
             (events, missing) = (events + queue.events, missing + queue.missing);

@@ -11,5 +11,6 @@ pub mod fence;
 mod gauges;
 pub mod raft;
 mod replicas;
+pub mod reshard;
 pub mod subscriptions;
 pub mod traffic;

@@ -46,7 +46,8 @@ pub fn routes(node: Arc<Node>) -> Router {
 }
 
 async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) -> Response {
-    let mut groups = replicas.node.groups.all();
+    let (mut groups, map) = (replicas.node.groups.all(), replicas.node.map.get());
+    groups.retain(|group| group.group.shard().is_none_or(|shard| map.is_in_service(shard)));
     if let Some(replica) = wanted.replica {
         groups.retain(|group| group.replica.get() == replica);
         if groups.is_empty() {

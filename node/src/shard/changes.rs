@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::wire;
+use borough_proto::wire::{self, HashRange};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Shard, ShardReadError};
 use crate::raft::ReadError;
-use crate::state::changes::{self, Query, Unreadable};
-use crate::state::load_header;
+use crate::state::changes::{self, Query, Rules, Unreadable};
+use crate::state::{Header, load_header};
 
 type Outcome = Result<Result<wire::ChangesPage, Unreadable>, ShardReadError>;
 
@@ -20,12 +20,33 @@ impl Shard {
     ///
     /// # Errors
     /// [`ShardReadError`].
-    pub async fn change_bounds(&self, filter: &wire::ChangeFilter, deadline: Instant) -> Outcome {
+    pub async fn change_bounds(
+        &self,
+        range: HashRange,
+        filter: &wire::ChangeFilter,
+        deadline: Instant,
+    ) -> Outcome {
         self.group.fresh_within(Duration::ZERO, deadline).await?;
-        let oldest = changes::oldest(&self.machine.header(), &self.machine.rules.load(), filter);
+        let (range, rules) = self.machine.rules.load_full().for_read(range, 0);
+        let oldest = changes::oldest(&self.machine.header(), &rules, filter);
         let applied = self.group.state.settle().await;
-        let position = self.machine.header().end_of(applied);
-        Ok(oldest.map(|(oldest, _)| wire::ChangesPage { position, oldest, ..Default::default() }))
+        let (position, last) = (self.open_header()?.end_of(applied), Some(range.last));
+        Ok(oldest.map(|(oldest, _)| wire::ChangesPage { position, oldest, last, ..Default::default() }))
+    }
+
+    /// The log of a sealed shard goes on, but its positions belong to its successors.
+    fn open_header(&self) -> Result<Header, ShardReadError> {
+        Some(self.machine.header()).filter(|header| !header.is_closed()).ok_or(ShardReadError::Sealed)
+    }
+
+    /// Limits `query` to the hashes that one page can cover, and returns those.
+    pub fn narrow(&self, query: &mut Query) -> HashRange {
+        query.range = self.rules_for(query).0;
+        query.range
+    }
+
+    fn rules_for(&self, query: &Query) -> (HashRange, Arc<Rules>) {
+        self.machine.rules.load_full().for_read(query.range, query.after.lowest(query.range))
     }
 
     /// The next page, waiting up to `wait` for a first record. Each scan takes one of `scans`.
@@ -43,7 +64,8 @@ impl Shard {
         deadline: Instant,
     ) -> Outcome {
         let (wait_until, mut applied) = (Instant::now() + wait, self.group.state.applied_index());
-        let (start, through) = (query.after.lowest(query.range), query.through.highest(query.range));
+        let range = self.narrow(&mut query);
+        let (start, through) = (query.after.lowest(range), query.through.highest(range));
         let mut confirmed = wait.is_zero();
         if confirmed {
             self.group.fresh_within(Duration::ZERO, deadline).await?;
@@ -65,11 +87,15 @@ impl Shard {
                 }
             }
         };
-        Ok(outcome.map(|page| wire::ChangesPage { started: self.started_after(start), ..page }))
+        Ok(outcome.map(|page| wire::ChangesPage {
+            started: self.started_after(range, start),
+            last: Some(range.last),
+            ..page
+        }))
     }
 
-    fn started_after(&self, position: u64) -> BTreeMap<u32, u64> {
-        let rules = self.machine.rules.load();
+    fn started_after(&self, range: HashRange, position: u64) -> BTreeMap<u32, u64> {
+        let (_, rules) = self.machine.rules.load_full().for_read(range, position);
         rules
             .collections
             .iter()
@@ -81,7 +107,7 @@ impl Shard {
     async fn read_changes(&self, query: &Query, scans: &Semaphore) -> Outcome {
         // The index comes first: everything loaded after it is at least as new.
         let applied = self.group.state.applied();
-        let (header, rules) = (self.machine.header(), self.machine.rules.load_full());
+        let (header, (_, rules)) = (self.open_header()?, self.rules_for(query));
         let end = header.end_of(applied);
         let checked = query.check(&header, &rules, end);
         if checked.is_err() || header.changes_last <= query.after.lowest(query.range) {

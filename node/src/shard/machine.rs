@@ -41,6 +41,8 @@ pub struct ShardMachine {
     pub rules: ArcSwap<Rules>,
     /// Published after the batch that changed them.
     pub queues: watch::Sender<Arc<Queues>>,
+    /// Until then its leader refuses prepares and commit records, so that the shard can be sealed.
+    pub quiet_until: Mutex<Option<tokio::time::Instant>>,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
     /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
@@ -60,6 +62,7 @@ impl ShardMachine {
             locks: Locks::default(),
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
+            quiet_until: Mutex::default(),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             last_write: AtomicU64::new(0),

@@ -14,6 +14,7 @@ use super::changes::Rules;
 use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
+use super::reshard::Phase;
 use super::sessions::{Seen, Sessions};
 use super::subscriptions::Queues;
 use super::txn::{self, Event, Table};
@@ -129,8 +130,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.transactions = Table::load(self.overlay.view)?;
             self.queues = Arc::new(Queues::load(self.overlay.view)?);
         }
-        self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         self.entry = index;
+        if let Some(task) = &command.reshard_task {
+            return self.reshard_task(task).map(|()| wire::CommandReply::default());
+        }
+        match self.header.phase() {
+            Phase::Sealed | Phase::Filling => Ok(wire::CommandReply { sealed: true, ..Default::default() }),
+            Phase::Journaling => {
+                self.overlay.changed = Some(Vec::new());
+                let reply = self.apply_command(command);
+                let changed = self.overlay.changed.take();
+                self.journal(changed.unwrap_or_default());
+                reply
+            }
+            Phase::Idle | Phase::Overflowed | Phase::Rewound => self.apply_command(command),
+        }
+    }
+
+    fn apply_command(&mut self, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+        self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         command.forget.iter().for_each(|&txn| self.forget_decision(txn));
         let mut earlier = Vec::new();
         if let Some(session) = &command.session {
@@ -144,13 +162,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     earlier = reply.units;
                 }
                 Seen::Forgotten => {
-                    return Ok(wire::CommandReply { units: Vec::new(), stale_duplicate: true });
+                    return Ok(wire::CommandReply { stale_duplicate: true, ..Default::default() });
                 }
             }
         }
         let changes_bytes = self.header.changes_bytes;
         let mut reply =
-            wire::CommandReply { units: self.apply_units(&command.units, earlier)?, stale_duplicate: false };
+            wire::CommandReply { units: self.apply_units(&command.units, earlier)?, ..Default::default() };
         if let Some(install) = &command.install {
             self.install(install)?;
         }
@@ -241,7 +259,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !reply.is_blocked() {
             reply.note = idempotency.note.clone();
             self.remember(self.entry, number, idempotency, &reply)?;
-            self.record_idempotency(number, unit)?;
+            self.record_idempotency(unit)?;
         }
         Ok(reply)
     }

@@ -1,5 +1,6 @@
 //! Change records. Apply writes them in the batch of their effects, so they are replicated and rolled back with those.
 
+mod history;
 mod read;
 mod retention;
 mod rules;
@@ -41,14 +42,37 @@ pub(super) fn kind_of(status: OpStatus) -> Option<ChangeKind> {
     }
 }
 
-/// `suffix` tells apart the records of one position.
-pub(super) fn record_key(position: u64, suffix: &[u8]) -> Bytes {
-    [&[keys::CHANGE][..], &position.to_be_bytes(), suffix].concat().into()
+/// Follows the position in a key if the hash of an id comes next.
+const HAS_HASH: u8 = 1;
+
+/// The key of a document's change. After a merge, ids from different shards can have the same position.
+pub(super) fn record_key(position: u64, hash: u64) -> Bytes {
+    [&[keys::CHANGE][..], &position.to_be_bytes(), &[HAS_HASH], &hash.to_be_bytes()].concat().into()
+}
+
+fn key_of(record: &ChangeRecord) -> Bytes {
+    let start = if record.id.is_empty() {
+        [&[keys::CHANGE][..], &record.position.to_be_bytes(), &[0]].concat().into()
+    } else {
+        record_key(record.position, record.id_hash())
+    };
+    // Only the copy of an idempotency record has a key, which tells it from the others at its position.
+    if record.key.is_empty() { start } else { [start, record.key.clone()].concat().into() }
+}
+
+fn position_of(key: &[u8]) -> u64 {
+    key.get(1..).and_then(keys::parse_number).unwrap_or(0)
+}
+
+/// The hash of the id that the record under `key` belongs to, if it has one.
+pub(super) fn hash_of(key: &[u8]) -> Option<u64> {
+    key.get(1 + size_of::<u64>()..)?.strip_prefix(&[HAS_HASH]).and_then(keys::parse_number)
 }
 
 /// The keys of the records in (`after`, `through`].
 pub(super) fn record_range(after: u64, through: u64) -> KeyRange {
-    let end = |position| record_key(position, &[u8::MAX]);
+    let end =
+        |position: u64| Bytes::from([&[keys::CHANGE][..], &position.to_be_bytes(), &[u8::MAX]].concat());
     (Bound::Included(end(after)), Bound::Included(end(through.max(after))))
 }
 
@@ -91,11 +115,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             ..Default::default()
         };
         record.limit_images(images);
-        self.store_change(&record, &[]);
+        self.store_change(&record);
     }
 
-    /// Records the idempotency record that unit `number` of this entry has just stored, if a hold asks for it.
-    pub(super) fn record_idempotency(&mut self, number: usize, unit: &wire::Unit) -> Result<(), StoreError> {
+    /// Records the idempotency record that `unit` has just stored, if a hold asks for it.
+    pub(super) fn record_idempotency(&mut self, unit: &wire::Unit) -> Result<(), StoreError> {
         let (Some(_), Some(idempotency)) = (self.rules.all, &unit.idempotency) else { return Ok(()) };
         let key = keys::idempotency(&idempotency.key, idempotency.position);
         let position = self.header.position(self.entry, self.position);
@@ -109,12 +133,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
             key,
             ..Default::default()
         };
-        self.store_change(&record, &bytes_u64(number).to_be_bytes());
+        self.store_change(&record);
         Ok(())
     }
 
-    fn store_change(&mut self, record: &ChangeRecord, suffix: &[u8]) {
-        let (key, value) = (record_key(record.position, suffix), record.encode_to_vec());
+    fn store_change(&mut self, record: &ChangeRecord) {
+        let (key, value) = (key_of(record), record.encode_to_vec());
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));
         self.header.changes_last = self.header.changes_last.max(record.position);
@@ -126,6 +150,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let records = self.changes_after(before.changes_last, usize::MAX).unwrap_or_default();
         self.overlay.end_unit(false);
         self.header = before;
-        records.iter().for_each(|record| self.store_change(record, &[]));
+        records.iter().for_each(|record| self.store_change(record));
     }
 }

@@ -22,24 +22,17 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Idempotency records have no hash of their own, so they go with the shard's first one.
-    pub fn has_idempotency(&self) -> bool {
-        self.hashes.contains(self.shard.start())
-    }
-
     pub fn idempotency(&self, key: Bytes, value: Bytes) -> wire::CopyRecord {
         let record =
             wire::IdempotencyRecord { key, value, first: *self.shard.start(), last: *self.shard.end() };
         wire::CopyRecord { idempotency: Some(record), ..Default::default() }
     }
 
-    /// In key order.
+    /// In key order. Idempotency records have no hash of their own, so they go with every part of the shard.
     fn ranges(&self) -> impl Iterator<Item = KeyRange> {
-        let documents = self.collections.iter().map(|&collection| {
-            let prefix = |hash: &u64| keys::scoped(keys::DOCUMENT, collection, &hash.to_be_bytes());
-            (Bound::Included(prefix(self.hashes.start())), keys::after_prefix(&prefix(self.hashes.end())))
-        });
-        documents.chain(self.has_idempotency().then(|| keys::prefixed(&[keys::IDEMPOTENCY])))
+        let hashes = wire::HashRange { first: *self.hashes.start(), last: *self.hashes.end() };
+        let documents = self.collections.iter().map(move |&collection| keys::hash_range(collection, hashes));
+        documents.chain([keys::prefixed(&[keys::IDEMPOTENCY])])
     }
 
     /// The records after the key `cursor`, and the next cursor unless that was all.

@@ -83,21 +83,23 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn install_key(
         &mut self,
         number: u32,
-        copy: &wire::IdempotencyRecord,
+        key: Bytes,
+        value: Bytes,
+        same_cluster: bool,
     ) -> Result<(), StoreError> {
         let decode =
             |value: Bytes| KeyRecord::decode(value).map_err(|error| damaged("idempotency record", &error));
         let age_of = |record: &KeyRecord| keys::idempotency_age(record.stamp_ms, record.index, record.unit);
-        let mut record = KeyRecord { index: self.entry, unit: number, ..decode(copy.value.clone())? };
-        // A copy, so that the engine's buffer does not keep the whole entry in memory.
-        let key = Bytes::copy_from_slice(&copy.key);
+        let mut record = KeyRecord { index: self.entry, unit: number, ..decode(value)? };
         match self.overlay.get(&key)?.map(decode).transpose()? {
             Some(held) if held.stamp_ms >= record.stamp_ms => return Ok(()),
             Some(held) => self.forget(age_of(&held), key.clone())?,
             None => {}
         }
-        // They name entries of other logs, which a session would wait for.
-        record.reply.iter_mut().for_each(|reply| reply.participants.clear());
+        if !same_cluster {
+            // They name entries of other logs, which a session would wait for.
+            record.reply.iter_mut().for_each(|reply| reply.participants.clear());
+        }
         let (age, value) = (age_of(&record), Bytes::from(record.encode_to_vec()));
         self.header.idempotency_records += 1;
         self.header.idempotency_bytes += record_bytes(&age, &key, &value);

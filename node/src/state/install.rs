@@ -57,7 +57,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .put(progress_key(install.fill, Some(install.slice)), install.step.encode_to_vec().into());
         for (number, record) in (0..).zip(&install.records).filter(|(_, record)| is_installable(record)) {
             match &record.idempotency {
-                Some(idempotency) => self.install_key(number, idempotency)?,
+                // A copy of the key, so that the engine's buffer does not keep the whole entry in memory.
+                Some(wire::IdempotencyRecord { key, value, .. }) => {
+                    self.install_key(number, Bytes::copy_from_slice(key), value.clone(), false)?
+                }
                 None => self.install_document(record)?,
             }
         }
@@ -75,10 +78,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    /// From this entry on, positions are above `floor`.
+    pub(super) fn lift_above(&mut self, floor: u64) {
+        let first_free = (floor >> super::SLOT_MAX.count_ones()) + 1;
+        self.header.lift = self.header.lift.max(first_free.saturating_sub(self.entry));
+    }
+
     pub(super) fn raise(&mut self, raise: &wire::Raise) -> Result<(), StoreError> {
         if !defect::has(Defect::ReuseVersions) {
-            let first_free = (raise.floor.min(FLOOR_MAX) >> super::SLOT_MAX.count_ones()) + 1;
-            self.header.lift = self.header.lift.max(first_free.saturating_sub(self.entry));
+            self.lift_above(raise.floor.min(FLOOR_MAX));
         }
         self.header.time_ms = self.header.time_ms.max(raise.time_ms);
         let ended = progress_key(raise.fill, None);

@@ -30,6 +30,8 @@ pub(super) const SUBSCRIPTION: u8 = b'q';
 pub(super) const COUNT: u8 = b'z';
 pub(super) const CHANGE: u8 = b'c';
 pub(super) const HOLD: u8 = b'h';
+pub(super) const JOURNAL: u8 = b'u';
+pub(super) const COPY_CURSOR: u8 = b'y';
 pub(super) const RULES: [u8; 1] = *b"f";
 pub(super) const HEADER: [u8; 1] = *b"m";
 
@@ -123,6 +125,17 @@ pub(super) fn parse_document_key(key: &[u8]) -> Option<(&str, Option<&str>)> {
 pub(super) fn parse_collection(key: &[u8]) -> Option<u32> {
     let (&DOCUMENT, rest) = key.split_first()? else { return None };
     Some(u32::from_be_bytes(*rest.first_chunk::<4>()?))
+}
+
+/// The number at the start of `bytes`.
+pub(super) fn parse_number(bytes: &[u8]) -> Option<u64> {
+    bytes.first_chunk().copied().map(u64::from_be_bytes)
+}
+
+/// The keys of a collection's documents with these hashes.
+pub(super) fn hash_range(collection: u32, hashes: wire::HashRange) -> KeyRange {
+    let prefix = |hash: u64| scoped(DOCUMENT, collection, &hash.to_be_bytes());
+    (Bound::Included(prefix(hashes.first)), after_prefix(&prefix(hashes.last)))
 }
 
 /// Entry of the expiry index.

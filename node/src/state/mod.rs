@@ -22,10 +22,12 @@
 //! | `w` | index, document key | why the document violates an index that is being built |
 //! | `g` | key of a claim | log index at which its value was released |
 //! | `z` | collection | document count |
-//! | `c` | position | change record |
+//! | `c` | position, hash | change record |
 //! | `f` | | which changes are recorded |
 //! | `h` | name | hold on change records |
-//! | `q` | kind, subscription, event | a subscription, an unacknowledged event, or a copy of its record |
+//! | `u` | log index, number | a key that changed during a split or merge |
+//! | `y` | source shard | how far it has been copied |
+//! | `q` | kind, subscription, event, hash | a subscription, an unacknowledged event, or a copy of its record |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
@@ -44,6 +46,7 @@ mod outcome;
 mod overlay;
 mod read;
 mod record;
+pub mod reshard;
 mod sessions;
 pub mod subscriptions;
 #[cfg(test)]
@@ -63,6 +66,7 @@ pub use operation::{refused_at, status};
 pub use outcome::{OUTCOME_BYTES_MAX, outcome_fits};
 pub use read::{Page, page, read, scan, scan_range};
 pub use record::{CLAIM, Visibility, decode_document, visibility};
+pub use sessions::recorded_reply;
 pub use validate::{OPS_MAX, UNITS_MAX, validate};
 
 /// How far a session's sequences may reach beyond its watermark. A sender that leaves an older one unanswered
@@ -130,6 +134,23 @@ pub struct Header {
     pub changes_trimmed: u64,
     #[prost(uint64, tag = "54")]
     pub changes_trimmed_ms: u64,
+    /// The latest split or merge that the shard had a part in.
+    #[prost(uint64, tag = "80")]
+    pub reshard: u64,
+    #[prost(enumeration = "reshard::Phase", tag = "81")]
+    pub phase: i32,
+    /// The log indexes at which its journal began, and at which it was sealed.
+    #[prost(uint64, tag = "82")]
+    pub journal_from: u64,
+    #[prost(uint64, tag = "83")]
+    pub sealed_at: u64,
+    #[prost(uint64, tag = "84")]
+    pub journal_bytes: u64,
+    #[prost(uint64, tag = "85")]
+    pub journal_bytes_max: u64,
+    /// No journal entry is left below this log index.
+    #[prost(uint64, tag = "86")]
+    pub journal_cleared: u64,
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.

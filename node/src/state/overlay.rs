@@ -19,11 +19,13 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
     /// Earlier states of keys that the current unit changed, oldest first.
     journal: Vec<(Bytes, Change)>,
     journalling: bool,
+    /// While it is set, collects the keys that change, also those whose change is taken back.
+    pub changed: Option<Vec<Bytes>>,
 }
 
 impl<'v, V: View + ?Sized> Overlay<'v, V> {
     pub fn new(view: &'v V) -> Self {
-        Self { view, changes: BTreeMap::new(), journal: Vec::new(), journalling: false }
+        Self { view, changes: BTreeMap::new(), journal: Vec::new(), journalling: false, changed: None }
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -43,6 +45,9 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
 
     fn change(&mut self, key: Bytes, value: Option<Bytes>) {
         let before = self.changes.insert(key.clone(), value);
+        if let Some(changed) = &mut self.changed {
+            changed.push(key.clone());
+        }
         if self.journalling {
             self.journal.push((key, before));
         }

@@ -93,7 +93,7 @@ pub(super) fn page_limits(items: u32, bytes: u32) -> (usize, u64) {
 /// The keys that `scan` asks for.
 pub fn scan_range(scan: &wire::Scan) -> KeyRange {
     let (mut from, mut to) = match &scan.partition {
-        None => keys::prefixed(&keys::collection(scan.collection)),
+        None => keys::hash_range(scan.collection, scan.hashes.unwrap_or(wire::HashRange::ALL)),
         Some(id) => {
             let bound = |sort: &String| keys::document_key(scan.collection, id, Some(sort));
             let (first, behind) = keys::prefixed(&keys::partition(scan.collection, id, 0));

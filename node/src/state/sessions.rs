@@ -86,6 +86,24 @@ struct LoadedPage {
     changed: bool,
 }
 
+/// What the shard has recorded for a command; `None` if it never applied any of it.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn recorded_reply<V: View + ?Sized>(
+    view: &V,
+    session: &wire::Session,
+) -> Result<Option<wire::CommandReply>, StoreError> {
+    Ok(match Sessions::default().look_up(&mut Overlay::new(view), &mut Header::default(), session)? {
+        Seen::Never => None,
+        Seen::Answered(mut reply) => {
+            reply.units.iter_mut().for_each(|unit| unit.replayed = true);
+            Some(reply)
+        }
+        Seen::Forgotten => Some(wire::CommandReply { stale_duplicate: true, ..Default::default() }),
+    })
+}
+
 impl Sessions {
     /// Whether the command was applied before. A session that was never seen begins here.
     pub(super) fn look_up<V: View + ?Sized>(

@@ -5,6 +5,7 @@
 //! idle one needs no log entries.
 
 mod backlog;
+mod inherit;
 mod leases;
 mod select;
 #[cfg(test)]
@@ -74,9 +75,22 @@ impl Queue {
 
     fn range(&self) -> KeyRange {
         (
-            Bound::Included(key(ENTRY, self.info.id, self.first)),
-            Bound::Included(key(ENTRY, self.info.id, u64::MAX)),
+            Bound::Included(key(ENTRY, self.info.id, self.first, 0)),
+            Bound::Included(key(ENTRY, self.info.id, u64::MAX, u64::MAX)),
         )
+    }
+
+    fn count(&mut self, entry: &Entry) {
+        self.first = if self.events == 0 { entry.event } else { self.first.min(entry.event) };
+        self.events += 1;
+        self.bytes += entry.bytes;
+        self.delivered += u64::from(entry.lease != 0);
+    }
+
+    fn uncount(&mut self, entry: &Entry) {
+        self.events = self.events.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(entry.bytes);
+        self.delivered = self.delivered.saturating_sub(u64::from(entry.lease != 0));
     }
 
     fn decode_entry(&self, bytes: Bytes) -> Result<Entry, StoreError> {
@@ -181,8 +195,23 @@ impl Queues {
     }
 }
 
-fn key(kind: u8, subscription: u64, event: u64) -> Bytes {
-    [&[keys::SUBSCRIPTION, kind][..], &subscription.to_be_bytes(), &event.to_be_bytes()].concat().into()
+/// After a merge, ids from different shards can have the same event number.
+fn key(kind: u8, subscription: u64, event: u64, hash: u64) -> Bytes {
+    [&[keys::SUBSCRIPTION, kind][..], [subscription, event, hash].map(u64::to_be_bytes).as_flattened()]
+        .concat()
+        .into()
+}
+
+/// The kind, the subscription and the hash in a [`key`].
+fn parse_key(key: &[u8]) -> Option<(u8, u64, u64)> {
+    let [keys::SUBSCRIPTION, kind, numbers @ ..] = key else { return None };
+    let [subscription, _, hash] = numbers.as_chunks().0.first_chunk()?.map(u64::from_be_bytes);
+    Some((*kind, subscription, hash))
+}
+
+/// The hash of the id that the entry or copy under `key` belongs to.
+pub(super) fn hash_of(key: &[u8]) -> Option<u64> {
+    parse_key(key).filter(|(kind, ..)| *kind != QUEUE).map(|(.., hash)| hash)
 }
 
 /// The records of `leases`, up to the first one that is gone.
@@ -197,9 +226,9 @@ pub fn records<V: View + ?Sized>(
     let mut records = Vec::with_capacity(leases.len());
     for lease in leases {
         // In this order, because retention may move the record at any moment.
-        let stored = match view.get(&changes::record_key(position_of(lease.event), &[]))? {
+        let stored = match view.get(&changes::record_key(position_of(lease.event), lease.hash))? {
             Some(stored) => Some(stored),
-            None => view.get(&key(COPY, subscription, lease.event))?,
+            None => view.get(&key(COPY, subscription, lease.event, lease.hash))?,
         };
         let Some(stored) = stored else { break };
         records.push(changes::decode(stored)?);
@@ -241,7 +270,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn store_queue(&mut self, mut queue: Queue) {
         queue.version = self.entry;
         self.header.has_tables = true;
-        self.overlay.put(key(QUEUE, queue.info.id, 0), queue.encode_to_vec().into());
+        self.overlay.put(key(QUEUE, queue.info.id, 0, 0), queue.encode_to_vec().into());
         Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));
     }
 
@@ -249,24 +278,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.overlay.first(queue.range(), limit, |_, stored| queue.decode_entry(stored))
     }
 
-    fn find_entry(&self, queue: &Queue, event: u64) -> Result<Option<Entry>, StoreError> {
+    fn find_entry(&self, queue: &Queue, event: u64, hash: u64) -> Result<Option<Entry>, StoreError> {
         self.overlay
-            .get(&key(ENTRY, queue.info.id, event))?
+            .get(&key(ENTRY, queue.info.id, event, hash))?
             .map(|stored| queue.decode_entry(stored))
             .transpose()
     }
 
     fn store_entry(&mut self, queue: &Queue, entry: &Entry) {
-        self.overlay.put(key(ENTRY, queue.info.id, entry.event), entry.encode_to_vec().into());
+        self.overlay.put(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.encode_to_vec().into());
     }
 
     fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) {
-        queue.events = queue.events.saturating_sub(1);
-        queue.bytes = queue.bytes.saturating_sub(entry.bytes);
-        queue.delivered = queue.delivered.saturating_sub(u64::from(entry.lease != 0));
-        self.overlay.remove(key(ENTRY, queue.info.id, entry.event));
+        queue.uncount(entry);
+        self.overlay.remove(key(ENTRY, queue.info.id, entry.event, entry.hash));
         if entry.copied {
-            self.overlay.remove(key(COPY, queue.info.id, entry.event));
+            self.overlay.remove(key(COPY, queue.info.id, entry.event, entry.hash));
         }
     }
 }

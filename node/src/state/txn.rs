@@ -47,6 +47,15 @@ pub fn releases_locks(command: &wire::Command) -> bool {
     !command.units.is_empty() && command.units.iter().all(|unit| unit.step.as_deref().is_some_and(releases))
 }
 
+/// Whether the command leaves a prepare or a commit record behind.
+pub fn spans_shards(command: &wire::Command) -> bool {
+    command.units.iter().filter_map(|unit| unit.step.as_ref()).any(|step| match &step.kind {
+        Some(Kind::Prepare(_)) => true,
+        Some(Kind::Commit(commit)) => !commit.participants.is_empty(),
+        _ => false,
+    })
+}
+
 /// The number of operations that the caller sent, in all shards.
 pub(super) fn operation_count(unit: &wire::Unit) -> usize {
     match unit.step.as_ref().and_then(|step| step.kind.as_ref()) {

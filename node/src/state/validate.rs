@@ -20,7 +20,7 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     if command.install.is_some() || command.raise.is_some() {
         return Err("only a restore can install records".to_owned());
     }
-    if command.sweep.is_some() || command.change_task.is_some() {
+    if command.sweep.is_some() || command.change_task.is_some() || command.reshard_task.is_some() {
         return Err("only the shard's leader can propose a sweep".to_owned());
     }
     if command.index_task.is_some()

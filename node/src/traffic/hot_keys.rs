@@ -1,6 +1,7 @@
 //! Counts a sample of the requests by key. Rarely used keys are evicted, so memory is bounded.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use borough_proto::diagnostics::HOT_KEYS_MAX;
 use borough_proto::wire::{self, DocumentKey, data_request::Op};
@@ -13,6 +14,8 @@ use tokio::time::Instant;
 const SAMPLE: u32 = 16;
 /// Rates cover the current period and the one before.
 const PERIOD_SECONDS: u64 = 10;
+/// An id with fewer samples is not hot, even in a shard that is otherwise idle.
+const DOMINANT_SAMPLES_MIN: u64 = 50;
 const BYTES_MAX: u64 = 8 << 20;
 const ENTRY_BYTES: usize = 160;
 
@@ -135,6 +138,18 @@ impl HotKeys {
         };
         let top = self.top(HOT_KEYS_MAX, now, |usage| usage.recent().reads + usage.recent().writes);
         top.into_iter().map(rate).collect()
+    }
+
+    /// The id that has had more than half of the recent requests of `shard`, if there were enough to tell.
+    pub fn dominant_id(&self, shard: u32, now: Instant) -> Option<String> {
+        let (all, period) = (self.usage.lock(), self.period(now));
+        let mut by_id = BTreeMap::<&str, u64>::new();
+        for (key, usage) in all.iter().filter(|(_, usage)| usage.shard == shard) {
+            let Count { reads, writes } = usage.at(period).recent();
+            *by_id.entry(&key.id).or_default() += u64::from(reads + writes);
+        }
+        let least = DOMINANT_SAMPLES_MIN.max(by_id.values().sum::<u64>() / 2);
+        by_id.into_iter().find(|&(_, samples)| samples > least).map(|(id, _)| id.to_owned())
     }
 
     /// The most read keys of `shard`.

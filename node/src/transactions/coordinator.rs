@@ -162,7 +162,10 @@ impl<'h, H: Host> Coordinator<'h, H> {
         }
         let units =
             self.transactions.into_iter().map(|one| one.outcome.unwrap_or_else(|| txn::blocked(&one.unit)));
-        Ok((wire::CommandReply { units: units.collect(), stale_duplicate: self.stale }, self.index))
+        Ok((
+            wire::CommandReply { units: units.collect(), stale_duplicate: self.stale, sealed: false },
+            self.index,
+        ))
     }
 
     async fn round(&mut self) -> Result<(), Fault> {

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::exchange::pool::PoolSettings;
-use borough_proto::exchange::{ForwardError, ForwardSettings, Forwarder, Why};
+use borough_proto::exchange::{ForwardError, Why};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::Instant;
@@ -13,7 +12,7 @@ use super::{Entry, Host, participant, shard_of, unreadable};
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
-use crate::shard::{Shard, ShardMachine};
+use crate::shard::{Shard, ShardMachine, sealed};
 use crate::state;
 
 /// Bytes of a command beyond its documents, for the bound on proposed bytes.
@@ -36,45 +35,21 @@ impl Leader {
         Ok(Self { node: Arc::clone(node), shard })
     }
 
-    /// The shards that the node leads and that `wanted` selects, in order.
+    /// The open shards that the node leads and that `wanted` selects, in order.
     pub fn all(node: &Arc<Node>, wanted: impl Fn(&ShardMachine) -> bool) -> Vec<Self> {
-        let shards = node.shards.load();
-        let led = shards.values().filter(|shard| wanted(&shard.machine) && shard.group.is_leader());
+        let (map, shards) = (node.map.get(), node.shards.load());
+        let led = shards.iter().filter(|(_, shard)| wanted(&shard.machine) && shard.group.is_leader());
+        let led = led.filter(|(id, shard)| map.is_in_service(**id) && !shard.machine.header().is_closed());
         let mut leaders: Vec<_> =
-            led.map(|shard| Self { node: Arc::clone(node), shard: shard.clone() }).collect();
+            led.map(|(_, shard)| Self { node: Arc::clone(node), shard: shard.clone() }).collect();
         leaders.sort_by_key(Self::id);
         leaders
     }
 
-    fn forwarder(&self) -> &Forwarder {
-        let node = &self.node;
-        node.forwarder.get_or_init(|| {
-            let own = node.advertised.get().map(|own| own.addr.clone());
-            let pool = PoolSettings { channel: node.peers.settings, ..PoolSettings::default() };
-            let settings = ForwardSettings { pool, ..ForwardSettings::default() };
-            Forwarder::start(
-                node.peer_addresses().into_iter().chain(own).collect(),
-                settings,
-                &node.tasks,
-                &node.stop,
-            )
-        })
-    }
-
     /// What the caller hears when another shard fails. Nothing is applied before the commit.
     fn remote_fault(&self, error: ForwardError) -> Fault {
-        let code = match error.why {
-            Why::Contended => FaultCode::Contended,
-            Why::Overloaded => FaultCode::Busy,
-            Why::ChangesFull => FaultCode::ChangesFull,
-            Why::DiskFull => FaultCode::DiskFull,
-            Why::Restoring => FaultCode::Restoring,
-            Why::Invalid => FaultCode::Invalid,
-            Why::UnknownCollection => FaultCode::UnknownCollection,
-            Why::Internal | Why::OutdatedNode => FaultCode::Internal,
-            Why::Unavailable | Why::DeadlineExceeded | Why::Forgotten => FaultCode::DeadlineExceeded,
-        };
-        let fault = Fault::new(code, format!("shard {}: {}", error.shard.get(), error.detail));
+        let fault =
+            Fault::new(fault_code(error.why), format!("shard {}: {}", error.shard.get(), error.detail));
         Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied)
     }
 
@@ -100,9 +75,28 @@ impl Leader {
             // Nobody else would take it before another one leads.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
+        let quiet = || self.shard.machine.quiet_until.lock().is_some_and(|until| Instant::now() < until);
+        if state::txn::spans_shards(command) && quiet() {
+            return Err(Fault::new(FaultCode::Contended, "the shard is about to be split or merged"));
+        }
         self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
+    }
+}
+
+/// The fault that stands for the failure of another shard.
+pub fn fault_code(why: Why) -> FaultCode {
+    match why {
+        Why::Contended => FaultCode::Contended,
+        Why::Overloaded => FaultCode::Busy,
+        Why::ChangesFull => FaultCode::ChangesFull,
+        Why::DiskFull => FaultCode::DiskFull,
+        Why::Restoring => FaultCode::Restoring,
+        Why::Invalid => FaultCode::Invalid,
+        Why::UnknownCollection => FaultCode::UnknownCollection,
+        Why::Internal | Why::OutdatedNode => FaultCode::Internal,
+        Why::Unavailable | Why::DeadlineExceeded | Why::Forgotten => FaultCode::DeadlineExceeded,
     }
 }
 
@@ -150,6 +144,7 @@ impl Host for Leader {
         match tokio::time::timeout_at(deadline, self.shard.group.propose_with(proposal, urgent)).await {
             // I9: proposed and not answered in time is neither done nor failed.
             Err(_) => Err(late()),
+            Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(sealed()),
             Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
             Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
                 Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))
@@ -160,20 +155,28 @@ impl Host for Leader {
     }
 
     async fn send(&self, shard: ShardId, steps: wire::Steps, deadline: Instant) -> Result<Entry, Fault> {
+        if self.map().is_gone(shard) {
+            return Ok((participant::answer_for_gone(&steps), 0));
+        }
         if let Some(shard) = self.node.shard(shard).filter(|shard| shard.group.is_leader()) {
             let local = Self { node: Arc::clone(&self.node), shard };
             match participant::serve(&local, steps.clone(), deadline).await {
-                Err(fault) if matches!(fault.code(), FaultCode::NotLeader | FaultCode::OutcomeUnknown) => {}
+                Err(fault)
+                    if matches!(
+                        fault.code(),
+                        FaultCode::NotLeader | FaultCode::OutcomeUnknown | FaultCode::Sealed
+                    ) => {}
                 result => return result,
             }
         }
-        let answer = self.forwarder().steps(shard, steps, deadline).await;
+        let answer = self.node.forwarder().steps(shard, steps, deadline).await;
         answer.map(|answer| (answer.body, answer.index)).map_err(|error| self.remote_fault(error))
     }
 
     async fn read(&self, key: wire::DocumentKey, deadline: Instant) -> Result<Option<wire::Document>, Fault> {
         let shard = shard_of(&self.map(), &key.id);
         let answer = self
+            .node
             .forwarder()
             .read(shard, wire::Read { keys: vec![key], ..Default::default() }, deadline)
             .await;
@@ -186,7 +189,7 @@ impl Host for Leader {
         units: Vec<wire::Unit>,
         deadline: Instant,
     ) -> Result<wire::CommandReply, Fault> {
-        let answer = self.forwarder().write(shard, units, deadline).await;
+        let answer = self.node.forwarder().write(shard, units, deadline).await;
         answer.map(|answer| answer.body).map_err(|error| self.remote_fault(error))
     }
 

@@ -22,7 +22,7 @@ use borough_proto::{ClusterMap, ShardId};
 use tokio::time::Instant;
 
 pub use coordinator::write;
-pub use leader::Leader;
+pub use leader::{Leader, fault_code};
 
 use crate::raft::Generation;
 use crate::shard::ShardMachine;

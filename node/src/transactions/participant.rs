@@ -101,9 +101,19 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
     drop(tickets);
     let mut applied = applied.units.into_iter();
     let units = replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
-    let mut reply = wire::CommandReply { units, stale_duplicate: false };
+    let mut reply = wire::CommandReply { units, ..Default::default() };
     reply.omit_merged_documents();
     Ok((reply, index))
+}
+
+/// The replies of a shard that was split or merged. It was sealed without a prepare or a commit record (I16).
+pub fn answer_for_gone(steps: &wire::Steps) -> wire::CommandReply {
+    let answer = |unit: &wire::Unit| match unit.step.as_ref().and_then(|step| step.kind.as_ref()) {
+        Some(Kind::Resolve(_)) => in_state(State::Pending),
+        Some(Kind::Inquire(_)) => in_state(State::Aborted),
+        _ => txn::blocked(unit),
+    };
+    wire::CommandReply { units: steps.units.iter().map(answer).collect(), ..Default::default() }
 }
 
 fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire::UnitReply>, Fault> {

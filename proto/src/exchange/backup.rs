@@ -48,6 +48,9 @@ pub enum BackupError {
     /// Retrying will not help, for example because another process holds the lease.
     #[error("{0}")]
     Refused(String),
+    /// The hashes of a call are no longer in one shard. The client repeats it for each part.
+    #[error("the shard was split")]
+    Split,
     /// All attempts failed. The call may be repeated.
     #[error("{0}")]
     Unavailable(String),
@@ -127,12 +130,17 @@ impl BackupClient {
         &self,
         mut call: impl FnMut(&wire::ShardInfo) -> Option<Call>,
     ) -> Result<Vec<(u64, u64)>, BackupError> {
-        let mut calls = Vec::new();
-        for shard in self.map().await?.shards() {
-            let (first, last, Some(call)) = (shard.first, shard.last, call(shard)) else { continue };
-            calls.push(async move { Ok((last, self.call(Some((first, last)), call).await?.number)) });
+        loop {
+            let mut calls = Vec::new();
+            for shard in self.map().await?.shards() {
+                let (first, last, Some(call)) = (shard.first, shard.last, call(shard)) else { continue };
+                calls.push(async move { Ok((last, self.call(Some((first, last)), call).await?.number)) });
+            }
+            match futures::stream::iter(calls).buffered(PARALLEL_MAX).try_collect().await {
+                Err(BackupError::Split) => {}
+                result => return result,
+            }
         }
-        futures::stream::iter(calls).buffered(PARALLEL_MAX).try_collect().await
     }
 
     /// Calls the leader of the shard with these hashes or, without any, of the meta group.
@@ -146,6 +154,9 @@ impl BackupClient {
             crate::format::check_nodes(map.wire()).map_err(BackupError::Refused)?;
             request.epoch = map.epoch();
             let shard = hashes.and_then(|_| map.shard_of_hash(first));
+            if shard.is_some_and(|info| info.last < last) {
+                return Err(BackupError::Split);
+            }
             let known =
                 shard.filter(|_| failures == 0).and_then(|info| watch.topology().leader(ShardId(info.id)));
             let replicas = shard.or(map.meta()).map_or(&[][..], |info| &info.replicas);

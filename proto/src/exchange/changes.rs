@@ -56,7 +56,7 @@ impl Default for ChangeQuery {
 /// Continue with `after.advance(page.range, page.position)`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChangePage {
-    /// The start of the requested range, up to the end of its shard.
+    /// The start of the requested range, at most up to the end of its shard.
     pub range: HashRange,
     /// In the order of their positions.
     pub records: Vec<wire::ChangeRecord>,
@@ -236,7 +236,10 @@ impl Forwarder {
             };
             error.attempts += 1;
             match self.attempt_changes(error.shard, node, request, deadline).await {
-                Some(Reply::Page(page)) => return Ok((range, page)),
+                Some(Reply::Page(page)) => {
+                    let last = page.last.unwrap_or(u64::MAX).clamp(range.first, range.last);
+                    return Ok((HashRange { last, ..range }, page));
+                }
                 Some(Reply::Expired(expired)) => {
                     return Err(ChangesError::Expired { oldest_ms: expired.oldest_ms });
                 }

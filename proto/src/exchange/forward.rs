@@ -50,8 +50,18 @@ pub struct Answer<T> {
     pub epoch: u64,
     /// A log index of the shard that the answer includes, for session tokens.
     pub index: u64,
+    /// If the shard was split or merged: the shards that answered in its place.
+    pub successors: Vec<wire::Participant>,
     /// Attempts it took, from 1.
     pub attempts: u32,
+}
+
+impl<T> Answer<T> {
+    /// The shards and log indexes that a session has seen with this answer.
+    pub fn seen(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        let successors = self.successors.iter().map(|successor| (ShardId(successor.shard), successor.entry));
+        std::iter::once((self.shard, self.index)).chain(successors)
+    }
 }
 
 /// Why there is no answer.
@@ -177,9 +187,34 @@ impl Forwarder {
         let reply = tries.send(|| data_request::Op::Scan(scan.clone())).await?;
         match reply.result {
             Some(data_reply::Result::Scan(body)) => {
-                Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
+                Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors))
             }
             Some(_) | None => Err(tries.misanswered()),
+        }
+    }
+
+    /// Sends a request on behalf of another caller, whose session it keeps.
+    ///
+    /// # Errors
+    /// [`ForwardError`].
+    pub async fn pass_on(
+        &self,
+        shard: ShardId,
+        op: data_request::Op,
+        deadline: Instant,
+    ) -> Result<Answer<data_reply::Result>, ForwardError> {
+        let mut tries = Tries::new(self, shard, false, deadline);
+        tries.writes = matches!(op, data_request::Op::Write(_) | data_request::Op::Subscription(_));
+        let reply = tries.send(|| op.clone()).await?;
+        match reply.result {
+            // As in `write`.
+            Some(data_reply::Result::Write(body))
+                if tries.tainted && body.units.iter().any(wire::UnitReply::is_blocked) =>
+            {
+                Err(tries.error(Why::DeadlineExceeded, "a document stayed locked until the deadline"))
+            }
+            Some(body) => Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors)),
+            None => Err(tries.misanswered()),
         }
     }
 
@@ -197,7 +232,7 @@ impl Forwarder {
         let reply = tries.send(|| data_request::Op::Steps(steps.clone())).await?;
         match reply.result {
             Some(data_reply::Result::Write(body)) if body.units.len() == steps.units.len() => {
-                Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
+                Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors))
             }
             Some(_) | None => Err(tries.misanswered()),
         }
@@ -246,7 +281,7 @@ impl Forwarder {
                 Err(tries.error(Why::DeadlineExceeded, "a document stayed locked until the deadline"))
             }
             Some(data_reply::Result::Write(body)) if body.units.len() == units.len() => {
-                Ok(tries.answer(body, reply.node, reply.epoch, reply.index))
+                Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors))
             }
             Some(_) | None => Err(tries.misanswered()),
         }
@@ -275,7 +310,8 @@ impl Forwarder {
     ) -> Result<Answer<wire::UnitReply>, ForwardError> {
         let noted = key.note.is_some();
         let claimed = self.write(shard, vec![idempotency::claim(collection, key)], deadline).await;
-        let Answer { mut body, shard, node, epoch, index, attempts } = claimed.map_err(nothing_applied)?;
+        let Answer { mut body, shard, node, epoch, index, successors, attempts } =
+            claimed.map_err(nothing_applied)?;
         let unit = body.units.pop().unwrap_or_default();
         let reused = unit.ops.iter().any(|op| op.status() == wire::OpStatus::KeyReused);
         if noted && !reused && unit.note.is_none() {
@@ -293,7 +329,7 @@ impl Forwarder {
                 attempts,
             });
         }
-        Ok(Answer { body: unit, shard, node, epoch, index, attempts })
+        Ok(Answer { body: unit, shard, node, epoch, index, successors, attempts })
     }
 }
 

@@ -36,7 +36,9 @@ impl Route {
         shard: ShardId,
         load: impl Fn(NodeId) -> Option<usize>,
     ) -> Option<(NodeId, u64)> {
-        let info = topology.map().shard(shard)?;
+        let map = topology.map();
+        // A shard that was replaced meanwhile forwards the request.
+        let info = map.shard(shard).or_else(|| Some(map.replaced(shard)?.1))?;
         let picked = self.pick(topology, info, load);
         if picked.is_none() {
             self.failed.clear();

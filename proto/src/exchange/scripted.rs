@@ -172,7 +172,14 @@ impl wire::data_server::Data for Node {
                         Act::Break => return,
                         Act::Silence => continue,
                     };
-                    let reply = wire::DataReply { call: request.call, result, node, epoch: 4, index: 77 };
+                    let reply = wire::DataReply {
+                        call: request.call,
+                        result,
+                        node,
+                        epoch: 4,
+                        index: 77,
+                        successors: Vec::new(),
+                    };
                     let _ = sender
                         .send(Ok(wire::DataReplies { replies: vec![reply], ..Default::default() }))
                         .await;

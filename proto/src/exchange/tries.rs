@@ -328,6 +328,7 @@ impl<'a> Tries<'a> {
             | FaultCode::OutcomeUnknown
             | FaultCode::NotFresh
             | FaultCode::UnknownCollection
+            | FaultCode::Sealed
             | FaultCode::ShuttingDown => self.error(Why::Internal, &fault.detail),
         }
     }
@@ -378,7 +379,14 @@ impl<'a> Tries<'a> {
         Ok(())
     }
 
-    pub(super) fn answer<T>(&self, body: T, node: u64, epoch: u64, index: u64) -> Answer<T> {
+    pub(super) fn answer<T>(
+        &self,
+        body: T,
+        node: u64,
+        epoch: u64,
+        index: u64,
+        successors: Vec<wire::Participant>,
+    ) -> Answer<T> {
         let node = NodeId(node);
         if self.attempts > 1 {
             self.forwarder.retries.won.increment(1);
@@ -389,7 +397,7 @@ impl<'a> Tries<'a> {
         if !self.route.anyone() && node.get() != 0 {
             self.forwarder.watch.topology().set_leader(self.shard, node);
         }
-        Answer { body, shard: self.shard, node, epoch, index, attempts: self.attempts }
+        Answer { body, shard: self.shard, node, epoch, index, successors, attempts: self.attempts }
     }
 
     /// A node answered with something else than what was asked.

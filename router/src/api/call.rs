@@ -103,7 +103,10 @@ impl<'a> Call<'a> {
         let max_stale_ms = self.cache.max_stale_ms.filter(|&ms| ms > 0);
         let min_index = match self.seen() {
             // A token that saw "everything" is only satisfied by the leader.
-            Some(session) => Some(session.min_index(shard)?).filter(|&index| index > 0),
+            Some(session) => {
+                let topology = self.app.forwarder.watch().topology();
+                Some(session.min_index_in(topology.map(), shard)?).filter(|&index| index > 0)
+            }
             None => None,
         };
         // A token that never saw the shard says nothing about it: without leave to be stale the read is linearizable.

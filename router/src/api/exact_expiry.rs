@@ -86,7 +86,7 @@ mod tests {
             let (status, version, expires_ms) = (status.into(), seen.len() as u64, Some(time));
             let ops = vec![wire::OpReply { status, version, expires_ms, ..Default::default() }];
             let units = vec![wire::UnitReply { ops, ..Default::default() }];
-            let body = wire::CommandReply { units, stale_duplicate: false };
+            let body = wire::CommandReply { units, stale_duplicate: false, sealed: false };
             std::future::ready(Ok(Answer {
                 body,
                 shard: ShardId(0),
@@ -94,6 +94,7 @@ mod tests {
                 epoch: 1,
                 index: version,
                 attempts: 1,
+                successors: Vec::new(),
             }))
         };
         let ops = vec![wire::Op { expires_ms: Some(5000), ..Default::default() }];

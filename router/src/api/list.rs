@@ -103,6 +103,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
         limit: query.page_size,
         limit_bytes: PAGE_BYTES_MAX,
         freshness: call.freshness(shard),
+        hashes: None,
     };
     let gathered = Gathered::nothing(&call.app.answers);
     let answer = scan_into(&gathered, call, shard, scan).await?;
@@ -213,7 +214,7 @@ struct Walk<'a> {
     place: Place,
 }
 
-/// A shard to be scanned and the last hash of its range as the map had it.
+/// A shard to be scanned and the last hash of its range, which never changes.
 struct Stop {
     shard: ShardId,
     last_hash: u64,
@@ -250,6 +251,8 @@ impl Walk<'_> {
             limit: self.page.left,
             limit_bytes: u32::try_from(self.page.bytes_left).unwrap_or(u32::MAX),
             freshness: self.call.freshness(stop.shard),
+            // After a merge, the place may be inside the shard.
+            hashes: first.then_some(wire::HashRange { first: self.place.hash, last: stop.last_hash }),
             ..Default::default()
         }
     }
@@ -274,10 +277,7 @@ impl Walk<'_> {
         if given < count || more {
             return ControlFlow::Break(false);
         }
-        // The shard may have been split while it was read: then only its first part is done for certain.
-        let map = self.call.app.forwarder.watch().map();
-        let last_hash = map.shard(stop.shard).map_or(stop.last_hash, |shard| shard.last.min(stop.last_hash));
-        match last_hash.checked_add(1) {
+        match stop.last_hash.checked_add(1) {
             None => ControlFlow::Break(true),
             Some(hash) => {
                 self.place = Place { hash, last: None };

@@ -6,7 +6,6 @@ use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::Forwarder;
 use borough_proto::http_api::format_time;
-use borough_proto::limits::PAGE_SIZE_MAX;
 use borough_proto::token::now_ms;
 use borough_proto::wire::{self, ChangeRecord};
 use tokio::time::Instant;
@@ -60,8 +59,9 @@ impl Feed {
             collection,
             partition: scope.filter.partition.clone(),
             after: place.id.clone().map(|id| wire::DocumentKey { collection, id, sort: place.sort.clone() }),
-            // A slice may begin inside the shard. The documents before it are skipped.
-            limit: if place.hash < range.first { PAGE_SIZE_MAX } else { limit },
+            // A slice may begin inside the shard, and so may the place after a merge.
+            hashes: Some(wire::HashRange { first: place.hash.max(range.first), ..range }),
+            limit,
             limit_bytes,
             ..Default::default()
         };

@@ -47,7 +47,7 @@ impl Trace {
     }
 
     pub fn note<T>(&mut self, answer: &Answer<T>) {
-        self.session.observe(answer.shard, answer.index);
+        answer.seen().for_each(|(shard, index)| self.session.observe(shard, index));
         self.answered = true;
         self.add(answer.shard, Some(answer.node));
     }
@@ -300,6 +300,7 @@ mod tests {
                 epoch: 1,
                 index: 7,
                 attempts: 1,
+                successors: Vec::new(),
             });
         }
         let mut headers = HeaderMap::new();

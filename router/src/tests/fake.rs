@@ -85,7 +85,14 @@ impl FakeNode {
                 }
             },
         };
-        wire::DataReply { call, result: Some(result), node: 1, epoch: 1, index: store.version + 100 }
+        wire::DataReply {
+            call,
+            result: Some(result),
+            node: 1,
+            epoch: 1,
+            index: store.version + 100,
+            ..Default::default()
+        }
     }
 }
 
@@ -117,6 +124,7 @@ fn first_map(addr: &str) -> wire::ClusterMap {
         collections: vec![users, posts],
         meta: None,
         next_collection: 0,
+        format: borough_proto::format::CURRENT,
         ..Default::default()
     }
 }
@@ -159,6 +167,7 @@ impl Store {
         wire::CommandReply {
             units: command.units.iter().map(|unit| self.unit(unit)).collect(),
             stale_duplicate: false,
+            sealed: false,
         }
     }
 
@@ -390,6 +399,9 @@ impl wire::cluster_server::Cluster for FakeNode {
             }
             Call::Undrain(_) => reply(Kind::Ok, "", "", 0),
             Call::Drain(1) => reply(Kind::Refused, "", "too few nodes", 0),
+            Call::Reshard(wire::StartReshard { shard: 1, merge: false, force: false }) => {
+                reply(Kind::Refused, "", "it would not help", 0)
+            }
             Call::Get(8) => reply(Kind::NotFound, "", "there is no operation 8", 0),
             _ => reply(Kind::Ok, "{\"id\":\"7\"}", "", 7),
         }))

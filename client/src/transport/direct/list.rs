@@ -106,6 +106,7 @@ impl Way<'_> {
             limit,
             limit_bytes: limits::PAGE_BYTES_MAX,
             freshness: None,
+            hashes: None,
         };
         let reply = self.scan(self.shard(id)?, scan).await?.body;
         let next = reply.items.last().filter(|_| reply.more).map(|last| last_seen(last).encode());
@@ -133,6 +134,8 @@ impl Way<'_> {
             let scan = wire::Scan {
                 collection,
                 after: after(collection, &cursor),
+                // After a merge, the cursor may be inside the shard.
+                hashes: Some(wire::HashRange { first: cursor.hash(), last: last_hash }),
                 limit: left,
                 limit_bytes: limits::PAGE_BYTES_MAX,
                 ..Default::default()

@@ -280,7 +280,7 @@ impl Way<'_> {
     fn freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
         let min_index = match self.call.session.as_ref().and_then(|session| session.seen()) {
             // `None`: the session saw more shards than a token can name.
-            Some(seen) => Some(seen.min_index(shard)?).filter(|&index| index > 0),
+            Some(seen) => Some(seen.min_index_in(&self.map, shard)?).filter(|&index| index > 0),
             None => None,
         };
         let max_stale_ms = self.call.max_stale.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX));
@@ -330,7 +330,7 @@ impl Way<'_> {
     fn seen<T>(&self, answer: Result<Answer<T>, ForwardError>) -> Result<Answer<T>> {
         let answer = answer.map_err(|error| self.failed(error))?;
         if let Some(session) = &self.call.session {
-            session.observe(answer.shard, answer.index);
+            answer.seen().for_each(|(shard, index)| session.observe(shard, index));
         }
         Ok(answer)
     }

@@ -61,7 +61,7 @@ impl ReadContext for Reading<'_> {
 
     fn observe<T>(&mut self, answer: &Answer<T>) {
         if let Some(session) = &self.0.call.session {
-            session.observe(answer.shard, answer.index);
+            answer.seen().for_each(|(shard, index)| session.observe(shard, index));
         }
     }
 }

@@ -45,8 +45,10 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
         problem.detail = format!("{} (router address: {})", problem.detail, endpoint.base);
     }
     let refusal = refusal(call, out, &answer, problem);
-    // Routers use one problem type for unknown paths and for unknown nodes and operations.
-    let by_id = ["/admin/v1/nodes/", "/admin/v1/operations/"].iter().any(|path| out.target.starts_with(path));
+    // Routers use one problem type for unknown paths and for unknown nodes, shards and operations.
+    let by_id = ["/admin/v1/nodes/", "/admin/v1/shards/", "/admin/v1/operations/"]
+        .iter()
+        .any(|path| out.target.starts_with(path));
     Err(if missing_other && !by_id {
         Error::Invalid(Box::new(refusal))
     } else {

@@ -12,7 +12,11 @@ const _: () = assert!(format::CURRENT == 2, "give each command the format that i
 fn needs_current_format(change: &Change) -> bool {
     match change {
         Change::SetChanges(set) => set.images.is_some(),
-        Change::RaiseFormat(_) | Change::Backup(_) | Change::Security(_) | Change::Subscription(_) => true,
+        Change::RaiseFormat(_)
+        | Change::Backup(_)
+        | Change::Reshard(_)
+        | Change::Security(_)
+        | Change::Subscription(_) => true,
         Change::Index(change) => !change.delete,
         _ => false,
     }

@@ -22,7 +22,7 @@ pub fn is_unfinished(step: &wire::Move) -> bool {
 
 /// Whether the node has a replica of any group.
 pub fn holds_replicas(map: &wire::ClusterMap, node: u64) -> bool {
-    let groups = map.shards.iter().chain(&map.meta);
+    let groups = map.shards.iter().chain(map.targets()).chain(&map.meta);
     groups.flat_map(|group| &group.replicas).any(|replica| replica.node == node)
 }
 
@@ -249,7 +249,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
             if operation.kind() == OperationKind::Drain {
                 let node = operation.node;
                 reinstate(catalog, node);
-            } else if operation.kind() != OperationKind::Index {
+            } else if operation.kind() == OperationKind::Rebalance {
                 catalog.balance_held = true;
             }
             done(true)
@@ -309,6 +309,7 @@ pub(super) fn remove_node(catalog: &mut wire::Catalog, node: u64) -> wire::Catal
 }
 
 pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire::CatalogReply {
+    let resharding = catalog.map.as_ref().is_some_and(|map| map.running_reshard().is_some());
     let Some(operation) = operation_mut(catalog, end.operation) else { return wire::CatalogReply::default() };
     if operation.moves.iter().any(is_unfinished) {
         return wire::CatalogReply::default();
@@ -316,7 +317,11 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     let (id, node, drain, remove) =
         (operation.id, operation.node, operation.kind() == OperationKind::Drain, operation.remove);
     let state = match operation.state() {
-        OperationState::Running => OperationState::Done,
+        // The targets would lack an index that became ready after their start.
+        OperationState::Running if resharding && operation.kind() == OperationKind::Index => {
+            return wire::CatalogReply::default();
+        }
+        OperationState::Running if !super::reshard::is_reshard(operation) => OperationState::Done,
         OperationState::Cancelling => OperationState::Cancelled,
         _ => return wire::CatalogReply::default(),
     };
@@ -334,7 +339,7 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     if let Some(operation) = operation_mut(catalog, id) {
         operation.state = state.into();
         operation.ended_ms = end.stamp_ms;
-        operation.bytes = end.bytes;
+        operation.bytes = operation.bytes.max(end.bytes);
     }
     wire::CatalogReply { operation: id, ..changed() }
 }

@@ -88,6 +88,7 @@ impl<'a> Together<'a> {
             read.freshness.is_some_and(|asked| asked.max_stale_ms.is_some() || asked.min_index.is_some());
         if stale_will_do
             || defect::has(Defect::ReadWithoutQuorum)
+            || super::reshard::involves(&self.map, request.shard)
             || !read.keys.iter().all(|key| knows(&self.map, key.collection))
         {
             return Some(request);

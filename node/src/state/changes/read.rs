@@ -5,7 +5,7 @@ use borough_proto::positions::{BadPositions, HashRange, Positions};
 use borough_proto::wire::{self, ChangeFilter, ChangeKind, ChangeRecord};
 use prost::Message;
 
-use super::{Rule, Rules, decode, record_key, record_range};
+use super::{Rule, Rules, decode, record_range};
 use crate::defect::{self, Defect};
 use crate::state::{Apply, Header, View};
 use crate::store::StoreError;
@@ -85,7 +85,8 @@ pub fn oldest(header: &Header, rules: &Rules, filter: &ChangeFilter) -> Result<(
         Some(collection) => *rules.collections.get(&collection).ok_or(Unreadable::NotRecorded)?,
         None => Rule::default(),
     };
-    Ok((header.changes_trimmed, header.changes_trimmed_ms).max((rule.since, rule.since_ms)))
+    let starts = rules.trimmed.iter().chain([&rule]).map(|rule| (rule.since, rule.since_ms));
+    Ok(starts.fold((header.changes_trimmed, header.changes_trimmed_ms), Ord::max))
 }
 
 /// All records in (`after`, `through`].
@@ -142,30 +143,23 @@ pub fn read_page<V: View + ?Sized>(
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Up to `limit` records of documents after `position`; fewer if they are large.
+    /// Up to `limit` records of documents after `position`; fewer if they are large. No position is split.
     ///
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn changes_after(&self, position: u64, limit: usize) -> Result<Vec<ChangeRecord>, StoreError> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (mut records, mut bytes) = (Vec::<ChangeRecord>::new(), 0);
         for entry in self.overlay.scan(record_range(position.max(self.header.changes_trimmed), u64::MAX)) {
-            if records.len() >= limit || bytes >= SCANNED_BYTES_MAX {
+            let record: ChangeRecord = decode(entry?.1)?;
+            let is_full = records.len() >= limit || bytes >= SCANNED_BYTES_MAX;
+            if is_full && records.last().is_none_or(|last| last.position != record.position) {
                 break;
             }
-            let record: ChangeRecord = decode(entry?.1)?;
             if record.kind() != ChangeKind::Key {
                 bytes += record.encoded_len();
                 records.push(record);
             }
         }
         Ok(records)
-    }
-
-    /// The record of the document that changed at `position`.
-    ///
-    /// # Errors
-    /// [`StoreError`] of the engine, or `Damaged`.
-    pub fn change_at(&self, position: u64) -> Result<Option<ChangeRecord>, StoreError> {
-        self.overlay.get(&record_key(position, &[]))?.map(decode).transpose()
     }
 }

@@ -136,13 +136,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let (key, value) = entry?;
             let (bytes, Age { position, stamp_ms }) =
                 (bytes_u64(key.len() + value.len()), decode(value.clone())?);
-            let too_old = stamp_ms < before_ms;
+            // The positions from before a merge are in no common order, so none of them goes before all are due.
+            let history = self.rules.history.as_ref().filter(|history| position <= history.position);
+            let too_old = history.map_or(stamp_ms, |history| history.time_ms) < before_ms;
+            let inherited_bytes = history.map_or(0, |history| history.bytes);
             let (due, counter) = if position > held_after {
                 (header.changes_bytes > limits.held_bytes_max, &mut self.swept.changes_held)
             } else if too_old || bytes_max == 0 {
                 (true, &mut self.swept.changes_aged)
             } else {
-                (header.changes_bytes > bytes_max, &mut self.swept.changes_evicted)
+                (
+                    header.changes_bytes
+                        > bytes_max.saturating_add(inherited_bytes).min(limits.held_bytes_max).max(bytes_max),
+                    &mut self.swept.changes_evicted,
+                )
             };
             let spent = self.header.changes_bytes - header.changes_bytes >= budget;
             // The records of one position go together.
@@ -155,6 +162,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             removed.push((key, value));
         }
         self.header = header;
+        if self.rules.history.as_ref().is_some_and(|history| history.position <= header.changes_trimmed) {
+            self.edit_rules(|rules| rules.history = None);
+        }
         for (key, value) in removed {
             self.overlay.remove(key);
             self.keep_unacknowledged(&value)?;

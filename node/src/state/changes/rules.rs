@@ -7,6 +7,7 @@ use borough_proto::wire::{self, Images};
 use bytes::Bytes;
 use prost::Message;
 
+use super::history::History;
 use crate::state::{Apply, Header, View, keys};
 use crate::store::StoreError;
 
@@ -33,6 +34,12 @@ pub struct Rules {
     pub all: Option<Rule>,
     #[prost(message, optional, tag = "4")]
     pub limits: Option<wire::ChangeLimits>,
+    /// Set while records from before a merge may be left.
+    #[prost(message, optional, tag = "5")]
+    pub history: Option<History>,
+    /// Set only by [`Self::for_read`]: where its part of that history was trimmed.
+    #[prost(message, optional, tag = "6")]
+    pub trimmed: Option<Rule>,
 }
 
 impl Rules {
@@ -84,7 +91,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    fn rule_from_now(&self) -> Rule {
+    pub(super) fn rule_from_now(&self) -> Rule {
         Rule {
             images: Images::After.into(),
             since: self.header.end_of(self.entry),
@@ -92,7 +99,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    fn edit_rules(&mut self, edit: impl FnOnce(&mut Rules)) {
+    pub(super) fn edit_rules(&mut self, edit: impl FnOnce(&mut Rules)) {
         edit(Arc::make_mut(&mut self.rules));
         self.header.has_changes = true;
         self.overlay.put(Bytes::from_static(&keys::RULES), self.rules.encode_to_vec().into());

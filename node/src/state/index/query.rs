@@ -69,7 +69,10 @@ impl Cursor {
         indexes: &Indexes,
         budget: usize,
     ) -> Result<bool, StoreError> {
-        let counts_all = self.scan.index == 0 && self.entries == 0 && self.scan.start.is_empty();
+        let counts_all = self.scan.index == 0
+            && self.scan.hashes.is_none()
+            && self.entries == 0
+            && self.scan.start.is_empty();
         let has_count = counts_all && indexes.is_built(self.scan.collection, self.scan.collection);
         if read::is_empty(&self.range) || (has_count && self.use_stored_count(view)?) {
             return Ok(true);
@@ -97,9 +100,17 @@ impl Cursor {
             return Ok(false);
         }
         let row = match self.scan.index {
-            0 => RowRecord { document_at: 0, expires_ms: Record::decode(&value)?.expires_ms },
+            0 => RowRecord {
+                document_at: keys::SCOPE_BYTES as u32,
+                expires_ms: Record::decode(&value)?.expires_ms,
+            },
             _ => RowRecord::decode(value).map_err(|error| damaged("index row", &error))?,
         };
+        let rest = key.get(row.document_at as usize..).unwrap_or_default();
+        if self.scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash))
+        {
+            return Ok(true);
+        }
         let (items_max, bytes_max) = read::page_limits(self.scan.limit, self.scan.limit_bytes);
         if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= self.now_ms) {
             self.newest_deadline = self.newest_deadline.max(deadline);
@@ -108,7 +119,6 @@ impl Cursor {
         } else if self.reply.items.len() == items_max || self.bytes > bytes_max {
             self.reply.more = true;
         } else {
-            let rest = key.get(row.document_at as usize..).unwrap_or_default();
             let stored = keys::scoped(keys::DOCUMENT, self.scan.collection, rest);
             let record =
                 view.get(&stored)?.ok_or_else(|| damaged("index row", &"its document is missing"))?;

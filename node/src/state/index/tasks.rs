@@ -143,7 +143,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    fn store_index(&mut self, index: Index) {
+    pub(in crate::state) fn store_index(&mut self, index: Index) {
         self.header.has_tables = true;
         self.overlay.put(keys::scoped(keys::INDEX, index.info.id, &[]), index.encode_to_vec().into());
         Arc::make_mut(&mut self.indexes).insert(index);

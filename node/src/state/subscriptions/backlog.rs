@@ -9,11 +9,12 @@ use prost::Message;
 
 use super::{COPY, Entry, QUEUE, Queue, WINDOW, key};
 use crate::state::apply::bytes_u64;
+use crate::state::reshard::Phase;
 use crate::state::{Apply, View, changes};
 use crate::store::StoreError;
 
 /// An upper estimate of an entry with its key and the key of its copy.
-const ENTRY_BYTES: u64 = 96;
+const ENTRY_BYTES: u64 = 112;
 
 /// The entries that `record` adds to `queue`.
 fn entries_of(queue: &Queue, record: &ChangeRecord) -> Vec<Entry> {
@@ -67,9 +68,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 continue;
             }
             for event in record.events() {
-                if let Some(entry) = self.find_entry(&queue, event_number(record, event.kind))? {
+                if let Some(entry) =
+                    self.find_entry(&queue, event_number(record, event.kind), record.id_hash())?
+                {
                     self.store_entry(&queue, &Entry { copied: true, ..entry });
-                    self.overlay.put(key(COPY, queue.info.id, entry.event), Bytes::copy_from_slice(stored));
+                    self.overlay.put(
+                        key(COPY, queue.info.id, entry.event, entry.hash),
+                        Bytes::copy_from_slice(stored),
+                    );
                 }
             }
         }
@@ -81,9 +87,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn add_entry(&mut self, queue: &mut Queue, entry: &Entry) {
-        queue.first = if queue.events == 0 { entry.event } else { queue.first.min(entry.event) };
-        queue.events += 1;
-        queue.bytes += entry.bytes;
+        queue.count(entry);
         self.store_entry(queue, entry);
     }
 
@@ -96,6 +100,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             queue.missing = 0;
         }
         if info.seek_revision > queue.info.seek_revision {
+            if self.header.phase() == Phase::Journaling {
+                self.header.set_phase(Phase::Rewound);
+            }
             (queue.seek_position, queue.delivered) = (self.header.end_of(self.entry), 0);
             let since = self.rules.collections.get(&info.collection).map(|rule| rule.since);
             queue.replayed =
@@ -125,7 +132,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn replay(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<(), StoreError> {
         if record.stamp_ms >= queue.info.seek_ms && record.position <= queue.seek_position {
             for entry in entries_of(queue, record) {
-                if self.find_entry(queue, entry.event)?.is_none() {
+                if self.find_entry(queue, entry.event, entry.hash)?.is_none() {
                     self.add_entry(queue, &entry);
                 }
             }
@@ -153,7 +160,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW {
             self.store_queue(Queue { removed: true, ..queue });
         } else {
-            self.overlay.remove(key(QUEUE, queue.info.id, 0));
+            self.overlay.remove(key(QUEUE, queue.info.id, 0, 0));
             Arc::make_mut(&mut self.queues).0.remove(&queue.info.id);
         }
         Ok(())

@@ -73,9 +73,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// The entry whose last lease is `lease`.
     fn entry_with(&self, queue: &Queue, lease: &wire::Lease) -> Result<Option<Entry>, StoreError> {
-        Ok(self
-            .find_entry(queue, lease.event)?
-            .filter(|entry| (entry.lease, entry.hash) == (lease.id, lease.hash)))
+        Ok(self.find_entry(queue, lease.event, lease.hash)?.filter(|entry| entry.lease == lease.id))
     }
 
     pub(super) fn dead_letters(

@@ -47,7 +47,7 @@ impl Model {
                 return reply;
             }
             if session.sequence <= known.watermark {
-                return wire::CommandReply { units: vec![], stale_duplicate: true };
+                return wire::CommandReply { units: vec![], stale_duplicate: true, sealed: false };
             }
         }
         let mut first = 0;

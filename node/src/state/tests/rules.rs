@@ -285,7 +285,7 @@ fn a_session_answers_what_it_has_applied() {
     // Acknowledged: forgotten, and still not applied.
     shard.apply(in_session(3, 2, vec![put("b", "{}")]));
     let stale = shard.apply(in_session(2, 0, vec![put("a", "{}")]));
-    assert_eq!(stale, wire::CommandReply { units: vec![], stale_duplicate: true });
+    assert_eq!(stale, wire::CommandReply { units: vec![], stale_duplicate: true, sealed: false });
     assert_eq!(shard.read("a", 1), None);
 }
 

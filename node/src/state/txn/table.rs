@@ -103,6 +103,11 @@ impl Table {
         }
     }
 
+    /// Whether no transaction needs this shard any more. Abort records only keep its own commits out.
+    pub fn is_settled(&self) -> bool {
+        self.prepared.is_empty() && self.decisions.values().all(|decision| decision.participants.is_empty())
+    }
+
     /// The number of locked documents.
     pub fn lock_count(&self) -> usize {
         self.locks.len()

@@ -76,7 +76,14 @@ impl BackupClient {
 
     /// Continues at a [`Records::cursor`], with whose hash the range must start.
     pub fn pages_from(&self, hashes: RangeInclusive<u64>, cursor: Vec<u8>) -> Records {
-        self.records(hashes, Call::Page(wire::ReadPage { cursor: cursor.into(), probe: None }))
+        let (part_last, key) = match cursor.split_first_chunk() {
+            Some((last, key)) => (u64::from_be_bytes(*last), key.to_vec()),
+            None => (u64::MAX, Vec::new()),
+        };
+        Records {
+            part_last,
+            ..self.records(hashes, Call::Page(wire::ReadPage { cursor: key.into(), probe: None }))
+        }
     }
 
     /// The changes of a hash range between two cuts, in order for each id.
@@ -95,7 +102,13 @@ impl BackupClient {
     }
 
     pub(super) fn records(&self, hashes: RangeInclusive<u64>, call: Call) -> Records {
-        Records { client: self.clone(), first: Some(*hashes.start()), last: *hashes.end(), call }
+        Records {
+            client: self.clone(),
+            first: Some(*hashes.start()),
+            last: *hashes.end(),
+            part_last: u64::MAX,
+            call,
+        }
     }
 }
 
@@ -104,6 +117,8 @@ pub struct Records {
     client: BackupClient,
     first: Option<u64>,
     last: u64,
+    /// The cursor in `call` says nothing about later hashes, although a merge may bring them into its shard.
+    part_last: u64,
     call: Call,
 }
 
@@ -111,7 +126,8 @@ impl Records {
     /// Where a read of pages continues, or `None` at its end.
     pub fn cursor(&self) -> Option<(u64, Vec<u8>)> {
         let Call::Page(page) = &self.call else { return None };
-        self.first.filter(|&first| first <= self.last).map(|first| (first, page.cursor.to_vec()))
+        let cursor = [&self.part_last.to_be_bytes()[..], &page.cursor].concat();
+        self.first.filter(|&first| first <= self.last).map(|first| (first, cursor))
     }
 
     /// About a megabyte of records, or `None` at the end. After an error it continues where it stopped.
@@ -121,10 +137,18 @@ impl Records {
     pub async fn next_batch(&mut self) -> Result<Option<Vec<wire::CopyRecord>>, BackupError> {
         while let Some(first) = self.first.filter(|&first| first <= self.last) {
             let map = self.client.map().await?;
-            let last = map.shard_of_hash(first).map_or(self.last, |shard| shard.last.min(self.last));
-            let mut reply = self.client.call(Some((first, last)), self.call.clone()).await?;
+            let last = map
+                .shard_of_hash(first)
+                .map_or(u64::MAX, |shard| shard.last)
+                .min(self.last)
+                .min(self.part_last);
+            let mut reply = match self.client.call(Some((first, last)), self.call.clone()).await {
+                Err(BackupError::Split) => continue,
+                result => result?,
+            };
+            self.part_last = reply.last.unwrap_or(last).clamp(first, last);
             if !reply.more {
-                self.first = last.checked_add(1);
+                (self.first, self.part_last) = (self.part_last.checked_add(1), u64::MAX);
                 (reply.cursor, reply.number) = Default::default();
             }
             if let Call::Page(page) = &mut self.call {

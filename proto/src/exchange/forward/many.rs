@@ -181,7 +181,7 @@ async fn go_on<T: Reply>(
 
 fn answer<T: Reply>(tries: &mut Tries<'_>, keys: usize, reply: wire::DataReply) -> Ended<T> {
     match reply.result.and_then(|result| T::take(result, keys)) {
-        Some(body) => Ok(tries.answer(body, reply.node, reply.epoch, reply.index)),
+        Some(body) => Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors)),
         None => Err(tries.misanswered()),
     }
 }

@@ -36,7 +36,7 @@ impl Forwarder {
         let reply = tries.send(|| data_request::Op::Subscription(request())).await?;
         match reply.result {
             Some(data_reply::Result::Subscription(body)) => {
-                Ok(tries.answer(*body, reply.node, reply.epoch, reply.index).body)
+                Ok(tries.answer(*body, reply.node, reply.epoch, reply.index, reply.successors).body)
             }
             Some(_) | None => Err(tries.misanswered()),
         }

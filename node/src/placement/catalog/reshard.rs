@@ -1,0 +1,152 @@
+//! Splits and merges in the catalog. One runs at a time, and the entry that commits it is the only decision (I16).
+
+use borough_proto::limits::SHARDS_MAX;
+use borough_proto::wire::reshard_change::{Action, Start};
+use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
+use borough_proto::{GroupId, ShardId};
+
+use super::operations::{self, is_open, is_unfinished};
+use super::{changed, refuse};
+
+/// Whether the operation is a split or a merge.
+pub fn is_reshard(operation: &wire::Operation) -> bool {
+    matches!(operation.kind(), OperationKind::Split | OperationKind::Merge)
+}
+
+pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -> wire::CatalogReply {
+    let wire::ReshardChange { stamp_ms, id, action } = change;
+    let (state, reason) = match action {
+        Some(Action::Start(wanted)) => return start(catalog, &wanted, stamp_ms).unwrap_or_else(refuse),
+        Some(Action::Forget(_)) => return forget(catalog, id).unwrap_or_default(),
+        Some(Action::Commit(_)) => (OperationState::Done, String::new()),
+        Some(Action::Fail(reason)) => (OperationState::Failed, reason),
+        None => return refuse("this version does not support the command"),
+    };
+    let wire::Catalog { map: Some(map), operations, .. } = catalog else {
+        return wire::CatalogReply::default();
+    };
+    let Some(reshard) = take_running(map, |running| running.id == id) else {
+        return wire::CatalogReply::default();
+    };
+    for operation in operations.iter_mut().filter(|operation| operation.id == reshard.operation) {
+        (operation.state, operation.ended_ms, operation.reason) = (state.into(), stamp_ms, reason.clone());
+    }
+    if state == OperationState::Done {
+        commit(map, operations, reshard);
+    }
+    changed()
+}
+
+fn take_running(
+    map: &mut wire::ClusterMap,
+    wanted: impl Fn(&wire::Reshard) -> bool,
+) -> Option<wire::Reshard> {
+    let reshard = map.resharding.as_mut()?.running.take_if(|running| wanted(running))?;
+    map.epoch += 1;
+    Some(reshard)
+}
+
+/// Why no split or merge can start now.
+pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
+    if let Some(running) = map.running_reshard() {
+        return Some(format!(
+            "operation {} is splitting or merging shards; wait for it or cancel it",
+            running.operation
+        ));
+    }
+    (!map.restores.is_empty()).then(|| "a restore is unfinished; finish it first".to_owned())
+}
+
+fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<wire::CatalogReply, String> {
+    let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
+    obstacle(map).map_or(Ok(()), Err)?;
+    let find = |&id: &u32| {
+        map.shards.iter().find(|info| info.id == id).cloned().ok_or(format!("there is no shard {id}"))
+    };
+    let sources = start.sources.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    let (kind, ranges) = match sources.as_slice() {
+        [one] if one.first == one.last => return Err(format!("shard {} has only one hash", one.id)),
+        [_] if map.shards.len() >= SHARDS_MAX as usize => {
+            return Err(format!("the cluster has reached its limit of {SHARDS_MAX} shards"));
+        }
+        [one] => {
+            let middle = one.first.midpoint(one.last);
+            (OperationKind::Split, vec![(one.first, middle), (middle + 1, one.last)])
+        }
+        [low, high] if low.last.checked_add(1) == Some(high.first) => {
+            (OperationKind::Merge, vec![(low.first, high.last)])
+        }
+        _ => return Err("only two neighbouring shards can be merged".to_owned()),
+    };
+    let is_member =
+        |&id: &u64| map.nodes.iter().any(|node| node.id == id && node.state() == NodeState::Member);
+    if start.nodes.is_empty() || !start.nodes.iter().all(is_member) {
+        return Err("a node of the shard is being drained; wait until its replicas have moved".to_owned());
+    }
+    let unused = map.shards.iter().map(|info| info.id.saturating_add(1)).max().unwrap_or(0);
+    let resharding = map.resharding.get_or_insert_default();
+    if resharding.next_shard == 0 {
+        (resharding.first_target, resharding.next_shard) = (unused, unused);
+    }
+    let (mut targets, mut nodes) = (Vec::new(), start.nodes.clone());
+    for (first, last) in ranges {
+        let voter = |(id, &node)| wire::ReplicaInfo { id, node, role: ReplicaRole::Voter.into() };
+        let replicas = (catalog.next_replica..).zip(&nodes).map(voter).collect();
+        targets.push(wire::ShardInfo { id: resharding.next_shard, first, last, epoch: 1, replicas });
+        resharding.next_shard += 1;
+        catalog.next_replica += nodes.len() as u64;
+        nodes.rotate_left(1);
+    }
+    let operation = wire::Operation {
+        kind: kind.into(),
+        sources: start.sources.clone(),
+        targets: targets.iter().map(|info| info.id).collect(),
+        bytes: start.bytes,
+        started_ms,
+        ..Default::default()
+    };
+    map.epoch += 1;
+    resharding.running =
+        Some(wire::Reshard { id: map.epoch, operation: catalog.next_operation.max(1), sources, targets });
+    Ok(operations::add(catalog, operation))
+}
+
+fn commit(map: &mut wire::ClusterMap, operations: &mut [wire::Operation], mut reshard: wire::Reshard) {
+    let ids: Vec<_> = reshard.sources.iter().map(|info| info.id).collect();
+    // Their replicas may have moved since the start.
+    reshard.sources = map.shards.extract_if(.., |info| ids.contains(&info.id)).collect();
+    map.shards
+        .extend(reshard.targets.iter().map(|info| wire::ShardInfo { epoch: info.epoch + 1, ..info.clone() }));
+    map.shards.sort_by_key(|info| info.first);
+    for step in
+        operations.iter_mut().flat_map(|operation| &mut operation.moves).filter(|step| is_unfinished(step))
+    {
+        if GroupId(step.group).shard().is_some_and(|ShardId(id)| ids.contains(&id)) {
+            step.set_step(MoveStep::Dropped);
+        }
+    }
+    map.resharding.get_or_insert_default().finished.push(reshard);
+}
+
+fn forget(catalog: &mut wire::Catalog, id: u64) -> Option<wire::CatalogReply> {
+    let map = catalog.map.as_mut()?;
+    map.resharding.as_mut()?.finished.extract_if(.., |finished| finished.id == id).next()?;
+    map.epoch += 1;
+    Some(changed())
+}
+
+/// Runs after every command. A split or merge follows its operation, and gives way to a restore, whose progress is
+/// kept by shard.
+pub(super) fn reconcile(catalog: &mut wire::Catalog) {
+    let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
+    let Some(id) = map.running_reshard().map(|running| running.operation) else { return };
+    let Some(operation) = operations.iter_mut().find(|operation| operation.id == id && is_open(operation))
+    else {
+        return;
+    };
+    if !map.restores.is_empty() {
+        operation.set_state(OperationState::Cancelling);
+        operation.reason = "a restore began; start it again afterwards".to_owned();
+    }
+    take_running(map, |_| operation.state() == OperationState::Cancelling);
+}

@@ -1,0 +1,142 @@
+//! Which shards to split or merge, on which nodes, and how far that has come. Pure.
+
+use std::time::Duration;
+
+use borough_proto::http_api::{MoveStatus, OperationStatus};
+use borough_proto::wire::reshard_change::Start;
+use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole};
+use borough_proto::{NodeId, ShardId};
+
+use super::catalog::operations::is_open;
+use super::catalog::reshard::{is_reshard, obstacle};
+use super::observe::Observed;
+use super::plan::bytes_of;
+
+/// Disk space for each byte of documents that is copied: sled's overhead, which is the larger one.
+const DISK_PER_BYTE: u64 = 4;
+/// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
+const HOT_RATE_MIN: f64 = 1000.0;
+const HOT_FACTOR: f64 = 1.5;
+/// No shard splits automatically for this long after its split has failed or was cancelled.
+const RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// The start of a split of `shard`, or of a merge with its smaller neighbour. The targets get the nodes of `shard`.
+///
+/// # Errors
+/// Why that is not possible now.
+pub fn start(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    shard: &wire::ShardInfo,
+    merge: bool,
+) -> Result<Start, String> {
+    obstacle(map).map_or(Ok(()), Err)?;
+    let bytes_of = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
+    let mut sources = vec![shard];
+    if merge {
+        let touches =
+            |low: &wire::ShardInfo, high: &wire::ShardInfo| low.last.checked_add(1) == Some(high.first);
+        let neighbours = map.shards.iter().filter(|other| touches(other, shard) || touches(shard, other));
+        let neighbour = neighbours.min_by_key(|other| (other.last - other.first, bytes_of(other)));
+        sources.push(neighbour.ok_or("the cluster has only one shard")?);
+        sources.sort_by_key(|info| info.first);
+    }
+    let bytes = sources.iter().map(|info| bytes_of(info)).sum::<u64>();
+    if shard.replicas.iter().any(|replica| replica.role() != ReplicaRole::Voter) {
+        return Err(format!("a replica of shard {} is being moved; wait for that", shard.id));
+    }
+    let mut nodes: Vec<_> = shard.replicas.iter().map(|replica| NodeId(replica.node)).collect();
+    for &node in &nodes {
+        let (id, free) = (node.get(), observed.latest(node).map_or(0, |report| report.disk_free_bytes));
+        if !observed.is_up(node) || observed.is_leaving(node) {
+            return Err(format!("node {id}, which has a replica of shard {}, is not up", shard.id));
+        }
+        if !observed.has_room(node) || free < bytes.saturating_mul(DISK_PER_BYTE) {
+            return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
+        }
+    }
+    // The first target starts out with the same leader.
+    nodes.sort_by_key(|&node| Some(node) != observed.leader(ShardId(shard.id)));
+    let (sources, nodes) =
+        (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
+    Ok(Start { sources, nodes, bytes })
+}
+
+/// Why a shard should be split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Size,
+    /// The cluster has fewer shards than nodes.
+    IdleNodes,
+    /// It has to last before it counts.
+    Load,
+}
+
+/// The shard to split automatically, if the cluster is healthy and has nothing else to do.
+pub fn due<'a>(
+    catalog: &'a wire::Catalog,
+    observed: &Observed,
+    split_bytes: u64,
+    now_ms: u64,
+    skipped: impl Fn(u32) -> bool,
+) -> Option<(&'a wire::ShardInfo, Cause)> {
+    let map = catalog.map.as_ref()?;
+    let members: Vec<_> = map.nodes.iter().filter(|node| node.state() == NodeState::Member).collect();
+    if catalog.operations.iter().any(is_open) || !members.iter().all(|node| observed.is_up(NodeId(node.id))) {
+        return None;
+    }
+    let is_recent = |operation: &&wire::Operation| {
+        Duration::from_millis(now_ms.saturating_sub(operation.ended_ms)) < RETRY_AFTER
+    };
+    let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
+    // Nor is a merge undone at once.
+    let rests = |info: &wire::ShardInfo| {
+        recent().any(|operation| {
+            operation.sources.contains(&info.id)
+                || (operation.sources.len() > 1 && operation.targets.contains(&info.id))
+        })
+    };
+    let candidates = || map.shards.iter().filter(|info| !rests(info) && !skipped(info.id));
+    let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
+    if let Some(largest) =
+        candidates().max_by_key(|info| bytes(info)).filter(|info| bytes(info) > split_bytes)
+    {
+        return Some((largest, Cause::Size));
+    }
+    if map.shards.len() < members.len() {
+        return candidates()
+            .max_by_key(|info| info.last - info.first)
+            .map(|widest| (widest, Cause::IdleNodes));
+    }
+    let load = |info: &wire::ShardInfo| {
+        let leading = observed.leading(ShardId(info.id).into());
+        leading.map_or(0.0, |(_, report)| report.reads_per_second + report.writes_per_second)
+    };
+    let hot = HOT_RATE_MIN.max(HOT_FACTOR * map.shards.iter().map(load).sum::<f64>() / members.len() as f64);
+    candidates().find(|info| load(info) > hot).map(|hot| (hot, Cause::Load))
+}
+
+/// Fills in the progress of a split or merge, counting the new shards as its moves.
+pub(super) fn describe(operation: &wire::Operation, observed: &Observed, status: &mut OperationStatus) {
+    let done = operation.state() == OperationState::Done;
+    let step = match operation.state() {
+        OperationState::Done => "done",
+        OperationState::Running | OperationState::Paused => "copying",
+        _ => "cancelled",
+    };
+    status.moves_total = operation.targets.len() as u64;
+    status.moves_done = if done { status.moves_total } else { 0 };
+    let copied = operation.targets.iter().map(|&id| bytes_of(ShardId(id), observed)).sum::<u64>();
+    status.bytes_total = operation.bytes;
+    status.bytes_done = if done { operation.bytes } else { copied.min(operation.bytes) };
+    if operation.state() == OperationState::Running {
+        status.waits = observed.waiting(operation.id, 0).map(str::to_owned);
+    }
+    let bytes = operation.bytes / status.moves_total.max(1);
+    let target =
+        |&id: &u32| MoveStatus { shard: Some(id), bytes, step: step.to_owned(), ..Default::default() };
+    status.moves = status.moves.take().map(|_| operation.targets.iter().map(target).collect());
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,163 @@
+use borough_proto::ClusterMap;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::reshard_change::Action;
+
+use super::*;
+use crate::placement::catalog;
+
+const SPLIT_BYTES: u64 = 1000;
+
+struct Cluster(wire::Catalog);
+
+impl Cluster {
+    /// All shards are on node 1.
+    fn new(nodes: u64, shards: u32) -> Self {
+        let join = |node| wire::JoinRequest {
+            incarnation: format!("i{node}"),
+            version: "1+f2.a".to_owned(),
+            ..Default::default()
+        };
+        let mut cluster = Self(wire::Catalog::default());
+        let init = wire::InitCatalog {
+            cluster_id: "c".to_owned(),
+            shards,
+            node: Some(join(1)),
+            ..Default::default()
+        };
+        cluster.apply(Change::Init(init));
+        (2..=nodes).for_each(|node| drop(cluster.apply(Change::Join(join(node)))));
+        cluster
+    }
+
+    /// Also checks that a watcher of the map can follow.
+    fn apply(&mut self, change: Change) -> wire::CatalogReply {
+        let before = self.map();
+        let reply = catalog::apply(&mut self.0, wire::CatalogCommand { change: Some(change) });
+        assert_eq!(before.updated(self.map().update_since(&before)).unwrap().wire(), self.map().wire());
+        reply
+    }
+
+    fn map(&self) -> ClusterMap {
+        self.0.map.clone().unwrap_or_default().try_into().unwrap()
+    }
+
+    fn ids(&self) -> Vec<u32> {
+        self.map().shards().iter().map(|info| info.id).collect()
+    }
+
+    /// All nodes are up. `figures` gives the bytes and the requests a second of a shard.
+    fn observed(&self, figures: impl Fn(u32) -> (u64, f64)) -> Observed {
+        let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(120));
+        for node in self.map().nodes() {
+            let led = self.ids().into_iter().filter(|_| node.id == 1).map(|shard| {
+                let (bytes, reads_per_second) = figures(shard);
+                wire::ReplicaReport {
+                    shard,
+                    leader: true,
+                    term: 1,
+                    bytes,
+                    reads_per_second,
+                    ..Default::default()
+                }
+            });
+            observed.report(wire::NodeReport {
+                node: node.id,
+                replicas: led.collect(),
+                disk_free_bytes: 1 << 40,
+                ..Default::default()
+            });
+        }
+        observed
+    }
+
+    fn change(&mut self, id: u64, action: Action) -> wire::CatalogReply {
+        self.apply(Change::Reshard(wire::ReshardChange { stamp_ms: 1, id, action: Some(action) }))
+    }
+
+    fn start(&mut self, shard: u32, merge: bool) -> Result<wire::Reshard, String> {
+        let map = self.map();
+        let wanted =
+            start(map.wire(), &self.observed(|_| (1, 0.0)), map.shard(ShardId(shard)).unwrap(), merge)?;
+        assert_eq!(self.change(0, Action::Start(wanted)).refused, "");
+        Ok(self.map().wire().running_reshard().unwrap().clone())
+    }
+
+    fn state(&self, operation: u64) -> OperationState {
+        self.0.operations.iter().find(|one| one.id == operation).unwrap().state()
+    }
+
+    fn due(&self, now_ms: u64, figures: impl Fn(u32) -> (u64, f64)) -> Option<(u32, Cause)> {
+        due(&self.0, &self.observed(figures), SPLIT_BYTES, now_ms, |_| false)
+            .map(|(info, cause)| (info.id, cause))
+    }
+}
+
+#[test]
+fn a_commit_swaps_the_shards_and_a_merge_rejoins_the_halves() {
+    let mut cluster = Cluster::new(1, 3);
+    let before = cluster.map().shards()[1].clone();
+    let split = cluster.start(1, false).unwrap();
+    assert!(cluster.map().is_target(ShardId(3)) && cluster.ids() == [0, 1, 2]);
+    assert!(cluster.start(0, false).unwrap_err().contains("wait for it or cancel it"));
+    cluster.change(split.id, Action::Commit(true));
+    assert_eq!((cluster.ids(), cluster.state(split.operation)), (vec![0, 3, 4, 2], OperationState::Done));
+    assert!(cluster.map().is_gone(ShardId(1)) && cluster.map().replaced(ShardId(1)).is_some());
+
+    let merge = cluster.start(4, true).unwrap();
+    assert!(!cluster.change(split.id, Action::Fail("late".to_owned())).changed);
+    cluster.change(merge.id, Action::Commit(true));
+    let map = cluster.map();
+    assert_eq!(
+        (cluster.ids(), map.shards()[1].first, map.shards()[1].last),
+        (vec![0, 5, 2], before.first, before.last)
+    );
+    cluster.change(split.id, Action::Forget(true));
+    assert!(cluster.map().replaced(ShardId(1)).is_none() && cluster.map().replaced(ShardId(3)).is_some());
+    assert_eq!(Cluster::new(1, 1).start(0, true).unwrap_err(), "the cluster has only one shard");
+}
+
+#[test]
+fn a_cancelled_split_cannot_commit_and_its_ids_are_not_reused() {
+    let mut cluster = Cluster::new(1, 1);
+    let split = cluster.start(0, false).unwrap();
+    let control =
+        wire::ControlOperation { operation: split.operation, control: wire::Control::Cancel.into() };
+    cluster.apply(Change::ControlOperation(control));
+    assert!(!cluster.change(split.id, Action::Commit(true)).changed);
+    assert!(cluster.ids() == [0] && cluster.map().is_gone(ShardId(1)) && !cluster.0.balance_held);
+    assert_eq!(cluster.start(0, false).unwrap().targets[0].id, 3);
+}
+
+#[test]
+fn an_index_becomes_ready_only_after_a_split() {
+    let mut cluster = Cluster::new(1, 1);
+    let split = cluster.start(0, false).unwrap();
+    let fields = vec![wire::IndexField { path: "a".to_owned(), ..Default::default() }];
+    let index = Some(wire::IndexInfo { collection: 1, name: "a".to_owned(), fields, ..Default::default() });
+    let operation = cluster.apply(Change::Index(wire::IndexChange { index, ..Default::default() })).operation;
+    let end = || Change::EndOperation(wire::EndOperation { operation, ..Default::default() });
+    assert!(!cluster.apply(end()).changed);
+    cluster.change(split.id, Action::Commit(true));
+    cluster.apply(end());
+    assert_eq!(cluster.state(operation), OperationState::Done);
+}
+
+#[test]
+fn shards_are_due_by_size_by_load_and_for_idle_nodes() {
+    let cluster = Cluster::new(3, 4);
+    assert_eq!(cluster.due(0, |_| (SPLIT_BYTES, 5000.0)), None);
+    assert_eq!(cluster.due(0, |shard| (SPLIT_BYTES - 1 + u64::from(shard), 0.0)), Some((3, Cause::Size)));
+    assert_eq!(cluster.due(0, |shard| (0, if shard == 2 { 5000.0 } else { 500.0 })), Some((2, Cause::Load)));
+    assert_eq!(cluster.due(0, |shard| (0, if shard == 2 { 500.0 } else { 0.0 })), None);
+    assert_eq!(Cluster::new(2, 1).due(0, |_| (0, 0.0)), Some((0, Cause::IdleNodes)));
+}
+
+#[test]
+fn a_failed_split_is_not_repeated_at_once() {
+    let (mut cluster, large) = (Cluster::new(1, 1), |_| (2 * SPLIT_BYTES, 0.0));
+    let split = cluster.start(0, false).unwrap();
+    assert_eq!(cluster.due(1, large), None);
+    cluster.change(split.id, Action::Fail("reason".to_owned()));
+    assert_eq!(cluster.due(2, large), None);
+    assert_eq!(cluster.due(RETRY_AFTER.as_secs() * 1000 + 1, large), Some((0, Cause::Size)));
+}

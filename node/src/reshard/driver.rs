@@ -1,0 +1,259 @@
+//! Takes one split or merge from its start to its commit. All progress is in the shards, so a new meta leader starts
+//! from the top.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::wire::reshard_change::Action;
+use borough_proto::wire::reshard_request::Call;
+use borough_proto::wire::reshard_task::Task;
+use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationState};
+use borough_proto::{NodeId, ShardId};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use prost::Message;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{call, catalog_change, record};
+use crate::crash;
+use crate::defect::{self, Defect};
+use crate::node::Node;
+use crate::placement::observe::Health;
+use crate::state::reshard::source::is_in_journal;
+
+const RETRY: Duration = Duration::from_millis(20);
+const PAUSED_POLL: Duration = Duration::from_millis(200);
+/// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
+const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
+/// If the switch takes longer, a shard has lost its quorum. Giving up lets the other sources serve again.
+const SWITCH_MAX: Duration = Duration::from_secs(8);
+/// Between attempts to quiesce the sources, each of which holds their transactions up.
+const QUIESCE_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const SWITCH_SECONDS: &str = "borough_reshard_switch_duration_seconds";
+
+/// The error is the reason why the split or merge fails.
+type Result<T> = std::result::Result<T, String>;
+
+/// The copy from one source to one target.
+struct Stream {
+    source: u32,
+    target: u32,
+    hashes: HashRange,
+    /// A guess at first. The target corrects it.
+    cursor: Bytes,
+}
+
+pub(super) struct Driver<'a> {
+    pub node: &'a Arc<Node>,
+    pub reshard: &'a wire::Reshard,
+}
+
+impl Driver<'_> {
+    pub async fn run(&self) {
+        let operation = self.reshard.operation;
+        let action = match self.prepare().await {
+            Ok(sealed_at) => {
+                metrics::histogram!(SWITCH_SECONDS).record(sealed_at.elapsed());
+                tracing::info!(operation, "the new shards are complete; switching to them");
+                crash::reached("adopted");
+                Action::Commit(true)
+            }
+            Err(reason) => {
+                tracing::warn!(operation, reason, "split or merge failed; the shards stay as they are");
+                Action::Fail(reason)
+            }
+        };
+        record(self.node, catalog_change(self.reshard.id, action)).await;
+    }
+
+    /// Makes the targets complete. Returns when the sealing of the sources began.
+    async fn prepare(&self) -> Result<Instant> {
+        let (map, wire::Reshard { sources, targets, .. }) = (self.node.map.get(), self.reshard);
+        // No index becomes ready meanwhile. The targets build the others once they serve.
+        let indexes =
+            map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready).cloned().collect();
+        self.propose_to(targets, Task::Create(wire::CreateTarget { indexes })).await?;
+        let begun =
+            self.propose_to(sources, Task::Begin(self.node.config.limits.changes_held_bytes_max)).await?;
+        let pairs = sources.iter().flat_map(|source| targets.iter().map(move |target| (source.id, target)));
+        let mut streams: Vec<_> = pairs
+            .map(|(source, to)| Stream {
+                source,
+                target: to.id,
+                hashes: HashRange::of_shard(to),
+                cursor: Bytes::new(),
+            })
+            .collect();
+        if !begun.iter().any(|reply| reply.sealed.is_some()) {
+            self.catch_up(&mut streams).await?;
+            while !self.quiesce().await {
+                sleep(QUIESCE_PAUSE).await;
+                self.catch_up(&mut streams).await?;
+            }
+        }
+        let since = Instant::now();
+        timeout(SWITCH_MAX, self.switch(&mut streams)).await.map_err(|_| {
+            let cause = self
+                .node
+                .observed
+                .lock()
+                .waiting(self.reshard.operation, 0)
+                .map(|cause| format!(" ({cause})"));
+            format!("the switch to the new shards took more than {SWITCH_MAX:?}{}", cause.unwrap_or_default())
+        })??;
+        Ok(since)
+    }
+
+    /// Copies until little is left. Stored records go at the pace of snapshots, the journal as fast as it can.
+    async fn catch_up(&self, streams: &mut [Stream]) -> Result<()> {
+        let bytes_per_second = self.node.config.limits.snapshot_bytes_per_second as f64;
+        loop {
+            let (round, mut short) = (Instant::now(), true);
+            for stream in &mut *streams {
+                loop {
+                    while self.is_paused() {
+                        sleep(PAUSED_POLL).await;
+                    }
+                    let started = Instant::now();
+                    let (bytes, read) = self.copy_page(stream).await?;
+                    if read.is_some() {
+                        break;
+                    }
+                    short = false;
+                    if !is_in_journal(&stream.cursor) {
+                        let share = self.node.groups.snapshot_share().max(0.01);
+                        sleep_until(
+                            started + Duration::from_secs_f64(bytes as f64 / (bytes_per_second * share)),
+                        )
+                        .await;
+                    }
+                }
+            }
+            if (short || round.elapsed() < LAST_ROUND_MAX) && !self.is_paused() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.node.catalog.operation_state(self.reshard.operation) == Some(OperationState::Paused)
+    }
+
+    /// Whether all sources could be sealed now. Sealing one while another cannot follow would stop it in vain.
+    async fn quiesce(&self) -> bool {
+        let calls =
+            self.reshard.sources.iter().map(|source| call(self.node, source.id, &Call::Quiesce(true)));
+        let result = try_join_all(calls).await;
+        self.report_wait(result.as_ref().err().map(|fault| fault.detail.clone()));
+        result.is_ok()
+    }
+
+    async fn switch(&self, streams: &mut [Stream]) -> Result<()> {
+        self.propose_to(&self.reshard.sources, Task::Seal(true)).await?;
+        crash::reached("released");
+        let sealed = try_join_all(streams.iter_mut().map(|stream| self.copy_rest(stream))).await?;
+        let finishes = self.reshard.targets.iter().map(|target| {
+            let own = streams.iter().zip(&sealed).filter(|(stream, _)| stream.target == target.id);
+            let sources = own.map(|(_, source)| source.clone()).collect();
+            self.propose(
+                target.id,
+                Task::Finish(wire::FinishTarget { hashes: Some(HashRange::of_shard(target)), sources }),
+            )
+        });
+        try_join_all(finishes).await.map(drop)
+    }
+
+    async fn copy_rest(&self, stream: &mut Stream) -> Result<wire::SealedSource> {
+        loop {
+            if let (_, Some(wire::ReshardReply { sealed: Some(sealed), .. })) = self.copy_page(stream).await?
+            {
+                return Ok(sealed);
+            }
+        }
+    }
+
+    /// Returns the size of the page, and the source's reply if the target has now caught up with it.
+    async fn copy_page(&self, stream: &mut Stream) -> Result<(usize, Option<wire::ReshardReply>)> {
+        let read = wire::ReadSource {
+            id: self.reshard.id,
+            hashes: Some(stream.hashes),
+            after: stream.cursor.clone(),
+        };
+        let mut reply = self.call(stream.source, Call::Read(read)).await?;
+        let page = wire::CopyPage { source: stream.source, ..reply.page.take().unwrap_or_default() };
+        let (bytes, next) = (page.encoded_len(), page.next.clone());
+        if next != stream.cursor {
+            if defect::has(Defect::InstallOldPage) {
+                self.deliver_late(stream.target, &page);
+            }
+            stream.cursor =
+                self.propose(stream.target, Task::Copy(page)).await?.page.unwrap_or_default().next;
+        }
+        Ok((bytes, (reply.caught_up && stream.cursor == next).then_some(reply)))
+    }
+
+    /// Repeats a page after some later ones, as a slow network could.
+    fn deliver_late(&self, target: u32, page: &wire::CopyPage) {
+        let task = wire::ReshardTask { id: self.reshard.id, task: Some(Task::Copy(page.clone())) };
+        let node = Arc::clone(self.node);
+        self.node.tasks.spawn(async move {
+            sleep(RETRY).await;
+            drop(call(&node, target, &Call::Propose(task)).await);
+        });
+    }
+
+    async fn propose_to(&self, shards: &[wire::ShardInfo], task: Task) -> Result<Vec<wire::ReshardReply>> {
+        try_join_all(shards.iter().map(|shard| self.propose(shard.id, task.clone()))).await
+    }
+
+    async fn propose(&self, shard: u32, task: Task) -> Result<wire::ReshardReply> {
+        self.call(shard, Call::Propose(wire::ReshardTask { id: self.reshard.id, task: Some(task) })).await
+    }
+
+    /// Retries until the call succeeds or never can.
+    async fn call(&self, shard: u32, request: Call) -> Result<wire::ReshardReply> {
+        let mut failed = false;
+        loop {
+            match call(self.node, shard, &request).await {
+                Err(fault) if fault.code() == FaultCode::Invalid => return Err(fault.detail),
+                Err(fault) => {
+                    self.check_targets(shard)?;
+                    self.report_wait(Some(fault.detail));
+                }
+                Ok(reply) => {
+                    if failed {
+                        self.report_wait(None);
+                    }
+                    return Ok(reply);
+                }
+            }
+            failed = true;
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Nothing repairs a target, and its nodes cannot be drained while it waits.
+    fn check_targets(&self, failing: u32) -> Result<()> {
+        let observed = self.node.observed.lock();
+        let target = self.reshard.targets.iter().filter(|target| target.id == failing);
+        let is_lost = |replica: &&wire::ReplicaInfo| {
+            observed.health(NodeId(replica.node)) == Health::Down
+                || observed.has_lost(NodeId(replica.node), replica.id)
+        };
+        // An election after the loss of one replica is no reason to give up.
+        let is_leaderless = || {
+            observed.leader(ShardId(failing)).is_none() && observed.last_leader(ShardId(failing)).is_none()
+        };
+        match target.flat_map(|target| &target.replicas).find(is_lost).filter(|_| is_leaderless()) {
+            Some(lost) => Err(format!(
+                "the new shard {failing} has no leader, and lost its replica on node {}",
+                lost.node
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn report_wait(&self, cause: Option<String>) {
+        self.node.observed.lock().waits(self.reshard.operation, 0, cause);
+    }
+}

@@ -1,0 +1,142 @@
+//! The meta leader's loop: drives the running split or merge, removes replaced shards, and starts automatic splits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::ShardId;
+use borough_proto::wire::reshard_change::Action;
+use borough_proto::wire::{self, catalog_command::Change, reshard_request::Call};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::driver::{Driver, SWITCH_SECONDS};
+use super::{call, catalog_change, record};
+use crate::clock::now_ms;
+use crate::node::Node;
+use crate::placement::reshard::{self, Cause};
+
+const POLL: Duration = Duration::from_millis(200);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How long a shard must be hot before it is split.
+const HOT_FOR: Duration = Duration::from_secs(600);
+/// How long a shard is left alone after an automatic split was refused.
+const REFUSED_FOR: Duration = Duration::from_secs(600);
+
+/// Runs until the node stops.
+pub async fn run(node: Arc<Node>) {
+    drop(metrics::histogram!(SWITCH_SECONDS));
+    tokio::select! {
+        () = Box::pin(drive(&node)) => {}
+        () = Box::pin(forget_replaced(&node)) => {}
+        () = Box::pin(split_automatically(&node)) => {}
+        () = node.stop.cancelled() => {}
+    }
+}
+
+fn leads(node: &Node) -> bool {
+    node.meta().is_some_and(|meta| meta.is_leader())
+}
+
+async fn drive(node: &Arc<Node>) {
+    let mut maps = node.map.watch();
+    loop {
+        let map = node.map.get();
+        if let Some(reshard) = map.wire().running_reshard().filter(|_| leads(node)) {
+            let over = async {
+                while leads(node) && node.map.get().wire().running_reshard() == Some(reshard) {
+                    sleep(POLL).await;
+                }
+            };
+            let driver = Driver { node, reshard };
+            tokio::select! {
+                () = Box::pin(driver.run()) => {}
+                () = over => {}
+            }
+        }
+        // A new leadership does not change the map.
+        let _ = timeout(POLL, maps.changed()).await;
+    }
+}
+
+async fn forget_replaced(node: &Arc<Node>) {
+    let mut seen = BTreeMap::new();
+    loop {
+        sleep(CHECK_EVERY).await;
+        let map = node.map.get();
+        let since =
+            |done: &wire::Reshard| (done.id, seen.get(&done.id).copied().unwrap_or_else(Instant::now));
+        seen = map.wire().finished_reshards().iter().map(since).collect();
+        for (&id, since) in &seen {
+            if since.elapsed() >= node.config.placement.keep_replaced && leads(node) {
+                record(node, catalog_change(id, Action::Forget(true))).await;
+            }
+        }
+    }
+}
+
+async fn split_automatically(node: &Arc<Node>) {
+    let (settings, mut refused) = (&node.config.placement, BTreeMap::<u32, Instant>::new());
+    let mut watched = (None, Instant::now());
+    loop {
+        sleep(CHECK_EVERY).await;
+        refused.retain(|_, since| since.elapsed() < REFUSED_FOR);
+        let default = node.map.get().wire().resharding.as_ref().is_some_and(|all| all.automatic);
+        let due = (leads(node) && settings.auto_split.unwrap_or(default)).then(|| {
+            let (catalog, skipped) = (node.catalog.catalog(), |shard| refused.contains_key(&shard));
+            let due = reshard::due(&catalog, &node.observed.lock(), settings.split_bytes, now_ms(), skipped);
+            due.map(|(info, cause)| (info.id, cause))
+        });
+        if watched.0 != due.flatten() {
+            watched = (due.flatten(), Instant::now());
+        }
+        let (Some((shard, cause)), since) = watched else { continue };
+        if since.elapsed() < if cause == Cause::Load { HOT_FOR } else { settings.settle } {
+            continue;
+        }
+        let _one_at_a_time = node.operating.lock().await;
+        match plan(node, wire::StartReshard { shard, ..Default::default() }, Some(cause)).await {
+            Ok(start) => {
+                tracing::info!(shard, ?cause, "splitting a shard automatically");
+                record(node, start).await;
+                watched.0 = None;
+            }
+            Err(reason) => {
+                tracing::warn!(shard, ?cause, reason, "a shard should be split, but cannot be");
+                refused.insert(shard, Instant::now());
+            }
+        }
+    }
+}
+
+/// The catalog command that starts a split or merge. An automatic split has a `cause`.
+///
+/// # Errors
+/// Why it is not possible, or would not help.
+pub async fn plan(
+    node: &Arc<Node>,
+    wanted: wire::StartReshard,
+    cause: Option<Cause>,
+) -> Result<Change, String> {
+    let (map, id) = (node.map.get(), wanted.shard);
+    let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
+    borough_proto::format::check_nodes(map.wire())?;
+    let start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
+    if !wanted.merge && !wanted.force {
+        let found = call(node, id, &Call::Inspect(true)).await.map_err(|fault| fault.detail)?;
+        let useless =
+            |reason| Err(format!("splitting shard {id} would not help: {reason}; --force splits it anyway"));
+        if !found.large_id.is_empty() && cause.is_none_or(|cause| cause == Cause::Size) {
+            return useless(format!(
+                "id {:?} has more than half of its bytes, and one id cannot be split",
+                found.large_id
+            ));
+        }
+        if !found.hot_id.is_empty() && cause.is_none_or(|cause| cause == Cause::Load) {
+            return useless(format!(
+                "id {:?} gets more than half of its requests, and one id cannot be split",
+                found.hot_id
+            ));
+        }
+    }
+    Ok(catalog_change(0, Action::Start(start)))
+}

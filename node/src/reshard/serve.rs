@@ -1,0 +1,188 @@
+//! A shard leader's part in a split or merge.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::ShardId;
+use borough_proto::wire::reshard_request::Call;
+use borough_proto::wire::reshard_task::Task;
+use borough_proto::wire::{self, Fault, FaultCode, HashRange};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::CALL_MAX;
+use crate::backup::source::read;
+use crate::clock::now_ms;
+use crate::defect::{self, Defect};
+use crate::node::Node;
+use crate::raft::proposal;
+use crate::state::Header;
+use crate::state::reshard::{Phase, source, target};
+use crate::transactions::{Host, Leader, recovery, unreadable};
+
+/// How long transactions are refused for one attempt at sealing, and how much of that is spent waiting for others.
+const QUIET_FOR: Duration = Duration::from_millis(750);
+const QUIESCE_MAX: Duration = Duration::from_millis(500);
+const QUIESCE_POLL: Duration = Duration::from_millis(2);
+/// Well within the time that a node waits for the meta leader.
+const INSPECT_MAX: Duration = Duration::from_secs(1);
+/// A smaller shard may be split in advance, whatever it holds.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
+const REOPEN_POLL: Duration = Duration::from_millis(200);
+
+/// Answers a call of the meta leader.
+pub async fn serve(node: &Arc<Node>, request: wire::ReshardRequest) -> wire::ReshardReply {
+    let deadline = Instant::now() + CALL_MAX;
+    let served = timeout_at(deadline, Box::pin(answer(node, request, deadline))).await;
+    let served = served.unwrap_or_else(|_| Err(Fault::new(FaultCode::DeadlineExceeded, "timed out")));
+    served.unwrap_or_else(|fault| wire::ReshardReply { fault: Some(fault), ..Default::default() })
+}
+
+async fn answer(
+    node: &Arc<Node>,
+    request: wire::ReshardRequest,
+    deadline: Instant,
+) -> Result<wire::ReshardReply, Fault> {
+    let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Fault::not_leader(None))?;
+    let leader = &Leader::new(node, shard)?;
+    match request.call {
+        Some(Call::Propose(task)) => propose(leader, task, deadline).await,
+        Some(Call::Read(wanted)) => read_page(leader, wanted).await,
+        Some(Call::Quiesce(_)) => quiesce(leader).await.map(|()| wire::ReshardReply::default()),
+        Some(Call::Inspect(_)) => inspect(node, leader).await,
+        None => Err(Fault::new(FaultCode::Invalid, "this version does not support the call")),
+    }
+}
+
+fn busy(detail: &str) -> Fault {
+    Fault::new(FaultCode::Busy, detail)
+}
+
+fn own_hashes(leader: &Leader) -> Result<HashRange, Fault> {
+    leader
+        .map()
+        .shard(leader.id())
+        .map(HashRange::of_shard)
+        .ok_or_else(|| busy("its leader's map is out of date"))
+}
+
+/// A source that has passed the state `header` can still be copied.
+fn check(header: &Header, id: u64) -> Result<(), Fault> {
+    let reason = match header.phase() {
+        Phase::Journaling | Phase::Sealed if header.reshard == id => return Ok(()),
+        Phase::Overflowed => "the writes since the start exceed limits.changes-held-bytes-max",
+        Phase::Rewound => "a subscription was moved to another time meanwhile",
+        _ => "it has stopped its journal",
+    };
+    Err(Fault::new(FaultCode::Invalid, reason))
+}
+
+async fn propose(
+    leader: &Leader,
+    task: wire::ReshardTask,
+    deadline: Instant,
+) -> Result<wire::ReshardReply, Fault> {
+    let (id, seals) = (task.id, matches!(task.task, Some(Task::Seal(_))));
+    let copied = if let Some(Task::Copy(page)) = &task.task { Some(page.source) } else { None };
+    if seals {
+        quiesce(leader).await?;
+    }
+    leader
+        .propose(&mut wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() }, deadline)
+        .await?;
+    let (header, storage) = (leader.machine().header(), leader.storage());
+    let sealed = header.reshard == id && header.phase() == Phase::Sealed;
+    if seals && !sealed {
+        check(&header, id)?;
+        return Err(busy("a transaction or a seek is unfinished"));
+    }
+    let cursor = copied.map(|source| target::cursor(&storage.space, source)).transpose();
+    let page =
+        cursor.map_err(|error| unreadable(&error))?.map(|next| wire::CopyPage { next, ..Default::default() });
+    Ok(wire::ReshardReply { page, sealed: sealed.then(Default::default), ..Default::default() })
+}
+
+async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::ReshardReply, Fault> {
+    let (own, group) = (own_hashes(leader)?, &leader.shard.group);
+    let applied = group.read_index().await.map_err(|_| Fault::not_leader(group.leader_node()))?;
+    let header = leader.machine().header();
+    check(&header, wanted.id)?;
+    let reader = source::Reader { own, wanted: wanted.hashes.unwrap_or_default(), header, applied };
+    let reading = read(leader, move |storage| {
+        let (page, caught_up) = reader.page(&storage.space, wanted.after)?;
+        let is_last = caught_up && header.phase() == Phase::Sealed;
+        let sealed = is_last.then(|| source::sealed(&storage.space, &header, own)).transpose()?;
+        Ok(wire::ReshardReply { page: Some(page), caught_up, sealed, ..Default::default() })
+    });
+    let (reply, _) = reading.await?;
+    check(&leader.machine().header(), wanted.id).map(|()| reply)
+}
+
+/// Refuses new prepares and commit records for a moment, and waits until the shard has none.
+async fn quiesce(leader: &Leader) -> Result<(), Fault> {
+    let machine = leader.machine();
+    if machine.queues.borrow().all().any(|queue| queue.is_seeking()) {
+        return Err(busy("a subscription is being moved to another time"));
+    }
+    if defect::has(Defect::ReleaseReserved) {
+        return Ok(());
+    }
+    *machine.quiet_until.lock() = Some(Instant::now() + QUIET_FOR);
+    let settled = async {
+        while !machine.locks.table().is_settled() {
+            recovery::close_records(leader).await?;
+            sleep(QUIESCE_POLL).await;
+        }
+        Ok(())
+    };
+    let result =
+        timeout(QUIESCE_MAX, settled).await.unwrap_or_else(|_| Err(busy("a transaction is unfinished")));
+    result.inspect_err(|_| *machine.quiet_until.lock() = None)
+}
+
+async fn inspect(node: &Node, leader: &Leader) -> Result<wire::ReshardReply, Fault> {
+    let (bytes, until) = (leader.machine().header().document_bytes, Instant::now() + INSPECT_MAX);
+    let in_time = move || Instant::now() < until;
+    let (large_id, _) = read(leader, move |storage| source::large_id(&storage.space, bytes, in_time)).await?;
+    let large_id = large_id.filter(|_| bytes > SMALL_BYTES_MAX.min(node.config.placement.split_bytes));
+    let hot_id = node.traffic.hot_keys.dominant_id(leader.id().get(), Instant::now());
+    Ok(wire::ReshardReply {
+        large_id: large_id.unwrap_or_default(),
+        hot_id: hot_id.unwrap_or_default(),
+        ..Default::default()
+    })
+}
+
+/// Reopens the sources of abandoned splits and merges, and removes their journals. Runs until the node stops.
+pub async fn reopen_sources(node: Arc<Node>) {
+    let mut maps = node.map.watch();
+    let rounds = async {
+        loop {
+            let map = node.map.get();
+            let running = map.wire().running_reshard().map(|running| running.id);
+            let shards = node.shards.load_full();
+            let aborts = map.shards().iter().filter_map(|info| {
+                let shard = shards.get(&ShardId(info.id))?;
+                let header = shard.machine.header();
+                // A commit would have taken the shard out of this map.
+                let abandoned = header.reshard <= map.epoch() && running != Some(header.reshard);
+                let has_work =
+                    !matches!(header.phase(), Phase::Idle | Phase::Filling) || header.journal_bytes > 0;
+                (has_work && abandoned && shard.group.is_leader()).then(|| {
+                    let task = wire::ReshardTask { id: header.reshard, task: Some(Task::Abort(true)) };
+                    let abort = wire::Command {
+                        stamp_ms: now_ms(),
+                        reshard_task: Some(Box::new(task)),
+                        ..Default::default()
+                    };
+                    // Like a sweep, it is proposed even on a full disk.
+                    timeout(CALL_MAX, shard.group.propose(proposal(&abort)))
+                })
+            });
+            if !join_all(aborts).await.iter().any(|result| matches!(result, Ok(Ok(_)))) {
+                let _ = timeout(REOPEN_POLL, maps.changed()).await;
+            }
+        }
+    };
+    node.stop.run_until_cancelled(Box::pin(rounds)).await;
+}

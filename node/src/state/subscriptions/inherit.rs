@@ -1,0 +1,73 @@
+//! The backlogs that a shard inherits in a split or merge.
+
+use borough_proto::wire::{self, HashRange};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{ENTRY, Queue, Queues, parse_key};
+use crate::state::{Apply, View, damaged};
+use crate::store::StoreError;
+
+impl Queues {
+    /// A stored record as a target gets it: without a lease from before the last seek, whose position it will not know.
+    ///
+    /// # Errors
+    /// `Damaged`.
+    pub fn for_copy(&self, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+        match parse_key(key).filter(|(kind, ..)| *kind == ENTRY).and_then(|(_, id, _)| self.get(id)) {
+            Some(queue) => Ok(queue.decode_entry(value)?.encode_to_vec().into()),
+            None => Ok(value),
+        }
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Installs or removes an entry or the copy of its record. Until the end, a queue has only its id and counters.
+    pub(in crate::state) fn install_event(
+        &mut self,
+        key: Bytes,
+        value: Option<&Bytes>,
+    ) -> Result<(), StoreError> {
+        if let Some((ENTRY, id, _)) = parse_key(&key) {
+            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            queue.info.id = id;
+            if let Some(held) = self.overlay.get(&key)? {
+                queue.uncount(&queue.decode_entry(held)?);
+            }
+            if let Some(value) = value {
+                queue.count(&queue.decode_entry(value.clone())?);
+            }
+            self.store_queue(queue);
+        }
+        match value {
+            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
+            None => self.overlay.remove(key),
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn inherit_queues(
+        &mut self,
+        hashes: HashRange,
+        sources: &[wire::SealedSource],
+    ) -> Result<(), StoreError> {
+        for source in sources {
+            for stored in &source.queues {
+                let from = Queue::decode(stored.clone()).map_err(|error| damaged("subscription", &error))?;
+                let mut queue =
+                    self.queues.get(from.info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+                // The older definition, so that the leader applies the newer one to all hashes.
+                if queue.info.revision == 0 || from.info.revision < queue.info.revision {
+                    queue.info = from.info;
+                }
+                if source.hashes.is_some_and(|own| hashes.contains(own.first)) {
+                    queue.missing += from.missing;
+                }
+                queue.used_ms = queue.used_ms.max(from.used_ms);
+                queue.removed |= from.removed;
+                self.store_queue(queue);
+            }
+        }
+        Ok(())
+    }
+}
