@@ -177,6 +177,36 @@ impl Admin {
         self.order_or_done(format!("remove node {node}"), &format!("nodes/{node}:remove")).await
     }
 
+    /// Starts to replace a shard with two new ones. The operation's `moves` name them.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; [`Error::Conflict`] when it is not possible now or would not help.
+    pub async fn split(&self, shard: u32) -> Result<OperationStatus> {
+        self.reshard(format!("split shard {shard}"), shard, "split").await
+    }
+
+    /// Like [`Self::split`], even if one id has most of the shard's requests or bytes.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; [`Error::Conflict`] when it is not possible now.
+    pub async fn force_split(&self, shard: u32) -> Result<OperationStatus> {
+        self.reshard(format!("split shard {shard}"), shard, "split?force=true").await
+    }
+
+    /// Starts to replace a shard and its narrower neighbour with one new shard. The operation's `moves` name it.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; [`Error::Conflict`] when it is not possible now.
+    pub async fn merge(&self, shard: u32) -> Result<OperationStatus> {
+        self.reshard(format!("merge shard {shard}"), shard, "merge").await
+    }
+
+    /// Not repeatable: a second request would be refused because of the first.
+    async fn reshard(&self, operation: String, shard: u32, verb: &str) -> Result<OperationStatus> {
+        let out = Outgoing::write(Method::POST, format!("/admin/v1/shards/{shard}:{verb}"));
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
     async fn control(&self, id: &str, verb: &str) -> Result<OperationStatus> {
         let operation = format!("{verb} operation {id}");
         let id = number(&operation, id)?;

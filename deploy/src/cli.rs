@@ -211,6 +211,16 @@ pub enum ClusterCommand {
     /// Drain a node and remove it from the cluster permanently
     #[command(after_help = "Example:\n  borough cluster remove 4 --wait")]
     Remove(DrainArgs),
+    /// Replace a shard with two new ones, each with half of its hash range
+    ///
+    /// Requests continue meanwhile. The shard's nodes need disk space for a second copy of it.
+    #[command(after_help = "Example:\n  borough cluster split 3 --wait")]
+    Split(SplitArgs),
+    /// Replace a shard and its narrower neighbour with one new shard
+    ///
+    /// Requests continue meanwhile. The shard's nodes need disk space for a copy of both.
+    #[command(after_help = "Example:\n  borough cluster merge 32 --wait")]
+    Merge(ShardArgs),
 }
 
 #[derive(Debug, Args)]
@@ -267,12 +277,32 @@ pub struct DrainArgs {
 }
 
 #[derive(Debug, Args)]
+pub struct ShardArgs {
+    /// Shard id, as shown by `cluster status --shards`
+    pub shard: u32,
+    #[command(flatten)]
+    pub target: Target,
+    /// Wait for completion and show progress
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct SplitArgs {
+    #[command(flatten)]
+    pub common: ShardArgs,
+    /// Split even if one id has most of the shard's requests or bytes
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough cluster init --node 10.0.0.1:7070 --shards 64")]
 pub struct InitArgs {
     /// gRPC address of an empty node
     #[arg(long, value_name = "ADDR")]
     pub node: String,
-    /// Number of shards [default: 32]
+    /// Initial number of shards; giving it turns automatic splits off [default: 32]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
     /// Replicas per shard, once there are enough nodes [default: 3]
@@ -332,7 +362,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 68, "a command was added or lost");
+        assert_eq!(count, 70, "a command was added or lost");
     }
 
     #[test]
@@ -406,6 +436,8 @@ mod tests {
             "borough cluster cancel 1",
             "borough cluster drain 4 --wait",
             "borough cluster undrain 4",
+            "borough cluster split 0 --wait --force",
+            "borough cluster merge 32 --wait",
             "borough cluster remove 4 --wait --token t",
             "borough collection create posts --sort-key --default-ttl 60s --require-preconditions",
             "borough collection list",

@@ -18,7 +18,7 @@ use crate::cli::InitArgs;
 use crate::exit::{print, say};
 
 /// Settings of a cluster that `init` is given none for.
-const SHARDS: u32 = 32;
+pub const SHARDS: u32 = 32;
 const REPLICAS: u32 = 3;
 /// How long `init` waits for the node.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,6 +82,7 @@ pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
 async fn create(args: &InitArgs, secret: &Secret) -> Result<wire::InitReply> {
     let request = wire::InitRequest {
         shards: args.shards.unwrap_or(SHARDS),
+        auto_split: args.shards.is_none(),
         replicas: args.replicas.unwrap_or(REPLICAS),
         // Run again after a node has lost its disk, this is not to make a second cluster beside the first.
         sure: args.if_absent,
@@ -126,7 +127,10 @@ async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
 
 /// Whether the cluster is what was asked for. A setting that was not given asks for nothing.
 fn check_agreement(args: &InitArgs, map: &wire::ClusterMap) -> Result<()> {
-    let shards = u32::try_from(map.shards.len())?;
+    // The first shards are numbered from 0, so the first id that a split or merge gave out is their number.
+    let initial = map.resharding.as_ref().map(|resharding| resharding.first_target);
+    let shards =
+        args.shards.filter(|&given| Some(given) == initial).unwrap_or(u32::try_from(map.shards.len())?);
     let settings = [("shards", args.shards, shards), ("replicas", args.replicas, map.replication_factor)];
     let differ = settings.into_iter().filter_map(|(name, given, own)| {
         given.filter(|&given| given != own).map(|given| format!("{name} is {own}, not {given}"))
@@ -213,6 +217,20 @@ mod tests {
             assert!(other.contains(part), "{part}: {other}");
         }
         node.stop().await;
+    }
+
+    #[test]
+    fn a_cluster_that_has_split_agrees_with_its_initial_and_its_current_shard_count() {
+        let map = wire::ClusterMap {
+            shards: vec![wire::ShardInfo::default(); 3],
+            resharding: Some(wire::Resharding { first_target: 2, next_shard: 4, ..Default::default() }),
+            ..Default::default()
+        };
+        for (shards, agrees) in [("2", true), ("3", true), ("4", false)] {
+            let cli = Cli::parse_from(["borough", "cluster", "init", "--node", "a:1", "--shards", shards]);
+            let Command::Cluster(ClusterCommand::Init(args)) = cli.command else { panic!("{cli:?}") };
+            assert_eq!(check_agreement(&args, &map).is_ok(), agrees, "{shards}");
+        }
     }
 
     /// A node that lost its disk starts again together with the others, and a job says once more that there is to be a cluster.

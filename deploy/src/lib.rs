@@ -161,6 +161,8 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Drain(args)) => failing(operations::drain(args)),
         Command::Cluster(ClusterCommand::Undrain(args)) => failing(operations::undrain(args)),
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
+        Command::Cluster(ClusterCommand::Split(args)) => failing(operations::split(args)),
+        Command::Cluster(ClusterCommand::Merge(args)) => failing(operations::merge(args)),
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
         Command::Subscription(command) => failing(subscriptions::run(command)),

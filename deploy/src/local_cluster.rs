@@ -57,6 +57,8 @@ pub struct Options {
     pub nodes: usize,
     /// Number of shards of a new cluster.
     pub shards: u32,
+    /// Whether a new cluster splits its shards automatically.
+    pub auto_split: bool,
     /// Target replication factor of a new cluster.
     pub replicas: u32,
     /// `sled` or `fjall`; `None` keeps the directory's engine.
@@ -77,6 +79,7 @@ impl Options {
             data_dir: data_dir.into(),
             nodes: 3,
             shards: 32,
+            auto_split: false,
             replicas: 3,
             engine: None,
             router_port: 0,
@@ -177,8 +180,9 @@ impl LocalCluster {
     }
 
     pub(crate) async fn start_all(&mut self) -> Result<()> {
-        let Options { shards, replicas, .. } = self.options;
-        start_servers(self.nodes.values_mut().collect(), vec![&mut self.router], shards, replicas).await
+        let Options { shards, replicas, auto_split, .. } = self.options;
+        let request = borough_proto::wire::InitRequest { shards, replicas, auto_split, ..Default::default() };
+        startup::start_with(self.nodes.values_mut().collect(), vec![&mut self.router], request).await
     }
 
     /// The nodes, then the router.

@@ -1,5 +1,6 @@
-//! `borough cluster rebalance|pause|resume|cancel|drain|undrain|remove`: where replicas are, and the work that moves them.
+//! `borough cluster rebalance|pause|resume|cancel|drain|undrain|remove|split|merge`: starts, controls and follows operations.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use borough_proto::http_api::{ClusterStatus, MoveStatus, OperationStatus, Planne
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::cli::{DrainArgs, NodeArg, OperationArgs, RebalanceArgs, Target};
+use crate::cli::{DrainArgs, NodeArg, OperationArgs, RebalanceArgs, ShardArgs, SplitArgs, Target};
 use crate::documents::client;
 use crate::exit::{print, say};
 use crate::terminal::{confirm, new_table};
 
 /// Between two looks at an operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// For a call that changes an operation: it may have to wait for another leader of the catalog. Each can be made again.
+/// For a call that changes an operation: it may have to wait for another leader of the catalog.
 const CALL_LIMIT: Duration = Duration::from_secs(30);
 /// Without an answer for this long, watching ends; the operation goes on.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -123,15 +124,62 @@ pub async fn remove(args: DrainArgs) -> Result<()> {
     }
 }
 
+/// Replaces a shard with two.
+///
+/// # Errors
+/// When the cluster refuses or, with `--wait`, the split does not complete.
+pub async fn split(SplitArgs { common, force }: SplitArgs) -> Result<()> {
+    let (admin, shard) = (admin(&common.target)?, common.shard);
+    let started = if force { admin.force_split(shard).await } else { admin.split(shard).await }?;
+    if !common.wait {
+        return told(&started);
+    }
+    let new = new_shards(&started);
+    watch(&admin, started).await?;
+    print(&format!("shard {shard} was replaced by {new}\n"))
+}
+
+/// Replaces a shard and its neighbour with one.
+///
+/// # Errors
+/// When the cluster refuses or, with `--wait`, the merge does not complete.
+pub async fn merge(args: ShardArgs) -> Result<()> {
+    let admin = admin(&args.target)?;
+    if !args.wait {
+        return told(&admin.merge(args.shard).await?);
+    }
+    let before = admin.status().await?.shards;
+    let started = admin.merge(args.shard).await?;
+    let new = new_shards(&started);
+    watch(&admin, started).await?;
+    // The operation does not say which neighbour the cluster chose.
+    let remaining: BTreeSet<_> = admin.status().await?.shards.iter().map(|shard| shard.id).collect();
+    let gone = before.iter().map(|shard| shard.id).filter(|id| !remaining.contains(id));
+    print(&format!("shards {} were replaced by {new}\n", join_ids(gone)))
+}
+
+fn new_shards(operation: &OperationStatus) -> String {
+    join_ids(operation.moves.iter().flatten().filter_map(|step| step.shard))
+}
+
+fn join_ids(ids: impl Iterator<Item = u32>) -> String {
+    ids.map(|id| id.to_string()).collect::<Vec<_>>().join(" and ")
+}
+
+fn is_reshard(operation: &OperationStatus) -> bool {
+    matches!(operation.kind.as_str(), "split" | "merge")
+}
+
 /// What an operation's progress is counted in.
 pub fn unit(operation: &OperationStatus) -> &'static str {
-    if operation.kind == "index" { "shards" } else { "moves" }
+    if operation.kind == "index" || is_reshard(operation) { "shards" } else { "moves" }
 }
 
 /// One line about an operation.
 fn told(operation: &OperationStatus) -> Result<()> {
     let unit = unit(operation);
-    let waits = operation.waits.as_ref().map(|why| format!(", waits: {why}")).unwrap_or_default();
+    let label = if is_reshard(operation) && operation.ended_ms.is_some() { "reason" } else { "waits" };
+    let waits = operation.waits.as_ref().map(|why| format!(", {label}: {why}")).unwrap_or_default();
     print(&format!(
         "operation {} ({}) {}: {} of {} {unit}, {} of {}{waits}\n",
         operation.id,
@@ -148,7 +196,10 @@ fn told(operation: &OperationStatus) -> Result<()> {
 pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<OperationStatus> {
     let (id, unit) = (operation.id.clone(), unit(&operation));
     let target = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
+    // New shards all complete at the same moment.
+    let by_bytes = is_reshard(&operation);
     let template = "{wide_bar} {pos}/{len} moves, {elapsed} elapsed, {prefix}\n{wide_msg}";
+    let template = if by_bytes { "{wide_bar} {elapsed} elapsed, {prefix}\n{wide_msg}" } else { template };
     let bar = target.with_style(ProgressStyle::with_template(&template.replace("moves", unit))?);
     let began = Instant::now();
     let mut answered = Instant::now();
@@ -158,8 +209,8 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate to look at")]
         let rate = (operation.bytes_done as f64 / seconds) as u64;
         let waits = operation.waits.as_ref().map(|why| format!(" waits: {why}")).unwrap_or_default();
-        bar.set_length(operation.moves_total);
-        bar.set_position(operation.moves_done);
+        bar.set_length(if by_bytes { operation.bytes_total } else { operation.moves_total });
+        bar.set_position(if by_bytes { operation.bytes_done } else { operation.moves_done });
         let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
         bar.set_prefix(format!("{done} of {total}, {}/s", HumanBytes(rate)));
         bar.set_message(operation.waits.as_ref().map(|why| format!("waiting: {why}")).unwrap_or_default());
@@ -192,7 +243,8 @@ async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
     if operation.state == "done" {
         Ok(())
     } else {
-        bail!("operation {id} did not complete: {}", operation.state)
+        let reason = operation.waits.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        bail!("operation {id} did not complete: {}{reason}", operation.state)
     }
 }
 
@@ -200,7 +252,7 @@ async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
 fn nothing(plan: &RebalancePlan, operations: &[OperationStatus], status: &ClusterStatus) -> String {
     let open = operations.iter().filter(|operation| matches!(operation.state.as_str(), "running" | "paused"));
     let open: Vec<_> = open
-        .filter(|operation| operation.kind != "index")
+        .filter(|operation| unit(operation) == "moves")
         .map(|operation| {
             format!(
                 "  operation {} ({}, {}): {} of {} moves\n",

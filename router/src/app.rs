@@ -454,6 +454,11 @@ async fn dispatch(call: &Call<'_>, target: Target<'_>, body: &mut Body) -> Resul
             preconditions::check_post(&call.head.headers)?;
             Box::pin(operations::change_node(call, id, change)).await
         }
+        Target::Reshard { id, merge } => {
+            post_only(method)?;
+            preconditions::check_post(&call.head.headers)?;
+            Box::pin(operations::reshard(call, id, merge)).await
+        }
         // Answered before a call is made of the request.
         Target::Livez | Target::Readyz | Target::Metrics => Ok(plain("")),
     }
@@ -532,6 +537,7 @@ fn route_of(target: &Target<'_>, method: &Method) -> Route {
         | Target::Operations
         | Target::Operation { .. }
         | Target::OperationControl { .. }
+        | Target::Reshard { .. }
         | Target::NodeChange { .. } => Route::Admin,
         Target::Livez | Target::Readyz | Target::Metrics => Route::Other,
     }

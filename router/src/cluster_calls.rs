@@ -103,7 +103,8 @@ impl ClusterCalls {
         self.call(true, deadline, call).await
     }
 
-    /// Plans, starts, shows and controls operations. Asking again is harmless: what is under way already is answered.
+    /// Plans, starts, shows and controls operations. Asking again is harmless: what is under way already is answered,
+    /// except that a repeated split or merge is refused.
     ///
     /// # Errors
     /// 404, 409, 503, or 504 when the outcome is not known.
@@ -111,13 +112,26 @@ impl ClusterCalls {
         let changes =
             !matches!(call, Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }));
         let request = wire::OperateRequest { forwarded: false, call: Some(call) };
-        let ask = async |mut client: ClusterClient<FencedChannel>| client.operate(request).await;
+        let in_doubt = AtomicUsize::new(0);
+        let ask = async |mut client: ClusterClient<FencedChannel>| {
+            // An attempt that times out is dropped, and stays counted.
+            in_doubt.fetch_add(1, Ordering::Relaxed);
+            let reply = client.operate(request).await;
+            if !reply.as_ref().is_err_and(maybe_done) {
+                in_doubt.fetch_sub(1, Ordering::Relaxed);
+            }
+            reply
+        };
         let reply = self.call(changes, deadline, ask).await?;
         let kind = match reply.result() {
             OperateResult::NotFound => ProblemType::NotFound,
             OperateResult::Refused => ProblemType::Conflict,
             OperateResult::Ok | OperateResult::Unspecified => return Ok(reply),
         };
+        if matches!(call, Call::Reshard(_)) && in_doubt.load(Ordering::Relaxed) > 0 {
+            let detail = format!("an attempt got no response, and its retry was refused: {}", reply.refused);
+            return Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Unknown));
+        }
         Err(Refusal::new(kind, reply.refused).outcome(Outcome::NotApplied))
     }
 

@@ -88,7 +88,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         admin::get_collection, admin::put_collection, admin::delete_collection,
         admin::rebalance, admin::list_operations, admin::get_operation,
         admin::pause_operation, admin::resume_operation, admin::cancel_operation,
-        admin::drain_node, admin::undrain_node, admin::remove_node,
+        admin::drain_node, admin::undrain_node, admin::remove_node, admin::split_shard, admin::merge_shard,
         tokens::list, tokens::create, tokens::revoke, tokens::whoami, tokens::require, tokens::secure,
         admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
     ),

@@ -74,7 +74,9 @@ fn without_effect(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
     let (Config { placement, limits, .. }, default) = (config, Config::default());
     let admission_off = limits.queue_delay_max.is_zero();
     [
-        (!placement.rebalance && placement.settle != default.placement.settle)
+        (!placement.rebalance
+            && placement.auto_split != Some(true)
+            && placement.settle != default.placement.settle)
             .then_some(("placement.settle", "placement.rebalance is false")),
         (admission_off && limits.queue_length_min != default.limits.queue_length_min)
             .then_some(("limits.queue-length-min", "limits.queue-delay-max is 0s")),

@@ -20,6 +20,14 @@ pub async fn start_servers(
     shards: u32,
     replicas: u32,
 ) -> Result<()> {
+    start_with(nodes, routers, wire::InitRequest { shards, replicas, ..Default::default() }).await
+}
+
+pub(super) async fn start_with(
+    nodes: Vec<&mut Server>,
+    routers: Vec<&mut Server>,
+    request: wire::InitRequest,
+) -> Result<()> {
     let (members, new): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.identity().is_ok());
     let mut new = new.into_iter();
     if members.is_empty() {
@@ -28,7 +36,7 @@ pub async fn start_servers(
         let seeds = std::mem::take(&mut first.seeds);
         first.start().await?;
         first.seeds = seeds;
-        if let Err(error) = init(&first.addr, first.secure.as_ref(), shards, replicas).await {
+        if let Err(error) = init(&first.addr, first.secure.as_ref(), request).await {
             first.check_startup()?;
             return Err(first.failure(&format!("failed to initialise the cluster: {error:#}")));
         }
@@ -51,12 +59,12 @@ async fn restart(node: &mut Server) -> Result<()> {
     }
 }
 
-async fn init(addr: &str, secure: Option<&Secure>, shards: u32, replicas: u32) -> Result<()> {
+async fn init(addr: &str, secure: Option<&Secure>, request: wire::InitRequest) -> Result<()> {
     let call = async {
         let mut node =
             ClusterClient::new(cluster::channel(addr, secure.map(|secure| secure.cert_dir.as_path()))?);
         let admin_token = secure.map(|secure| cluster::admin_token(&secure.token)).transpose()?;
-        match node.init(wire::InitRequest { shards, replicas, admin_token, ..Default::default() }).await {
+        match node.init(wire::InitRequest { admin_token, ..request }).await {
             Err(status) if status.code() != tonic::Code::AlreadyExists => bail!("{}", status.message()),
             Ok(_) | Err(_) => Ok(()),
         }

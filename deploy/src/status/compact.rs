@@ -37,10 +37,14 @@ pub fn render(status: &ClusterStatus, all_shards: bool, columns: u16) -> String 
 }
 
 /// For example `32 shards, all healthy` or `3 nodes: 1 down, 2 up`.
+fn in_words(state: &str) -> &str {
+    if state == "underReplicated" { "under-replicated" } else { state }
+}
+
 fn count<'a>(noun: &str, states: impl Iterator<Item = &'a String>) -> String {
     let mut counts = BTreeMap::new();
     for state in states {
-        *counts.entry(state).or_insert(0_usize) += 1;
+        *counts.entry(in_words(state)).or_insert(0_usize) += 1;
     }
     let total: usize = counts.values().sum();
     match counts.into_iter().collect::<Vec<_>>().as_slice() {
@@ -86,7 +90,8 @@ fn shards(status: &ClusterStatus, all: bool, columns: u16) -> String {
         footer = wrap(&format!("… and {hidden} more; --shards lists all"), columns);
     }
     let optional = ["from", "epoch", "reads/s", "writes/s", "keys", "bytes"];
-    table(SHARDS, listed.into_iter().map(shard_row), &optional, columns) + &footer
+    let row = |shard| shard_row(shard).iter().map(|cell| in_words(cell).to_owned()).collect();
+    table(SHARDS, listed.into_iter().map(row), &optional, columns) + &footer
 }
 
 /// A borderless table. The `optional` columns are hidden, in order, until it fits.
@@ -180,7 +185,15 @@ mod tests {
             assert!(text.lines().all(|line| console::measure_text_width(line) <= columns.into()), "{text}");
         }
         let text = render(&status, false, 80);
-        for part in ["1 down, 2 up", "1 unavailable", "\n31 ", "24 more", "waiting:", &status.nodes[0].addr] {
+        for part in [
+            "1 down, 2 up",
+            "1 unavailable",
+            "under-replicated",
+            "\n31 ",
+            "24 more",
+            "waiting:",
+            &status.nodes[0].addr,
+        ] {
             assert!(text.contains(part), "{part} in\n{text}");
         }
         assert!(text.lines().count() < 24, "{text}");

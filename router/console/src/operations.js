@@ -27,18 +27,29 @@ function moveTable(moves) {
   return div("card", table("Moves", ["Shard", "From node", "To node", "Size", "Step"], rows, "No replica moves."));
 }
 
+/** The moves of a split or merge are its new shards. @param {Move[]} moves */
+function newShardTable(moves) {
+  const rows = moves.map((move) => [move.shard, bytes(move.bytes), badge(move.step)]);
+  return div("card", table("New shards", ["New shard", "Estimated size", "Step"], rows));
+}
+
 /** @param {Operation} operation */
 function operationRow(operation) {
   const { id, kind, state, node, movesDone, movesTotal, startedMs, endedMs } = operation;
   const path = `operations/${id}`;
-  const details = async () => dialog(`Operation ${id}`, moveTable((await admin("GET", path)).moves ?? []));
+  const reshards = kind === "split" || kind === "merge";
+  const detailTable = reshards ? newShardTable : moveTable;
+  const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
-  const effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
+  let effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
+  if (reshards) effect = "The copies are deleted, and the shards stay as they are.";
+  // New shards all complete at the same moment, so their bar shows bytes.
+  const [value, max] = reshards && isOpen(operation) ? [operation.bytesDone, operation.bytesTotal] : [movesDone, movesTotal];
   return [
     button(`#${id} ${kind}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
     badge(state),
     [
-      h("progress", { value: movesDone, max: movesTotal || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,
+      h("progress", { value, max: max || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,
       operation.bytesTotal > 0 && muted(`· ${bytes(operation.bytesDone)} of ${bytes(operation.bytesTotal)}`),
       state !== "paused" && operation.waits && div("muted wrap", operation.waits),
     ],
@@ -79,7 +90,7 @@ async function planRebalance() {
 /** @type {Page} */
 export function operations(root, _params, signal) {
   watch(() => patch(root,
-    heading("Operations", "Rebalances, drains, repairs and index builds",
+    heading("Operations", "Rebalances, drains, repairs, index builds, splits and merges",
       button("Plan a rebalance", planRebalance, { class: "primary" })),
     staleNotice(),
     live.cluster && [

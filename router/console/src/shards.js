@@ -41,6 +41,8 @@ function details(shard) {
 /** @param {Shard[]} shards */
 export function shardMap(shards) {
   const dense = shards.length > 256;
+  // A merge may have removed the last cell.
+  current = Math.max(0, Math.min(current, shards.length - 1));
   const legend = [...new Set(shards.map((shard) => shard.state))].sort().map((state) => {
     const count = shards.filter((shard) => shard.state === state).length;
     return div("row", div(`cell swatch ${tone(state)}`), muted(`${number(count)} ${words(state)}`));

@@ -1,6 +1,8 @@
 //! The control plane: where replicas are, and the work that moves them.
 
 use axum::response::Response;
+use borough_proto::format;
+use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
 use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
@@ -58,6 +60,17 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
     let reply = ask(call, request).await?;
     reached(call, reply.epoch).await?;
     if reply.operation == 0 { Ok(empty(StatusCode::NO_CONTENT)) } else { started(reply) }
+}
+
+/// `POST /admin/v1/shards/{id}:split` and `:merge`: the operation that was started.
+///
+/// # Errors
+/// 404, 409 when it is not possible or would not help, 503, 504.
+pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Response, Refusal> {
+    let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
+    format::check_nodes(call.map().await?.wire())
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
 }
 
 async fn ask(call: &Call<'_>, request: Request) -> Result<wire::OperateReply, Refusal> {

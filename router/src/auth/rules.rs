@@ -53,6 +53,7 @@ pub fn authorize(caller: Caller<'_>, target: &Target<'_>, method: &Method) -> Re
         | Target::Operation { .. }
         | Target::OperationControl { .. }
         | Target::NodeChange { .. }
+        | Target::Reshard { .. }
         | Target::Tokens
         | Target::Token { .. }
         | Target::RequireTokens { .. } => caller.may(Right::Admin, None, Ids::All),

@@ -130,6 +130,11 @@ pub enum Target<'a> {
         id: u64,
         change: NodeChange,
     },
+    /// `/admin/v1/shards/{id}:split`, or `:merge` with `merge`
+    Reshard {
+        id: u32,
+        merge: bool,
+    },
     Livez,
     Readyz,
     Metrics,
@@ -200,6 +205,9 @@ impl<'a> Target<'a> {
         }
         if let Some(rest) = path.strip_prefix("/admin/v1/nodes/").filter(|rest| !rest.contains('/')) {
             return Self::node(path, rest);
+        }
+        if let Some(rest) = path.strip_prefix("/admin/v1/shards/").filter(|rest| !rest.contains('/')) {
+            return Self::shard(path, rest);
         }
         if let Some(rest) = path.strip_prefix("/admin/v1/collections/") {
             return Self::admin_collection(path, rest);
@@ -277,6 +285,18 @@ impl<'a> Target<'a> {
             }
         };
         Ok(Self::NodeChange { id: number(id, "node")?, change })
+    }
+
+    fn shard(path: &str, segment: &str) -> Result<Self, Refusal> {
+        let Some((text, verb @ ("split" | "merge"))) = segment.split_once(':') else {
+            let known = "shards support :split and :merge; /admin/v1/cluster shows their state";
+            return Err(no_such_path(path).detail(known));
+        };
+        let id = text.parse().ok().filter(|_| !text.starts_with('+')).ok_or_else(|| {
+            let detail = format!("\"shard\" must be an integer from 0 to {}, not {text:?}", u32::MAX);
+            Refusal::new(ProblemType::BadId, detail).field("shard")
+        })?;
+        Ok(Self::Reshard { id, merge: verb == "merge" })
     }
 
     fn collection(path: &str, segment: &'a str) -> Result<Self, Refusal> {
@@ -440,6 +460,8 @@ mod tests {
             ("/v1/partitions/a%3Ab:transact", Target::Transact { id: "a:b".into() }),
             ("/admin/v1/cluster", Target::Cluster),
             ("/admin/v1/collections/x", Target::AdminCollection { name: "x".into() }),
+            ("/admin/v1/shards/0:split", Target::Reshard { id: 0, merge: false }),
+            ("/admin/v1/shards/33:merge", Target::Reshard { id: 33, merge: true }),
         ];
         for (path, target) in table {
             assert_eq!(Target::parse(path).ok(), Some(target), "{path}");
@@ -456,6 +478,8 @@ mod tests {
             "/v1/users/%zz",
             "/v1/users/a:b",
             "/v1/posts//s",
+            "/admin/v1/shards/+1:split",
+            "/admin/v1/shards/4294967296:merge",
             &long,
         ] {
             assert_eq!(Target::parse(path).unwrap_err().status(), 400, "{path}");
@@ -469,6 +493,7 @@ mod tests {
             "/v1/a/b/c/d",
             "/v1/partitions/a",
             "/admin/v1/x",
+            "/admin/v1/shards/1",
         ] {
             assert_eq!(Target::parse(path).unwrap_err().status(), 404, "{path}");
         }

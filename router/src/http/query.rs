@@ -23,6 +23,7 @@ pub enum Param {
     End,
     Reverse,
     ValidateOnly,
+    Force,
     /// Where it is allowed, unknown parameters are fields to compare.
     Filter,
     OrderBy,
@@ -47,6 +48,7 @@ impl Param {
             Self::End => "end",
             Self::Reverse => "reverse",
             Self::ValidateOnly => "validateOnly",
+            Self::Force => "force",
             Self::Filter => "filter",
             Self::OrderBy => "orderBy",
             Self::From => "from",
@@ -80,6 +82,8 @@ pub struct Query {
     pub reverse: bool,
     /// Say what would be done, and do nothing.
     pub validate_only: bool,
+    /// Split a shard even if that would not help.
+    pub force: bool,
     pub filter: String,
     pub order_by: String,
     /// `FIELD=VALUE` parameters.
@@ -104,6 +108,7 @@ impl Default for Query {
             end: None,
             reverse: false,
             validate_only: false,
+            force: false,
             filter: String::new(),
             order_by: String::new(),
             equal: Vec::new(),
@@ -202,6 +207,7 @@ impl Query {
             Param::Full => self.full = boolean("full", &value)?,
             Param::Reverse => self.reverse = boolean("reverse", &value)?,
             Param::ValidateOnly => self.validate_only = boolean("validateOnly", &value)?,
+            Param::Force => self.force = boolean("force", &value)?,
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use borough_proto::http_api::{
     RebalancePlan,
 };
 
-use super::parameters::{Existence, OfName, OfNumber, Source, Timeout, ValidateOnly};
+use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 /// Get the cluster status
@@ -103,6 +103,18 @@ fn undrain_node() {}
     responses((status = 202, description = "Draining has started; `Location` is the operation.", body = OperationStatus),
         (status = 204, description = "Removed."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
 fn remove_node() {}
+
+/// Replace a shard with two new ones, each with half of its hash range
+#[utoipa::path(post, path = "/admin/v1/shards/{id}:split", operation_id = "splitShard", tag = "admin", params(OfShard, Force, Timeout),
+    responses((status = 202, description = "Started; `Location` is the operation, whose `moves` name the new shards.", body = OperationStatus),
+        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+fn split_shard() {}
+
+/// Replace a shard and its narrower neighbour with one new shard
+#[utoipa::path(post, path = "/admin/v1/shards/{id}:merge", operation_id = "mergeShard", tag = "admin", params(OfShard, Timeout),
+    responses((status = 202, description = "Started; `Location` is the operation, whose `moves` name the new shard.", body = OperationStatus),
+        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+fn merge_shard() {}
 
 /// Liveness probe; does not depend on the cluster
 #[utoipa::path(get, path = "/livez", operation_id = "livez", tag = "process",

@@ -53,6 +53,21 @@ pub struct OfNumber {
 }
 
 #[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct OfShard {
+    /// The id of the shard.
+    id: u32,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct Force {
+    /// Split even if one id has most of the shard's requests or bytes.
+    #[param(required = false)]
+    force: bool,
+}
+
+#[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Source {
     /// `router`: respond from this router's map and connections, which needs no quorum. Nodes that it cannot reach are

@@ -53,7 +53,9 @@ async fn operations_are_the_meta_leaders_answer() {
     let post = async |path: &str| world.send("POST", path, &[], "").await;
     let plan = post("/admin/v1/rebalances?validateOnly=true").await;
     assert_eq!((plan.status, &plan.body[..]), (200, &b"{\"plan\":true}"[..]));
-    for path in ["rebalances", "nodes/4:drain", "nodes/4:remove"] {
+    for path in
+        ["rebalances", "nodes/4:drain", "nodes/4:remove", "shards/1:split?force=true", "shards/1:merge"]
+    {
         let started = post(&format!("/admin/v1/{path}")).await;
         assert_eq!((started.status, started.header("location")), (202, "/admin/v1/operations/7"), "{path}");
         assert_eq!(started.json()["id"], "7", "{path}");
@@ -67,6 +69,8 @@ async fn operations_are_the_meta_leaders_answer() {
     assert_eq!((unknown.status, unknown.json()["outcome"].as_str()), (404, Some("not-applied")));
     let refused = post("/admin/v1/nodes/1:drain").await;
     assert_eq!((refused.status, refused.json()["detail"].as_str()), (409, Some("too few nodes")));
+    assert_eq!(post("/admin/v1/shards/1:split").await.status, 409);
+    assert_eq!(post("/admin/v1/shards/1:merge?force=true").await.status, 400);
 }
 
 #[tokio::test]
