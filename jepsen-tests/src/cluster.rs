@@ -417,13 +417,15 @@ pub fn init_args(node: &str, shards: u32, replicas: u32) -> Vec<String> {
 }
 
 /// Whether `status` shows `shards` healthy shards with `replicas` voters each on `running` nodes that are up.
+/// After a split or merge, any number of shards will do.
 ///
 /// # Errors
 /// What is not so.
 pub fn whole(status: &ClusterStatus, shards: u32, replicas: usize, running: usize) -> anyhow::Result<()> {
     let up = status.nodes.iter().filter(|node| node.state == "up").count();
     ensure!(up == running, "{up} of {running} nodes are up: {:?}", states(status));
-    ensure!(status.shards.len() == usize::try_from(shards)?, "{} shards", status.shards.len());
+    let resharded = status.shards.iter().any(|shard| shard.id >= shards);
+    ensure!(resharded || status.shards.len() == usize::try_from(shards)?, "{} shards", status.shards.len());
     for shard in &status.shards {
         ensure!(
             shard.state == "healthy"

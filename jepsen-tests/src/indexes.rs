@@ -1,6 +1,6 @@
 //! Creates indexes, and checks that a quiet cluster has finished its transactions and has correct indexes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -68,6 +68,7 @@ async fn check(cluster: &Cluster) -> Result<BTreeMap<u32, Vec<String>>> {
         let check: IndexCheck = serde_json::from_slice(&answer.body)?;
         shards.extend(check.shards.into_iter().map(|shard| (shard.shard, shard.problems)));
     }
-    ensure!(shards.keys().copied().eq(0..cluster.options().shards), "only {shards:?} have a leader");
+    let expected: BTreeSet<u32> = cluster.status().await?.shards.iter().map(|shard| shard.id).collect();
+    ensure!(shards.keys().eq(&expected), "only {shards:?} have a leader");
     Ok(shards)
 }

@@ -53,6 +53,7 @@ pub mod proxy;
 pub mod record;
 pub mod register;
 pub mod replicas;
+pub mod reshard;
 pub mod runner;
 pub mod stall;
 pub mod timeline;

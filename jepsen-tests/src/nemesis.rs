@@ -19,6 +19,7 @@ mod partitions;
 mod processes;
 mod recovery;
 mod reorder;
+mod resharding;
 mod router_links;
 
 pub use director::Director;
@@ -62,6 +63,8 @@ pub enum Nemesis {
     CopiedDirectory,
     NewAddresses,
     RouterLinks,
+    Split,
+    Reshard,
     Mix,
 }
 
@@ -88,7 +91,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 34] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -120,6 +123,8 @@ impl Nemesis {
         Self::CopiedDirectory,
         Self::NewAddresses,
         Self::RouterLinks,
+        Self::Split,
+        Self::Reshard,
         Self::Mix,
     ];
 
@@ -156,6 +161,8 @@ impl Nemesis {
             Self::CopiedDirectory => "copied-directory",
             Self::NewAddresses => "new-addresses",
             Self::RouterLinks => "router-links",
+            Self::Split => "split",
+            Self::Reshard => "reshard",
             Self::Mix => "mix",
         }
     }
@@ -197,6 +204,8 @@ impl Nemesis {
             }
             Self::NewAddresses => "one node, then a majority, then all restart on new ports",
             Self::RouterLinks => "routers cannot reach a leader; writes must resume within 5 s",
+            Self::Split => "shards are split one after another",
+            Self::Reshard => "shards are split and merged in turns, sometimes with a pause or a cancel",
             Self::Upgrade => "a rolling upgrade from --other-binary, and a rollback later",
             Self::Mix => {
                 "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
@@ -244,7 +253,9 @@ impl Nemesis {
             | Self::ClockJump
             | Self::ClockDrift
             | Self::CopiedDirectory
-            | Self::NewAddresses => false,
+            | Self::NewAddresses
+            | Self::Split
+            | Self::Reshard => false,
         }
     }
 
@@ -314,6 +325,11 @@ impl Nemesis {
         matches!(self, Self::Membership | Self::BitFlip | Self::Mix)
     }
 
+    /// Whether it may split or merge shards.
+    pub fn changes_shards(self) -> bool {
+        matches!(self, Self::Split | Self::Reshard | Self::Mix)
+    }
+
     /// Whether it undoes itself and takes as long as it takes.
     pub fn ends_by_itself(self) -> bool {
         matches!(
@@ -323,6 +339,8 @@ impl Nemesis {
                 | Self::CopiedDirectory
                 | Self::NewAddresses
                 | Self::RouterLinks
+                | Self::Split
+                | Self::Reshard
         )
     }
 
@@ -358,7 +376,9 @@ impl Nemesis {
             | Self::RollingRestart
             | Self::CopiedDirectory
             | Self::NewAddresses
-            | Self::RouterLinks => 1000..2000,
+            | Self::RouterLinks
+            | Self::Split
+            | Self::Reshard => 1000..2000,
         }
     }
 }

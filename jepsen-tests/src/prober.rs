@@ -12,10 +12,12 @@ use std::time::Duration;
 use borough_proto::exchange::DataProtocol;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, data_client};
 use borough_proto::exchange::mux::{Limits, Mux};
+use borough_proto::key::hash_id;
 use borough_proto::{ClusterMap, wire};
-use futures::future::join_all;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use serde_json::json;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -28,7 +30,7 @@ use crate::record::{Kind, Recorder};
 
 mod known;
 
-use known::{Known, Target};
+use known::Known;
 
 /// Between two questions of one kind, unless a newer epoch is told meanwhile.
 const EVERY: Duration = Duration::from_millis(500);
@@ -42,6 +44,9 @@ const MAX_STALE_MS: u32 = 60_000;
 const COLLECTION: &str = "users";
 /// A stopped node keeps its connections: what was asked meanwhile is to meet it when it wakes.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// Ids that are tried to find one in a shard. A shard that is too narrow for that is not probed.
+const IDS_MAX: u32 = 100_000;
 
 /// What is asked of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +77,21 @@ pub struct Prober {
     stop: CancellationToken,
 }
 
+/// A shard that is asked for, and the id of a document there.
+#[derive(Clone)]
+struct Target {
+    shard: u32,
+    id: String,
+}
+
+impl Target {
+    fn of(shard: &wire::ShardInfo) -> Option<Self> {
+        let mut ids = (0..IDS_MAX).map(|number| format!("fence-{number}"));
+        let id = ids.find(|id| (shard.first..=shard.last).contains(&hash_id(id)))?;
+        Some(Self { shard: shard.id, id })
+    }
+}
+
 /// A stream to a node.
 struct Stream<'a> {
     address: &'a str,
@@ -90,23 +110,18 @@ struct Shared {
 
 impl Prober {
     /// Starts to watch and to ask the nodes of a cluster that is whole.
-    ///
-    /// # Errors
-    /// When the cluster does not tell which ids are in which shard.
-    pub async fn start(cluster: &Cluster, recorder: Recorder) -> anyhow::Result<Self> {
-        let ids = cluster.ids_by_shard("fence", 1).await?;
-        let targets = ids.into_iter().filter_map(|(shard, ids)| Some((shard, ids.into_iter().next()?)));
+    pub fn start(cluster: &Cluster, recorder: Recorder) -> Self {
         let channel = ChannelSettings {
             keepalive_interval: SILENCE_MAX,
             keepalive_timeout: SILENCE_MAX,
             ..ChannelSettings::default()
         };
-        let shared = Arc::new(Shared { known: Known::new(targets), recorder, channel });
+        let shared = Arc::new(Shared { known: Known::default(), recorder, channel });
         let this = Self { tasks: TaskTracker::new(), stop: CancellationToken::new() };
         let seeds: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
         let attending = attend_all(shared, seeds, this.tasks.clone(), this.stop.clone());
         this.tasks.spawn(this.stop.clone().run_until_cancelled_owned(attending));
-        Ok(this)
+        this
     }
 
     /// Ends; questions that are not answered yet stay open in the history.
@@ -204,43 +219,44 @@ async fn ask_once(shared: &Shared, address: &str) -> bool {
         opened = opening => if opened.is_err() { return false },
         _ = &mut run => return false,
     }
-    let targets = shared.known.targets();
-    let lanes = targets.flat_map(|target| Question::ALL.map(|question| (target, question)));
     let stream = Stream { address, number: shared.recorder.process(), mux };
-    let asking = join_all(lanes.map(|(target, question)| keep_asking(shared, &stream, target, question)));
     tokio::select! {
-        _ = asking => {}
+        () = ask_all(shared, &stream) => {}
         _ = run => {}
     }
     true
 }
 
-/// Asks one question about one shard, at once when a newer epoch is told.
-async fn keep_asking(shared: &Shared, stream: &Stream<'_>, target: &Target, question: Question) {
+/// Asks about every shard from the moment that it appears in a map. Never returns.
+async fn ask_all(shared: &Shared, stream: &Stream<'_>) {
+    let (mut maps, mut seen, mut lanes) = (shared.known.maps(), BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let map = Arc::clone(&maps.borrow_and_update());
+        for target in map.shards().iter().filter(|shard| seen.insert(shard.id)).filter_map(Target::of) {
+            lanes.extend(Question::ALL.map(|question| keep_asking(shared, stream, target.clone(), question)));
+        }
+        tokio::select! {
+            _ = maps.changed() => {}
+            Some(()) = lanes.next() => {}
+        }
+    }
+}
+
+/// Asks one question about one shard until it is split or merged, and at once when a newer epoch is told.
+async fn keep_asking(shared: &Shared, stream: &Stream<'_>, target: Target, question: Question) {
     let mut process = shared.recorder.process();
-    let mut epochs = target.epochs();
-    while stream.mux.is_open() {
-        let named = match question {
-            Question::Leader | Question::Replica => *epochs.borrow_and_update(),
-            Question::Stranger => 0,
-        };
+    while stream.mux.is_open()
+        && let Some(epoch) = shared.known.epoch(target.shard)
+    {
+        let named = if question == Question::Stranger { 0 } else { epoch };
         if let Some(collection) = shared.known.collection(COLLECTION) {
-            let end = ask_now(shared, stream, target, (process, question, named, collection)).await;
+            let end = ask_now(shared, stream, &target, (process, question, named, collection)).await;
             if end == Kind::Info {
                 process = shared.recorder.process();
             }
         }
-        let news = async {
-            match question {
-                Question::Leader | Question::Replica => {
-                    // Who tells them lives as long as this.
-                    let _ = epochs.changed().await;
-                }
-                Question::Stranger => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            () = news => {}
+            () = shared.known.passed(target.shard, epoch), if question != Question::Stranger => {}
             () = tokio::time::sleep(EVERY) => {}
         }
     }

@@ -58,8 +58,12 @@ async fn ask(nodes: Vec<(String, String)>) -> anyhow::Result<Vec<(String, Replic
 ///
 /// # Errors
 /// Which has fewer.
-pub fn held(lists: &[(String, ReplicaList)], shards: u32, voters: usize) -> anyhow::Result<()> {
-    for shard in std::iter::once(None).chain((0..shards).map(Some)) {
+pub fn held(
+    lists: &[(String, ReplicaList)],
+    shards: impl Iterator<Item = u32>,
+    voters: usize,
+) -> anyhow::Result<()> {
+    for shard in std::iter::once(None).chain(shards.map(Some)) {
         let holds = |list: &ReplicaList| {
             list.replicas.iter().any(|replica| replica.shard == shard && replica.role == Role::Voter)
         };
@@ -149,11 +153,11 @@ mod tests {
             ReplicaList { node: 1, replicas: shards.iter().map(report).collect() }
         };
         let all = || ("a".to_owned(), replicas(&[None, Some(0), Some(1)]));
-        held(&[all(), all()], 2, 2).unwrap();
+        held(&[all(), all()], 0..2, 2).unwrap();
         for missing in [[None, Some(0)], [Some(0), Some(1)]] {
-            assert!(held(&[all(), ("b".to_owned(), replicas(&missing))], 2, 2).is_err());
+            assert!(held(&[all(), ("b".to_owned(), replicas(&missing))], 0..2, 2).is_err());
         }
-        assert!(held(&[all(), ("b".to_owned(), list(Role::Learner, 1))], 2, 2).is_err());
+        assert!(held(&[all(), ("b".to_owned(), list(Role::Learner, 1))], 0..2, 2).is_err());
     }
 
     #[test]

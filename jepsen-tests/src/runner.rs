@@ -238,6 +238,10 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // What a run writes is little: newcomers would be sent the log alone, never a snapshot.
         env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_string()));
     }
+    if plan.nemeses.iter().any(|nemesis| nemesis.changes_shards()) && !plan.seed.is_multiple_of(2) {
+        // Replaced shards are removed within the run, and late requests may find them gone.
+        env.push(("BOROUGH_PLACEMENT__KEEP_REPLACED".to_owned(), "3s".to_owned()));
+    }
     if plan.workload == Workload::Queue {
         // Jobs outlive their change records.
         env.push(("BOROUGH_LIMITS__CHANGES_RETENTION".to_owned(), "1s".to_owned()));
@@ -275,8 +279,7 @@ async fn live(
     sites: &[Arc<Site>],
     director: &Director,
 ) -> Result<(), Failure> {
-    let prober = Prober::start(cluster, director.recorder.clone()).await.context("start the epoch prober");
-    let prober = prober.map_err(Failure::Harness)?;
+    let prober = Prober::start(cluster, director.recorder.clone());
     let backups = (plan.workload == Workload::Backup).then(|| Backups::new(cluster));
     let backups = backups.transpose().map_err(Failure::Harness)?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());

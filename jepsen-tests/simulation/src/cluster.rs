@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_node::{Config, blocking};
+use borough_proto::ShardId;
 use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,8 @@ pub struct Outcome {
     pub calls_unknown: usize,
     /// Transfers that were acknowledged.
     pub transfers: usize,
+    /// Shards at the end that a split or merge has created.
+    pub new_shards: usize,
     pub faults: usize,
     /// A key was too hard to decide.
     pub undecided: bool,
@@ -70,6 +73,8 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
     let transfers = calls.iter().filter(|call| call.f == "transfer" && call.end == Kind::Ok).count();
+    let map = shared.finished.lock().clone().unwrap_or_default();
+    let new_shards = map.shards().iter().filter(|shard| map.was_target(ShardId(shard.id))).count();
     let (broken, undecided) = verdict::of_history(calls);
     violations.extend(broken);
     if counts.ok < 50 {
@@ -84,6 +89,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
         calls_ok: counts.ok,
         calls_unknown: counts.info,
         transfers,
+        new_shards,
         faults,
         undecided,
         violations,
@@ -317,7 +323,7 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
     let mut config = Config {
         advertise: network::address(id),
         join: (1..=schedule.load.hosts).map(network::address).collect(),
-        cache_bytes: 1 << 20,
+        cache_bytes: Some(1 << 20),
         ..Config::default()
     };
     config.log.segment_bytes = schedule.segment_bytes;
@@ -326,6 +332,7 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
     config.raft.down_after = Duration::from_millis(schedule.down_after_ms);
     config.raft.suspect_after = Duration::from_secs(2);
     config.placement.settle = Duration::from_secs(2);
+    config.placement.keep_replaced = Duration::from_millis(schedule.keep_replaced_ms);
     config.limits.disk_free_bytes_min = 0;
     config.limits.engine_buffer_bytes_max = schedule.engine_buffer_bytes;
     // By default what the machine has would matter.

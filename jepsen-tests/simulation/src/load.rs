@@ -53,6 +53,13 @@ pub struct Shared {
 pub enum NodeOrder {
     Remove(HostId),
     Rebalance,
+    /// Splits or merges the shard at this position in the map, modulo the number of shards.
+    Reshard {
+        position: usize,
+        merge: bool,
+    },
+    /// Cancels the running split or merge, or else the next one.
+    Cancel,
 }
 
 /// Sizes of a run.
@@ -95,7 +102,7 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
         let Some(client) = client else { continue };
         tasks.spawn(Caller::new(number, load, client, Arc::clone(&shared)).run());
     }
-    tasks.spawn(give_orders(load, Arc::clone(&shared)));
+    tasks.spawn(give_orders(load, Arc::clone(&shared), tasks.clone()));
     tasks.close();
     tasks.wait().await;
     let map = whole(load, &shared).await;
@@ -159,26 +166,40 @@ async fn asked<T>(
     }
 }
 
-/// Gives the schedule's orders, each until it is taken or it is time to go on.
-async fn give_orders(load: Load, shared: Arc<Shared>) {
-    let mut host = 0;
+/// Gives the schedule's orders concurrently, so that one that is refused holds no other up.
+async fn give_orders(load: Load, shared: Arc<Shared>, tasks: TaskTracker) {
     while !shared.stopping.load(Ordering::Relaxed) {
         tokio::time::sleep(PAUSE).await;
-        let next = shared.orders.lock().pop();
-        let Some(order) = next else { continue };
-        let begun = Instant::now();
-        while begun.elapsed() < ORDER_MAX && !shared.stopping.load(Ordering::Relaxed) {
-            host = host % load.hosts + 1;
-            if give(host, order).await.is_ok_and(|taken| taken) {
-                break;
-            }
-            tokio::time::sleep(PAUSE).await;
+        for order in shared.orders.lock().drain(..) {
+            tasks.spawn(insist(load, Arc::clone(&shared), order));
         }
+    }
+}
+
+/// Gives an order to one host after another, until it is taken or it is time to go on.
+async fn insist(load: Load, shared: Arc<Shared>, order: NodeOrder) {
+    let (begun, mut host) = (Instant::now(), 0);
+    while begun.elapsed() < ORDER_MAX && !shared.stopping.load(Ordering::Relaxed) {
+        host = host % load.hosts + 1;
+        if give(host, order).await.is_ok_and(|taken| taken) {
+            break;
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
 async fn give(host: HostId, order: NodeOrder) -> Result<bool, String> {
     let call = match order {
+        NodeOrder::Reshard { position, merge } => {
+            let map = map_from(host).await?;
+            let shard = map.shards().iter().cycle().nth(position).ok_or("it has no map yet")?.id;
+            Order::Reshard(wire::StartReshard { shard, merge, force: true })
+        }
+        NodeOrder::Cancel => {
+            let operation =
+                map_from(host).await?.wire().running_reshard().ok_or("none is running")?.operation;
+            Order::Control(wire::ControlOperation { operation, control: wire::Control::Cancel.into() })
+        }
         NodeOrder::Rebalance => Order::Rebalance(wire::Rebalance { validate_only: false }),
         NodeOrder::Remove(gone) => {
             let map = map_from(host).await?;

@@ -48,6 +48,8 @@ pub struct Schedule {
     pub engine_buffer_bytes: u64,
     /// When a silent node counts as down, in milliseconds.
     pub down_after_ms: u64,
+    /// How long replaced shards forward requests, in milliseconds.
+    pub keep_replaced_ms: u64,
     /// By the time since the cluster was made, in nanoseconds.
     pub faults: Vec<(u64, Fault)>,
     /// Then everything is repaired.
@@ -80,6 +82,7 @@ impl Schedule {
             purge_after_bytes: rng.random_range(1..=6) * (16 << 10),
             engine_buffer_bytes: 0,
             down_after_ms: rng.random_range(4..=20) * 1000,
+            keep_replaced_ms: 0,
             faults: Vec::new(),
             end_ns,
         };
@@ -89,10 +92,24 @@ impl Schedule {
             schedule.add(at, &mut rng);
             at += rng.random_range(200..2500) * TICK_NS;
         }
-        schedule.faults.sort_by_key(|(at, _)| *at);
         // Drawn last, so that seeds from before it was drawn mean what they meant.
         schedule.engine_buffer_bytes = 1 << rng.random_range(16..=21);
+        schedule.resharding(&mut rng);
+        schedule.faults.sort_by_key(|(at, _)| *at);
         schedule
+    }
+
+    /// Splits and merges, some of which are cancelled.
+    fn resharding(&mut self, rng: &mut StdRng) {
+        self.keep_replaced_ms = 500 << rng.random_range(0..=6);
+        for _ in 0..rng.random_range(0..=8) {
+            let at = rng.random_range(0..self.end_ns);
+            let order = NodeOrder::Reshard { position: rng.random_range(0..60), merge: rng.random_bool(0.4) };
+            self.faults.push((at, Fault::Order(order)));
+            if rng.random_bool(0.2) {
+                self.faults.push((at + rng.random_range(0..500) * TICK_NS, Fault::Order(NodeOrder::Cancel)));
+            }
+        }
     }
 
     /// Hosts that join, and perhaps one that is removed then.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use borough_node::state::index::{Indexes, audit::Audit};
 use borough_node::state::txn::Table;
+use borough_node::state::{load_header, reshard::Phase};
 use borough_node::store::{Engine, Space};
 use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
@@ -79,8 +80,13 @@ fn held(
     Ok((host, pairs))
 }
 
-/// At rest nothing is locked, and index rows match the documents.
+/// At rest nothing is locked, sealed or journaled, and index rows match the documents.
 fn audit(space: &dyn Space, pairs: &Pairs) -> anyhow::Result<()> {
+    let header = load_header(space)?;
+    anyhow::ensure!(
+        header.phase() == Phase::Idle && header.journal_bytes == 0,
+        "still resharding: {header:?}"
+    );
     let prepared = Table::load(space)?.prepared;
     anyhow::ensure!(prepared.is_empty(), "transactions are still prepared: {prepared:?}");
     let mut audit = Audit::new(Arc::new(Indexes::load(space)?));

@@ -31,8 +31,10 @@ pub async fn repaired(field: &Field<'_>) -> anyhow::Result<()> {
     until(REPAIR_LIMIT, "all shards to be healthy and fully replicated", || async {
         let running = field.running().len();
         let voters = replicas.min(running);
-        whole(&field.status().await?, shards, voters, running)?;
-        held(&field.with(|cluster| lists(cluster, false)).await?, shards, voters)
+        let status = field.status().await?;
+        whole(&status, shards, voters, running)?;
+        let lists = field.with(|cluster| lists(cluster, false)).await?;
+        held(&lists, status.shards.iter().map(|shard| shard.id), voters)
     })
     .await
 }

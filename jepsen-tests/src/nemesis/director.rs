@@ -21,7 +21,7 @@ use super::machine::{self, Order, restart_excused};
 use super::processes::{choose, kill, kill_router, launch, launch_router, roll, roll_back};
 use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, copies, damage, membership, partitions, reorder,
-    router_links,
+    resharding, router_links,
 };
 use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
@@ -316,6 +316,7 @@ impl Director {
         for node in 0..field.with(|cluster| cluster.nodes.len()) {
             launch(&field, node).await?;
         }
+        self.supervised(&field, resharding::finish(&field)).await.context("finish splits and merges")?;
         self.supervised(&field, membership::finish(&field)).await.context("finish drains")?;
         self.wait_whole(cluster).await?;
         self.record("heal", json!({"phase": "end"}), None);
@@ -436,6 +437,9 @@ impl Director {
             }
             Nemesis::CopiedDirectory => Ok((None, copies::start_copies(field, event.fault, &mut rng).await?)),
             Nemesis::RouterLinks => Ok((None, router_links::cut(field, event.fault, &mut rng).await?)),
+            Nemesis::Split | Nemesis::Reshard => {
+                Ok((None, resharding::series(field, event.nemesis == Nemesis::Reshard, &mut rng).await?))
+            }
             Nemesis::NewAddresses => {
                 let _in_turn = self.in_turn.lock().await;
                 Ok((None, addresses::change(field, event.fault, &mut rng).await?))

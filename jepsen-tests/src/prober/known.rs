@@ -1,48 +1,35 @@
-//! The newest that any node has told: the map, and of each shard the epoch.
+//! The newest map that any node has told.
 
 use std::sync::Arc;
 
 use borough_proto::{ClusterMap, ShardId, wire};
-
-use super::watch;
+use tokio::sync::watch;
 
 /// What the prober knows; it only grows.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Known {
     map: watch::Sender<Arc<ClusterMap>>,
-    targets: Vec<Target>,
 }
 
-/// A shard that is asked for.
-#[derive(Debug)]
-pub struct Target {
-    pub shard: u32,
-    /// Of a document there.
-    pub id: String,
-    epoch: watch::Sender<u64>,
-}
-
-impl Target {
-    /// Its newest epoch, and every later one.
-    pub fn epochs(&self) -> watch::Receiver<u64> {
-        self.epoch.subscribe()
-    }
+fn epoch_in(map: &ClusterMap, shard: u32) -> Option<u64> {
+    map.shard(ShardId(shard)).map(|info| info.epoch)
 }
 
 impl Known {
-    /// Knows of each shard the id of a document, and no map.
-    pub fn new(targets: impl Iterator<Item = (u32, String)>) -> Self {
-        let target = |(shard, id)| Target { shard, id, epoch: watch::Sender::new(0) };
-        Self { map: watch::Sender::new(Arc::default()), targets: targets.map(target).collect() }
-    }
-
     /// The newest map, and every later one.
     pub fn maps(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
     }
 
-    pub fn targets(&self) -> impl Iterator<Item = &Target> {
-        self.targets.iter()
+    /// The shard's epoch, unless it was split or merged.
+    pub fn epoch(&self, shard: u32) -> Option<u64> {
+        epoch_in(&self.map.borrow(), shard)
+    }
+
+    /// Waits until the shard is no longer at `epoch`.
+    pub async fn passed(&self, shard: u32, epoch: u64) {
+        // The sender lives as long as `self`.
+        let _ = self.maps().wait_for(|map| epoch_in(map, shard) != Some(epoch)).await;
     }
 
     /// The collection's id.
@@ -52,7 +39,6 @@ impl Known {
 
     /// Takes up what is newer in `map`.
     pub fn learn_map(&self, map: &ClusterMap) {
-        // The map before the epochs: whoever is woken by an epoch finds at least its map.
         self.map.send_if_modified(|held| {
             let newer = map.epoch() > held.epoch();
             if newer {
@@ -60,14 +46,6 @@ impl Known {
             }
             newer
         });
-        for target in &self.targets {
-            let Some(info) = map.shard(ShardId(target.shard)) else { continue };
-            target.epoch.send_if_modified(|held| {
-                let newer = info.epoch > *held;
-                *held = (*held).max(info.epoch);
-                newer
-            });
-        }
     }
 
     /// Whether the node at `address` was taken out of the cluster for good.
@@ -80,6 +58,8 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     /// A map of one shard and of one node for each state.
@@ -98,16 +78,13 @@ mod tests {
 
     #[test]
     fn what_is_known_only_grows() {
-        let known = Known::new([(0, "a".to_owned())].into_iter());
-        let mut epochs = known.targets().next().unwrap().epochs();
+        let known = Known::default();
         known.learn_map(&map(7, 3, &[]));
-        assert!(epochs.has_changed().unwrap());
-        assert_eq!((*epochs.borrow_and_update(), known.maps().borrow().epoch()), (3, 7));
         known.learn_map(&map(6, 2, &[]));
-        assert!(!epochs.has_changed().unwrap(), "nobody is woken by what is old");
-        assert_eq!((*epochs.borrow_and_update(), known.maps().borrow().epoch()), (3, 7));
+        assert_eq!((known.epoch(0), known.epoch(1), known.maps().borrow().epoch()), (Some(3), None, 7));
+        assert!(known.passed(0, 3).now_or_never().is_none(), "nobody is woken by what is old");
         known.learn_map(&map(8, 4, &[]));
-        assert_eq!((*epochs.borrow_and_update(), known.maps().borrow().epoch()), (4, 8));
+        assert!(known.passed(0, 3).now_or_never().is_some());
     }
 
     #[test]
@@ -116,7 +93,7 @@ mod tests {
         for (states, removed) in
             [(&[][..], false), (&[Member], false), (&[Removed], true), (&[Removed, Member], false)]
         {
-            let known = Known::new(std::iter::empty());
+            let known = Known::default();
             known.learn_map(&map(1, 1, states));
             assert_eq!(known.is_removed("127.0.0.1:1"), removed, "{states:?}");
             assert!(!known.is_removed("127.0.0.1:2"));

@@ -11,11 +11,14 @@ const MIX_LENGTHS: u32 = 3;
 
 /// What the matrix has for each workload: every nemesis alone, two mixes whose faults overlap, and wrong clocks while leaders change:
 /// by an election among those who are cut off, and as one is killed and starts with the wall clock that it finds.
+/// Leaders are also killed during splits and merges.
 fn rows() -> impl Iterator<Item = Vec<Nemesis>> {
     let together = [
         vec![Nemesis::Mix; 2],
         vec![Nemesis::ClockJump, Nemesis::KillLeader],
         vec![Nemesis::ClockDrift, Nemesis::PartitionMajority],
+        vec![Nemesis::Reshard, Nemesis::KillLeader],
+        vec![Nemesis::Reshard, Nemesis::KillMeta],
     ];
     Nemesis::ALL.into_iter().map(|nemesis| vec![nemesis]).chain(together)
 }

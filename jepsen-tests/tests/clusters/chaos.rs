@@ -168,3 +168,28 @@ async fn unique_values_have_one_owner_while_coordinators_pause() -> anyhow::Resu
 async fn transactions_and_indexes_share_a_cluster_while_coordinators_die() -> anyhow::Result<()> {
     passes(Workload::Mixed, &[Nemesis::KillLeader], 23).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_and_indexes_hold_while_shards_split_and_merge() -> anyhow::Result<()> {
+    passes(Workload::Mixed, &[Nemesis::Reshard], 51).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watchers_miss_no_change_while_shards_split_and_merge() -> anyhow::Result<()> {
+    passes(Workload::Feed, &[Nemesis::Reshard], 52).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_end_once_while_shards_split_and_merge() -> anyhow::Result<()> {
+    passes(Workload::Queue, &[Nemesis::Reshard], 53).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_are_consistent_while_shards_split_and_merge() -> anyhow::Result<()> {
+    passes(Workload::Backup, &[Nemesis::Reshard], 54).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resent_writes_apply_once_while_meta_leaders_die_in_splits_and_merges() -> anyhow::Result<()> {
+    passes(Workload::Idempotent, &[Nemesis::Reshard, Nemesis::KillMeta], 55).await
+}

@@ -32,6 +32,7 @@ mod real_input;
 mod recovery;
 mod relay;
 mod replicas;
+mod resharding;
 mod rest_contract;
 mod security;
 mod sink;

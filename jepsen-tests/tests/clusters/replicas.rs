@@ -59,8 +59,10 @@ async fn check(cluster: &Cluster) -> anyhow::Result<Option<String>> {
 
 async fn same(cluster: &Cluster) -> anyhow::Result<()> {
     // Healthy shards do not imply that the catalog has all its voters yet.
-    until(HEAL_LIMIT, "three voters in every group", || async { held(&lists(cluster, false).await?, 4, 3) })
-        .await?;
+    until(HEAL_LIMIT, "three voters in every group", || async {
+        held(&lists(cluster, false).await?, 0..4, 3)
+    })
+    .await?;
     let report = compare(cluster).await?;
     ensure!(report.is_valid(), "{report}");
     check_eq!(report.counts.ok, 15, "four shards and the catalog on three nodes: {report}");

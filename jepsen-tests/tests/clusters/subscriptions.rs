@@ -50,14 +50,14 @@ async fn contract() -> Result<()> {
 }
 
 /// A collection and a subscription of the same name.
-struct Queue<'a> {
+pub struct Queue<'a> {
     http: &'a Http,
     name: &'a str,
     path: String,
 }
 
 impl<'a> Queue<'a> {
-    async fn new(http: &'a Http, name: &'a str, mut options: Value) -> Result<Self> {
+    pub async fn new(http: &'a Http, name: &'a str, mut options: Value) -> Result<Self> {
         http.create_collection(name, &json!({})).await?;
         if let Some(dead) = options["deadLetters"].as_str() {
             http.create_collection(dead, &json!({"sortKey": true})).await?;
@@ -68,7 +68,7 @@ impl<'a> Queue<'a> {
         Ok(Self { http, name, path })
     }
 
-    async fn add(&self, id: &str, n: impl Into<Value>) -> Result<()> {
+    pub async fn add(&self, id: &str, n: impl Into<Value>) -> Result<()> {
         let answer =
             self.http.put(&format!("/v1/{}/{id}", self.name), &json!({"n": n.into()})).send().await?;
         ensure!(answer.status < 300, "{answer}");
@@ -85,7 +85,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Waits for `count` events.
-    async fn take(&self, count: usize) -> Result<Vec<Value>> {
+    pub async fn take(&self, count: usize) -> Result<Vec<Value>> {
         let mut items = Vec::new();
         while items.len() < count {
             let more = self
@@ -98,7 +98,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Returns the statuses.
-    async fn acknowledge(&self, items: &[Value]) -> Result<Vec<Value>> {
+    pub async fn acknowledge(&self, items: &[Value]) -> Result<Vec<Value>> {
         Ok(each(&self.items("acknowledge", json!({"ackIds": each(items, "/ackId")})).await?, "/status"))
     }
 
@@ -118,7 +118,7 @@ impl<'a> Queue<'a> {
         self.http.get(&self.path).expect(200).await?.json()?["backlog"][member].as_u64().context("backlog")
     }
 
-    async fn wait_at_most(&self, member: &str, max: u64) -> Result<()> {
+    pub async fn wait_at_most(&self, member: &str, max: u64) -> Result<()> {
         until(HEAL_LIMIT, member, || async {
             let found = self.backlog(member).await?;
             ensure!(found <= max, "{found}");

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED};
+use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED, Router};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq, indexes};
+use jepsen_tests::{binary, check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -75,6 +75,48 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
     }
     expect_count(http, "", ACCOUNTS - 1).await?;
     indexes::verify(&cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Result<()> {
+    let binary = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let mut cluster = Cluster::start(Options { shards: 2, binary, ..Options::default() }).await?;
+    let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
+    let (old, new) = (&cluster.http(), &router.http);
+    old.create_collection("accounts", &json!({})).await?;
+    crate::watch::write_round(old, "accounts", ACCOUNTS, 0).await?;
+    let before = old.document("/v1/accounts?pageSize=100").await?;
+    let shape = Shape { pace: Duration::from_millis(20), ..Shape::default() };
+    let load = Load::start(old, cluster.ids_by_shard("load", 8).await?, shape);
+
+    // The node that stays behind created the cluster, so it probably leads the meta group.
+    let nodes = cluster.members(LIMIT).await?;
+    let (&last, others) = nodes.split_first().context("no nodes")?;
+    for &node in others {
+        switch(&mut cluster, &load, node, None).await?;
+    }
+    until(LIMIT, "a refusal that names the old node", || async {
+        let problem = reshard::request(new, 0, false).send().await?.problem(409)?;
+        ensure!(problem.detail.contains(&format!("node {last} ")), "{problem:?}");
+        ensure!(problem.detail.contains("upgrade"), "{problem:?}");
+        Ok(())
+    })
+    .await?;
+    switch(&mut cluster, &load, last, None).await?;
+
+    let upgraded = load.history.now();
+    // The first merge crosses the boundary between the two original shards.
+    for (shard, merge) in [(0, false), (1, true), (4, false), (2, true)] {
+        reshard::run(new, shard, merge).await?;
+        load.progress(20, LIMIT).await?;
+        check_eq!(old.document("/v1/accounts?pageSize=100").await?, before);
+    }
+    let mut failures = load.history.failures(upgraded, load.history.now());
+    failures.retain(|failure| failure.start > upgraded);
+    ensure!(failures.is_empty(), "{failures:?}");
+    load.stop(50).await?;
+    expect_count(new, "", ACCOUNTS).await
 }
 
 async fn restart(server: &mut Member, binary: Option<PathBuf>) -> Result<()> {

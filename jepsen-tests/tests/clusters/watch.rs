@@ -50,7 +50,7 @@ pub async fn record(http: &Http, name: &str) -> Result<String> {
 }
 
 /// All events after `token` so far, and the token after them.
-async fn drain(http: &Http, path: &str, token: &str) -> Result<(Vec<Value>, String)> {
+pub async fn drain(http: &Http, path: &str, token: &str) -> Result<(Vec<Value>, String)> {
     let (mut events, mut token) = (Vec::new(), token.to_owned());
     loop {
         let page = http.get(&format!("{path}&pageToken={token}")).expect(200).await?.json()?;

@@ -86,6 +86,7 @@ impl Node {
             node: 1,
             epoch: 1,
             index: shard.index.max(1),
+            successors: Vec::new(),
         }
     }
 }

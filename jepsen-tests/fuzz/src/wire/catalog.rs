@@ -66,7 +66,7 @@ fn usable(map: &wire::ClusterMap, catalog: &wire::Catalog) {
             node.id
         );
     }
-    for replica in map.shards.iter().chain(&map.meta).flat_map(|group| &group.replicas) {
+    for replica in map.groups().flat_map(|(_, group)| &group.replicas) {
         let fresh = replica.id < catalog.next_replica && replicas.insert(replica.id);
         assert!(fresh, "replica {} twice, or yet to come", replica.id);
     }

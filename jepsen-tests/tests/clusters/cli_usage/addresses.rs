@@ -36,8 +36,15 @@ const VALID: &[&str] = &[
     "cluster undrain 1",
 ];
 /// A router responds to these with 404.
-const UNKNOWN_IDS: &[&str] =
-    &["cluster pause 99", "cluster resume 99", "cluster cancel 99", "cluster drain 99", "cluster remove 99"];
+const UNKNOWN_IDS: &[&str] = &[
+    "cluster pause 99",
+    "cluster resume 99",
+    "cluster cancel 99",
+    "cluster drain 99",
+    "cluster remove 99",
+    "cluster split 99",
+    "cluster merge 99",
+];
 
 pub async fn wrong(cluster: &Cluster) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -34,6 +34,7 @@ fn flatten(key: &str, value: &Value) -> BTreeSet<String> {
         (Value::Object(table), _) => {
             return table.iter().flat_map(|(name, value)| flatten(&format!("{key}.{name}"), value)).collect();
         }
+        (Value::Null, _) => "auto".to_owned(),
         (Value::Array(items), _) if items.is_empty() => "none".to_owned(),
         (Value::String(text), _) if text.is_empty() => "none".to_owned(),
         (Value::String(text), _) => text.clone(),

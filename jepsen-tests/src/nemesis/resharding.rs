@@ -1,0 +1,105 @@
+//! The nemeses `split` and `reshard`: an operator splits and merges shards, one after another.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::http_api::OperationStatus;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::field::Field;
+use crate::cluster::HEAL_LIMIT;
+use crate::http::Http;
+use crate::reshard;
+use crate::wait::until;
+
+/// A series goes on for this long, so that other faults are likely to meet one of its operations.
+const SERIES: Duration = Duration::from_secs(3);
+const OPERATIONS_MAX: usize = 6;
+/// `split` adds at most this many shards.
+const GROWTH_MAX: usize = 24;
+/// Longer than other faults keep a node down.
+const START_LIMIT: Duration = Duration::from_secs(15);
+const END_LIMIT: Duration = Duration::from_secs(30);
+/// Before and after a pause or a cancel, and between operations.
+const DELAY_MS: Range<u64> = 0..500;
+
+/// Splits shards. With `in_turns` it also merges them, so that their number stays within one of the original.
+pub async fn series(field: &Field<'_>, in_turns: bool, rng: &mut StdRng) -> Result<Value> {
+    let options = field.with(|cluster| cluster.options().clone());
+    ensure!(options.binary.is_none(), "a split would prevent the rollback of `upgrade`");
+    let original = usize::try_from(options.shards)?;
+    let (begun, mut outcomes, mut completed) = (Instant::now(), Vec::new(), false);
+    while outcomes.len() < OPERATIONS_MAX && (begun.elapsed() < SERIES || !completed) {
+        let merge_from = original + if in_turns { rng.random_range(0..=1) } else { GROWTH_MAX };
+        match operate(field, merge_from.max(2), in_turns, rng).await {
+            Ok(ended) => {
+                completed |= ended.state == "done";
+                let shards: Vec<_> = ended.moves.iter().flatten().map(|target| target.shard).collect();
+                outcomes.push(
+                    json!({"kind": ended.kind, "into": shards, "state": ended.state, "why": ended.waits}),
+                );
+            }
+            Err(error) => {
+                outcomes.push(json!(format!("{error:#}")));
+                break;
+            }
+        }
+        delay(rng).await;
+    }
+    let outcomes = Value::from(outcomes);
+    ensure!(completed, "no split or merge completed: {outcomes}");
+    Ok(outcomes)
+}
+
+/// Merges two shards if there are at least `merge_from`, or else splits one, and waits for the end.
+async fn operate(
+    field: &Field<'_>,
+    merge_from: usize,
+    interrupts: bool,
+    rng: &mut StdRng,
+) -> Result<OperationStatus> {
+    let pick: u64 = rng.random();
+    let started = until(START_LIMIT, "a split or merge to start", || async {
+        let shards = field.status().await?.shards;
+        // Mostly one that the workload uses.
+        let shard = shards.choose_weighted(&mut StdRng::seed_from_u64(pick), |shard| 1 + 10 * shard.keys)?.id;
+        reshard::send(reshard::request(&router(field)?, shard, shards.len() >= merge_from)).await
+    })
+    .await?;
+    if let Some(method) = ["pause", "cancel"].get(rng.random_range(0..5)).filter(|_| interrupts) {
+        delay(rng).await;
+        // It may have ended already, or another fault may be in the way.
+        let _ = async { reshard::control(&router(field)?, &started.id, method).await }.await;
+        delay(rng).await;
+    }
+    until(END_LIMIT, "the split or merge to end", || async {
+        reshard::poll_end(&router(field)?, &started.id).await
+    })
+    .await
+}
+
+async fn delay(rng: &mut StdRng) {
+    tokio::time::sleep(Duration::from_millis(rng.random_range(DELAY_MS))).await;
+}
+
+/// A random one, because another fault may have cut one off.
+fn router(field: &Field<'_>) -> Result<Http> {
+    field.routers().choose(&mut rand::rng()).cloned().context("no router is running")
+}
+
+/// Waits for a split or merge that other faults have held up.
+pub async fn finish(field: &Field<'_>) -> Result<()> {
+    until(HEAL_LIMIT, "splits and merges to end", || async {
+        for operation in field.status().await?.operations {
+            if matches!(operation.kind.as_str(), "split" | "merge") && operation.ended_ms.is_none() {
+                reshard::poll_end(&router(field)?, &operation.id).await?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
