@@ -1,7 +1,7 @@
 //! A cluster of real processes on this machine, measured from outside: what it costs to be idle, what a request costs, what
 //! requests notice of a node that joins, what the client crate gains by going straight to the nodes, and a million documents. Needs the `borough` binary of the same profile: `cargo build --release -p borough` first.
 //!
-//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
+//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `split`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
 #[path = "cluster/backup.rs"]
@@ -10,10 +10,14 @@ mod backup;
 mod direct;
 #[path = "cluster/feed.rs"]
 mod feed;
+#[path = "cluster/growth.rs"]
+mod growth;
 #[path = "cluster/large.rs"]
 mod large;
 #[path = "cluster/overload.rs"]
 mod overload;
+#[path = "cluster/split.rs"]
+mod split;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 #[path = "cluster/usage.rs"]
@@ -121,6 +125,10 @@ enum Command {
         #[arg(long, default_value_t = 64)]
         connections: usize,
     },
+    /// Import rate, uniform reads and peak memory as the data grows, then recovery from `kill -9` of all nodes.
+    Growth(growth::Args),
+    /// Repeated splits and merges under a steady PUT load (open loop). Starts with one shard, whatever `--shards` says.
+    Split(split::Args),
     /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
     Transactions(transactions::CostArgs),
     /// Time to index existing documents, and the latency of a steady load meanwhile.
@@ -177,9 +185,10 @@ fn run(cli: &Cli) -> Result<()> {
     runtime.context("start the runtime")?.block_on(Box::pin(async {
         let dir = tempfile::tempdir().context("make a directory for the cluster")?;
         let args = &cli.cluster;
+        let shards = if matches!(cli.command, Command::Split(_)) { 1 } else { args.shards };
         let options = local_cluster::Options {
             nodes: args.nodes,
-            shards: args.shards,
+            shards,
             engine: Some(args.engine.clone()),
             secure: args.secure,
             node_args: args.node_arg.clone(),
@@ -188,7 +197,7 @@ fn run(cli: &Cli) -> Result<()> {
         let mut cluster = LocalCluster::start(options).await?;
         cluster.wait_ready(READY_WITHIN).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;
-        println!("{} nodes, {} shards, engine {}", args.nodes, args.shards, args.engine);
+        println!("{} nodes, {shards} shards, engine {}", args.nodes, args.engine);
         match &cli.command {
             Command::Idle { seconds } => idle(&cluster, *seconds).await?,
             Command::Cost { seconds, connections, keys, value_bytes } => {
@@ -239,6 +248,8 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 large::run(&mut cluster, &binary(args)?, load, *cache_bytes).await?;
             }
+            Command::Growth(growth) => growth::run(&mut cluster, &binary(args)?, growth).await?,
+            Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
             Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
             Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,
             Command::Join { rate, connections, keys, value_bytes } => {
@@ -416,7 +427,7 @@ impl Usage {
         for (name, pid) in nodes.chain([("router".to_owned(), cluster.router.pid())]) {
             let pid = pid.with_context(|| format!("{name} has exited"))?;
             usage.cpu.push((name.clone(), usage::cpu_seconds(pid)?));
-            usage.memory.push((name, resident_bytes(pid)?));
+            usage.memory.push((name, memory_bytes(pid, "VmRSS:")?));
         }
         Ok(usage)
     }
@@ -444,11 +455,11 @@ impl Usage {
     }
 }
 
-/// Resident memory of a process, in bytes.
-fn resident_bytes(pid: u32) -> Result<u64> {
+/// Memory of a process in bytes: `VmRSS:` is what is resident, and `VmHWM:` its peak.
+fn memory_bytes(pid: u32, field: &str) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
     let status = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|text| text.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    Ok(kib.with_context(|| format!("{path} has no VmRSS in kB"))? * 1024)
+    Ok(kib.with_context(|| format!("{path} has no {field} in kB"))? * 1024)
 }

@@ -1,6 +1,5 @@
 //! A full backup and frequent cuts beside a steady load, and a restore compared with an import.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,8 +9,6 @@ use borough_benches::options::Options;
 
 use crate::transactions::{measure, median};
 use crate::{SLICE, SLICES_BEFORE, large, on};
-
-const HOLD_BUCKET: &str = "borough_cut_hold_duration_seconds_bucket{le=\"";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -80,15 +77,7 @@ async fn beside<T>(
 }
 
 async fn print_hold_times(cluster: &LocalCluster) -> Result<()> {
-    let mut counts = BTreeMap::<u64, u64>::new();
-    for node in cluster.nodes.values() {
-        let (_, page) = large::page(node, "metrics").await?;
-        for (bound, count) in
-            page.lines().filter_map(|line| line.strip_prefix(HOLD_BUCKET)?.split_once("\"} "))
-        {
-            *counts.entry((bound.parse::<f64>()? * 1e6) as u64).or_default() += count.parse::<u64>()?;
-        }
-    }
+    let counts = large::histogram(cluster, "borough_cut_hold_duration_seconds").await?;
     let total = counts.values().copied().max().unwrap_or_default();
     ensure!(total > 0, "no node reports a cut");
     let [p50, p99, max] = [50, 99, 100].map(|percent| {

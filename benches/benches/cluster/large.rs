@@ -1,5 +1,6 @@
 //! More documents than the cache holds.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::num::NonZeroUsize;
@@ -80,10 +81,21 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, load: Options, cache
 
 /// Runs `borough import`. Returns the bytes of the documents and the seconds it took.
 pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<(u64, f64)> {
+    import_from(cluster, binary, load, 0).await
+}
+
+/// Like [`import`], without the documents before number `first`.
+pub async fn import_from(
+    cluster: &LocalCluster,
+    binary: &Path,
+    load: &Options,
+    first: u64,
+) -> Result<(u64, f64)> {
+    let count = load.keys - first;
     let path = cluster.data_dir().join("documents.ndjson");
     let mut file = BufWriter::new(File::create(&path).context("make the file to import")?);
     let mut bytes = 0;
-    for number in 0..load.keys {
+    for number in first..load.keys {
         let head = format!(r#"{{"id":"load-{number}","n":{number},"text":""#);
         let rest = load.value_bytes.saturating_sub(head.len() + 2);
         // Hardly two are alike, so nothing is won by compressing them.
@@ -111,11 +123,10 @@ pub async fn import(cluster: &LocalCluster, binary: &Path, load: &Options) -> Re
     let seconds = begin.elapsed().as_secs_f64();
     let spent = Usage::of(cluster)?.since(&before);
     println!(
-        "import: {} documents of {} bytes in {seconds:.1} s, {:.0}/s; {:.1} µs of processor time in all servers for each",
-        load.keys,
+        "import: {count} documents of {} bytes in {seconds:.1} s, {:.0}/s; {:.1} µs of processor time in all servers for each",
         load.value_bytes,
-        load.keys as f64 / seconds,
-        (spent.nodes() + spent.router()) * 1e6 / load.keys as f64,
+        count as f64 / seconds,
+        (spent.nodes() + spent.router()) * 1e6 / count as f64,
     );
     std::fs::remove_file(&path).context("remove the file that was imported")?;
     Ok((bytes, seconds))
@@ -241,6 +252,18 @@ impl Cached {
         }
         Ok(all)
     }
+}
+
+/// A histogram summed over all nodes: cumulative counts by upper bound in microseconds.
+pub async fn histogram(cluster: &LocalCluster, name: &str) -> Result<BTreeMap<u64, u64>> {
+    let (prefix, mut counts) = (format!("{name}_bucket{{le=\""), BTreeMap::new());
+    for node in cluster.nodes.values() {
+        let (_, page) = page(node, "metrics").await?;
+        for (bound, count) in page.lines().filter_map(|line| line.strip_prefix(&prefix)?.split_once("\"} ")) {
+            *counts.entry((bound.parse::<f64>()? * 1e6) as u64).or_default() += count.parse::<u64>()?;
+        }
+    }
+    Ok(counts)
 }
 
 pub async fn page(node: &Server, path: &str) -> Result<(bool, String)> {
