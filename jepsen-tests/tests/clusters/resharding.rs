@@ -107,7 +107,8 @@ async fn large_id(http: &Http) -> Result<()> {
 async fn cancel(cluster: &Cluster) -> Result<()> {
     let http = &cluster.http();
     let id = reshard::start(http, 0, false).await?;
-    is_refused(http, "split?force=true", &format!("operation {id} ")).await?;
+    check_eq!(reshard::start(http, 0, false).await?, id, "a resent request");
+    is_refused(http, "merge", &format!("operation {id} ")).await?;
     until(HEAL_LIMIT, "the copy to make progress", || async {
         let operation = reshard::operation(http, &id).await?;
         ensure!(operation.kind == "split" && operation.bytes_done > 0, "{operation:?}");

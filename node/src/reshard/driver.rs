@@ -58,6 +58,8 @@ impl Driver<'_> {
                 crash::reached("adopted");
                 Action::Commit(true)
             }
+            // It was cancelled, and its sources have noticed first.
+            Err(_) if self.node.map.get().wire().running_reshard() != Some(self.reshard) => return,
             Err(reason) => {
                 tracing::warn!(operation, reason, "split or merge failed; the shards stay as they are");
                 Action::Fail(reason)

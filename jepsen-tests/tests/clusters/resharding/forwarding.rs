@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::ShardId;
+use borough_proto::document::DOCUMENT_ADD_ID;
 use borough_proto::exchange::Forwarder;
 use borough_proto::wire::data_reply::Result as Reply;
 use borough_proto::wire::data_request::Op;
@@ -101,7 +102,8 @@ impl Late<'_> {
     /// Sends shard 0 a batch of puts that depends only on `sequence`. Returns their statuses and versions.
     async fn write(&self, sequence: u64) -> Result<Vec<(OpStatus, u64)>> {
         let put = |number| {
-            let action = Some(wire::op::Action::Put(wire::Put { document: "{}".into(), flags: 0 }));
+            let action =
+                Some(wire::op::Action::Put(wire::Put { document: "{}".into(), flags: DOCUMENT_ADD_ID }));
             let op = wire::Op {
                 collection: self.users,
                 id: format!("{sequence}-{number}"),

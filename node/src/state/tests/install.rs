@@ -28,7 +28,8 @@ fn copy(source: &Shard, target: &mut Shard, middle: u64, bytes_max: usize) {
         while let Some(cursor) = next {
             let records;
             (records, next) = selection.page(&source.view, &cursor).unwrap();
-            assert!(records.iter().all(|record| selection.hashes.contains(record.hashes().start())));
+            let mut documents = records.iter().filter(|record| record.idempotency.is_none());
+            assert!(documents.all(|record| selection.hashes.contains(record.hashes().start())));
             target.apply(batch(target.index + 1, records));
         }
     }
