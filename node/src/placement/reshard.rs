@@ -126,13 +126,15 @@ pub(super) fn describe(operation: &wire::Operation, observed: &Observed, status:
     };
     status.moves_total = operation.targets.len() as u64;
     status.moves_done = if done { status.moves_total } else { 0 };
-    let copied = operation.targets.iter().map(|&id| bytes_of(ShardId(id), observed)).sum::<u64>();
-    status.bytes_total = operation.bytes;
-    status.bytes_done = if done { operation.bytes } else { copied.min(operation.bytes) };
+    let size = |shards: &[u32]| shards.iter().map(|&id| bytes_of(ShardId(id), observed)).sum::<u64>();
+    // The sources may have grown since the last report before the start.
+    let total = operation.bytes.max(size(&operation.sources));
+    status.bytes_total = total;
+    status.bytes_done = if done { total } else { size(&operation.targets).min(total) };
     if operation.state() == OperationState::Running {
         status.waits = observed.waiting(operation.id, 0).map(str::to_owned);
     }
-    let bytes = operation.bytes / status.moves_total.max(1);
+    let bytes = total / status.moves_total.max(1);
     let target =
         |&id: &u32| MoveStatus { shard: Some(id), bytes, step: step.to_owned(), ..Default::default() };
     status.moves = status.moves.take().map(|_| operation.targets.iter().map(target).collect());
