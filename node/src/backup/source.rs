@@ -62,6 +62,10 @@ pub async fn page(
         Ok((first.items.into_iter().map(|item| copy::document(collection, item)).collect(), None))
     });
     let ((records, cursor), number) = reading.await?;
+    // The shards that replace this one may have newer records by now.
+    if leader.machine().header().is_closed() {
+        return Err(Fault::new(FaultCode::NotFresh, "the shard is being replaced"));
+    }
     let (more, cursor) = (cursor.is_some(), cursor.unwrap_or_default());
     Ok(wire::BackupReply { records, more, cursor, number, ..Default::default() })
 }
