@@ -23,6 +23,8 @@ use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
 const PAUSED_POLL: Duration = Duration::from_millis(200);
+/// A page that took longer than half of this has waited for something other than the nodes' load.
+const TURN_MAX: Duration = Duration::from_millis(200);
 /// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
 /// If the switch takes longer, a shard has lost its quorum. Giving up lets the other sources serve again.
@@ -108,7 +110,6 @@ impl Driver<'_> {
 
     /// Copies until little is left. Stored records go at the pace of snapshots, the journal as fast as it can.
     async fn catch_up(&self, streams: &mut [Stream]) -> Result<()> {
-        let bytes_per_second = self.node.config.limits.snapshot_bytes_per_second as f64;
         loop {
             let (round, mut short) = (Instant::now(), true);
             for stream in &mut *streams {
@@ -123,11 +124,7 @@ impl Driver<'_> {
                     }
                     short = false;
                     if !is_in_journal(&stream.cursor) {
-                        let share = self.node.groups.snapshot_share().max(0.01);
-                        sleep_until(
-                            started + Duration::from_secs_f64(bytes as f64 / (bytes_per_second * share)),
-                        )
-                        .await;
+                        self.pace(started, bytes).await;
                     }
                 }
             }
@@ -135,6 +132,14 @@ impl Driver<'_> {
                 return Ok(());
             }
         }
+    }
+
+    /// Waits after a page. Busy nodes may copy far below the rate, so giving way also idles half of the time.
+    async fn pace(&self, started: Instant, bytes: usize) {
+        let limits = &self.node.config.limits;
+        let rate = limits.snapshot_bytes_per_second as f64 * self.node.groups.snapshot_share().max(0.01);
+        let turn = if limits.snapshots_give_way { started.elapsed() * 2 } else { Duration::ZERO };
+        sleep_until(started + Duration::from_secs_f64(bytes as f64 / rate).max(turn.min(TURN_MAX))).await;
     }
 
     fn is_paused(&self) -> bool {

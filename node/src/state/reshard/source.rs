@@ -21,7 +21,9 @@ use crate::state::{Apply, Header, View, keys};
 use crate::store::StoreError;
 
 /// A page ends with the record that passes this. Skipped records count for a part of their size.
-const PAGE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 64 << 10;
+/// Larger, because the copy of the journal has to outrun the writes.
+const JOURNAL_PAGE_BYTES: usize = 256 << 10;
 const SKIPPED_PER_PAGE_BYTE: usize = 8;
 /// Journal entries that one abort removes. All replicas must agree on it.
 const CLEARED_MAX: usize = 2000;
@@ -179,7 +181,7 @@ impl Page<'_> {
         let end = journal_key(through, u32::MAX).max(self.copy.next.clone());
         let mut read = BTreeSet::new();
         for stored in view.scan((Bound::Excluded(self.copy.next.clone()), Bound::Included(end)), false) {
-            if self.bytes >= PAGE_BYTES {
+            if self.bytes >= JOURNAL_PAGE_BYTES {
                 return Ok(false);
             }
             let key;
