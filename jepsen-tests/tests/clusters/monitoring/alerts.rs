@@ -1,6 +1,6 @@
 //! The shipped alert rules and dashboard in a real Prometheus, against real faults. Run with `.ci/full alerts`.
 //!
-//! The rules' durations are shortened here. `alerts.test.yaml` checks the real ones.
+//! Only the rules' durations are shortened here. `alerts.test.yaml` checks the real ones.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -19,14 +19,8 @@ use tokio::process::{Child, Command};
 
 use super::{env, read, restart_router, scrape};
 
-const SHORTENED: [(&str, &str); 5] = [
-    ("[6h], 86400", "[20s], 80"),
-    ("[5m]", "[10s]"),
-    ("[1m]", "[3s]"),
-    ("> 21600", "> 5"),
-    // One slow fsync weighs thirty times as much in the shorter window.
-    ("0.99, rate(borough_log_flush", "0.7, rate(borough_log_flush"),
-];
+const SHORTENED: [(&str, &str); 4] =
+    [("[6h], 86400", "[20s], 80"), ("[5m]", "[10s]"), ("[1m]", "[3s]"), ("> 21600", "> 5")];
 const SHORT_QUEUE: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_LENGTH_MIN", "16");
 
 struct Prometheus {
