@@ -68,7 +68,7 @@ fn lru() -> LruCache<Bytes, Bytes> {
 
 /// Whether it was a hit; fills on a miss.
 fn get_cache(cache: &Cache, key: Bytes) -> bool {
-    let got = pin!(cache.get_or_load(*SPACE, key, || Ok::<_, Infallible>(Some(DOCUMENT))));
+    let got = pin!(cache.get_or_load(*SPACE, key, async { Ok::<_, Infallible>(Some(DOCUMENT)) }));
     // Only a reader that joins another one's load would have to wait; there is none.
     match got.poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(Ok((document, hit))) => {

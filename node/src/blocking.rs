@@ -2,9 +2,13 @@
 //!
 //! A simulation has one thread, or its schedules could not be repeated. It says so for that thread.
 
+mod adaptive;
+
 use std::cell::Cell;
 
 use tokio::task::JoinHandle;
+
+pub use self::adaptive::Adaptive;
 
 thread_local! {
     static INLINE: Cell<bool> = const { Cell::new(false) };

@@ -6,6 +6,7 @@
 //! Entries belong to one opening of a space, never to be had again: what is left of a replica that went away, or whose
 //! data a snapshot replaced, is never asked for and ages out.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,12 +14,16 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache as Inner, DefaultLifecycle, GuardResult, PlaceholderGuard};
 use quick_cache::{DefaultHashBuilder, Weighter};
 
+use crate::blocking::Adaptive;
 use crate::store::snapshot::Instance;
 
 /// Bookkeeping of one entry besides its key and value, in bytes: map slot, list links, two `Bytes` headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
 /// For sizing the map at the start; it grows when documents are smaller.
 const DOCUMENT_BYTES_ESTIMATE: u64 = 512;
+/// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
+const SLOW_LOAD: Duration = Duration::from_micros(75);
+const LOAD_THREADS: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
@@ -49,6 +54,8 @@ type Guard<'a> = PlaceholderGuard<'a, Key, Record, Weigh, DefaultHashBuilder, De
 /// Shared by all replicas of a node.
 pub struct Cache {
     inner: Inner<Key, Option<Bytes>, Weigh>,
+    /// Where misses read the engine.
+    pub loads: Arc<Adaptive>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -60,6 +67,7 @@ impl Cache {
         let items = usize::try_from(estimate).unwrap_or(usize::MAX);
         Self {
             inner: Inner::with_weighter(items, bytes_max, Weigh),
+            loads: Adaptive::new(SLOW_LOAD, LOAD_THREADS),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }
@@ -74,16 +82,17 @@ impl Cache {
         &self,
         space: Instance,
         document: Bytes,
-        load: impl FnOnce() -> Result<Option<Bytes>, E>,
+        load: impl Future<Output = Result<Option<Bytes>, E>>,
     ) -> Result<(Option<Bytes>, bool), E> {
         let key = Key { space, document };
         match self.inner.get_value_or_guard_async(&key).await {
             Ok(record) => Ok(self.hit(record)),
-            Err(guard) => self.fill(guard, load),
+            Err(guard) => self.fill(guard, load.await),
         }
     }
 
-    /// [`get_or_load`](Self::get_or_load) without waiting: `None` while another reader loads the record.
+    /// [`get_or_load`](Self::get_or_load) without waiting: `None` while another reader loads the record, and for a
+    /// miss while loads are slow.
     ///
     /// # Errors
     /// What `load` answers; nothing is kept then.
@@ -94,9 +103,12 @@ impl Cache {
         load: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<(Option<Bytes>, bool)>, E> {
         let key = Key { space, document };
+        if self.loads.is_slow() {
+            return Ok(self.inner.get(&key).map(|record| self.hit(record)));
+        }
         match self.inner.get_value_or_guard(&key, Some(Duration::ZERO)) {
             GuardResult::Value(record) => Ok(Some(self.hit(record))),
-            GuardResult::Guard(guard) => self.fill(guard, load).map(Some),
+            GuardResult::Guard(guard) => self.fill(guard, self.loads.inline(load)).map(Some),
             GuardResult::Timeout => Ok(None),
         }
     }
@@ -126,13 +138,9 @@ impl Cache {
         (record, true)
     }
 
-    fn fill<E>(
-        &self,
-        guard: Guard<'_>,
-        load: impl FnOnce() -> Result<Option<Bytes>, E>,
-    ) -> Result<(Option<Bytes>, bool), E> {
+    fn fill<E>(&self, guard: Guard<'_>, loaded: Result<Record, E>) -> Result<(Record, bool), E> {
         self.misses.fetch_add(1, Ordering::Relaxed);
-        let record = load()?;
+        let record = loaded?;
         // Refused when apply changed the key meanwhile; the value read is still right for this reader.
         let _ = guard.insert(record.clone());
         Ok((record, false))
@@ -177,6 +185,8 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::LazyLock;
 
+    use futures::FutureExt as _;
+
     use super::*;
 
     /// The one space of most tests.
@@ -186,7 +196,7 @@ mod tests {
     }
 
     async fn get(cache: &Cache, key: &'static str, stored: Option<&'static str>) -> (Option<Bytes>, bool) {
-        let load = || Ok::<_, Infallible>(stored.map(|text| Bytes::from_static(text.as_bytes())));
+        let load = async { Ok::<_, Infallible>(stored.map(|text| Bytes::from_static(text.as_bytes()))) };
         cache.get_or_load(space(), Bytes::from_static(key.as_bytes()), load).await.unwrap()
     }
 
@@ -203,7 +213,7 @@ mod tests {
     async fn a_fill_that_read_before_a_change_is_not_kept() {
         let cache = Cache::new(1 << 20);
         let key = Bytes::from_static(b"a");
-        let load = || {
+        let load = async {
             // The engine was read, then apply changes the key before the fill is put in.
             cache.update(space(), key.clone(), Some(Bytes::from_static(b"new")));
             Ok::<_, Infallible>(Some(Bytes::from_static(b"old")))
@@ -221,7 +231,7 @@ mod tests {
             let load = || Ok::<_, Infallible>(Some(Bytes::from_static(stored.as_bytes())));
             cache.get_or_load_now(space(), key.clone(), load).unwrap()
         };
-        let load = || {
+        let load = async {
             assert_eq!(now("another"), None);
             Ok::<_, Infallible>(None)
         };
@@ -234,11 +244,26 @@ mod tests {
         assert_eq!((cache.hits(), cache.misses()), (2, 2));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn while_loads_are_slow_only_hits_are_served_without_waiting() {
+        let cache = Cache::new(1 << 20);
+        let now = |key: u8| {
+            let load = || {
+                let _ = tokio::time::advance(Duration::from_millis(1)).now_or_never();
+                Ok::<_, Infallible>(None)
+            };
+            cache.get_or_load_now(space(), vec![key].into(), load).unwrap()
+        };
+        assert_eq!(now(0), Some((None, false)));
+        assert!((1..100).any(|key| now(key).is_none()));
+        assert_eq!(now(0), Some((None, true)));
+    }
+
     #[tokio::test]
     async fn another_opening_of_a_space_shares_nothing() {
         let cache = Cache::new(1 << 20);
         assert_eq!(get(&cache, "a", Some("old")).await, (Some(Bytes::from_static(b"old")), false));
-        let load = || Ok::<_, Infallible>(None);
+        let load = async { Ok::<_, Infallible>(None) };
         let other = cache.get_or_load(Instance::next(), Bytes::from_static(b"a"), load).await.unwrap();
         assert_eq!(other, (None, false));
         assert_eq!(get(&cache, "a", None).await, (Some(Bytes::from_static(b"old")), true));
@@ -258,7 +283,7 @@ mod tests {
         assert_eq!(cache.entries(), 0);
         for index in 0..20_000_u32 {
             let key = Bytes::from(index.to_be_bytes().to_vec());
-            let load = || Ok::<_, Infallible>(Some(Bytes::from(vec![0; 300])));
+            let load = async { Ok::<_, Infallible>(Some(Bytes::from(vec![0; 300]))) };
             cache.get_or_load(space(), key, load).await.unwrap();
         }
         assert!(cache.bytes() <= 1 << 20, "{} bytes", cache.bytes());

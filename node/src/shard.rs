@@ -37,6 +37,8 @@ pub enum ShardReadError {
     Store(#[from] StoreError),
     #[error("failed to advance the shard's time: {0}")]
     Time(String),
+    #[error("the read was interrupted: {0}")]
+    Interrupted(#[from] tokio::task::JoinError),
     #[error("the shard is being split or merged")]
     Sealed,
 }
@@ -67,7 +69,7 @@ pub enum ReadNow {
     Done(Vec<wire::ReadItem>, u64),
     /// All but [`Shard::settle`]: a batch is being applied.
     Found(Vec<wire::ReadItem>),
-    /// A document is locked, is being loaded, or has expired ahead of the shard's time: [`Shard::read`].
+    /// A document is locked, has to be waited for from the engine, or has expired ahead of the shard's time: [`Shard::read`].
     Waits,
 }
 
@@ -135,7 +137,11 @@ impl Shard {
         let instance = space.space.instance();
         for key in keys {
             let stored = stored_key(key);
-            let load = || space.space.get(&stored);
+            let load = async {
+                let (space, stored) = (Arc::clone(&space), stored.clone());
+                let loaded = self.machine.cache.loads.run(move || space.space.get(&stored)).await;
+                Ok::<_, ShardReadError>(loaded??)
+            };
             let record = self.machine.cache.get_or_load(instance, stored.clone(), load).await?;
             found.add(&stored, record)?;
         }
@@ -196,7 +202,7 @@ impl Shard {
         let (space, scan) = (self.group.state.space(), Arc::clone(scan));
         // A page is up to a thousand documents: not on a thread that serves others.
         let scanning = crate::blocking::spawn(move || state::page(&space.space, &scan, now_ms)).await;
-        let page = scanning.map_err(|error| ShardReadError::Time(error.to_string()))??;
+        let page = scanning??;
         let newest_deadline = page.newest_deadline;
         Ok((page, newest_deadline))
     }

@@ -27,6 +27,7 @@ use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
     log_id_to_wire, proposal_message,
 };
+use crate::blocking::Adaptive;
 use crate::crash;
 use crate::store::snapshot::{PointInTime, VersionedSpace};
 use crate::store::{Engine, Space, SpaceId, StoreError};
@@ -44,6 +45,8 @@ const DROP_PATIENCE: Duration = Duration::from_secs(2);
 const BATCH_ENTRIES_MAX: usize = 512;
 /// Bytes of commands after which an engine batch ends: long ones cost engines more than the same in several.
 const BATCH_BYTES: usize = 32 << 10;
+/// Batches that take longer on average, as when they read old values from disk, are applied on a blocking thread.
+const SLOW_BATCH: Duration = Duration::from_micros(750);
 
 /// What a group replicates: a shard's documents or the catalog.
 pub trait Machine: Send + Sync + 'static {
@@ -102,6 +105,7 @@ pub struct ReplicaState {
     overlay_bytes_max: u64,
     /// Last entry of the batch that apply works on, at or after the applied index.
     applying: AtomicU64,
+    applies: Arc<Adaptive>,
     /// Held while a batch is applied, so that a point in time is exact.
     position: Mutex<Position>,
     /// The voters of the applied membership, and those of memberships that the log has since, for who cannot wait until a
@@ -176,6 +180,7 @@ impl ReplicaState {
             space: ArcSwap::from_pointee(Generation { number: generation, space }),
             overlay_bytes_max,
             applying: AtomicU64::new(applied),
+            applies: Adaptive::new(SLOW_BATCH, 1),
             voters: ArcSwap::from_pointee(position.voters()),
             position: Mutex::new(position),
             owed: Mutex::default(),
@@ -315,6 +320,14 @@ impl ReplicaState {
     /// [`StoreError`] from the engine.
     pub fn unstage(&self, generation: u64) -> Result<(), StoreError> {
         self.engine.drop_space(SpaceId { replica: self.id, generation })
+    }
+
+    async fn apply(self: &Arc<Self>, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let state = Arc::clone(self);
+        self.applies.run(move || state.apply_batch(items)).await?
     }
 
     fn apply_batch(&self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
@@ -529,9 +542,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     }
                     items.push(item);
                 }
-                Some(None) => return self.0.apply_batch(items),
+                Some(None) => return self.0.apply(items).await,
                 None => {
-                    self.0.apply_batch(std::mem::take(&mut items))?;
+                    self.0.apply(std::mem::take(&mut items)).await?;
                     bytes = 0;
                 }
             }

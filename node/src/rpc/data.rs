@@ -500,6 +500,7 @@ pub(super) fn read_failed(error: ShardReadError) -> Fault {
     match error {
         ShardReadError::Barrier(error) => read_fault(error),
         ShardReadError::Sealed => crate::shard::sealed(),
+        error @ ShardReadError::Interrupted(_) => Fault::new(FaultCode::NotFresh, error.to_string()),
         ShardReadError::Time(detail) => Fault::new(FaultCode::NotFresh, detail),
         ShardReadError::Store(error) => {
             tracing::error!(%error, "engine read failed");
