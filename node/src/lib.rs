@@ -7,6 +7,7 @@ pub mod background;
 pub mod backup;
 pub mod blocking;
 pub mod cache;
+mod cache_shares;
 pub mod clock;
 pub mod config;
 pub mod control;

@@ -28,7 +28,7 @@ use crate::placement::observe::Observed;
 use crate::raft::{Group, Groups, OpenError, Peers};
 use crate::registry::{Registry, Standing};
 use crate::shard::{Shard, ShardMachine};
-use crate::store::BufferedEngine;
+use crate::store::{BufferedEngine, Engine as _};
 use crate::traffic::{Traffic, warm};
 
 /// Shared by everything that runs in the node.
@@ -200,6 +200,11 @@ impl Node {
         self.groups.group(GroupId::META)
     }
 
+    /// Sizes the page caches of the replicas that are opened from now on.
+    pub fn share_engine_cache(&self, map: &ClusterMap) {
+        self.engine.share_cache(crate::cache_shares::of(map.wire(), self.node_id()));
+    }
+
     /// Opens replicas that the map gives this node and removes those it no longer gives.
     ///
     /// # Errors
@@ -210,6 +215,7 @@ impl Node {
         }
         let _one_at_a_time = self.reconciling.lock().await;
         let me = self.node_id();
+        self.share_engine_cache(map);
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();
         for (group, info) in map.wire().groups() {
             // The first replica of a new group makes it; every other one is told by the leader.

@@ -29,7 +29,9 @@ fn key(number: u32) -> Bytes {
 }
 
 fn open(dir: &Path) -> Result<Vec<Arc<dyn Space>>, Box<dyn Error>> {
-    let engine = SledEngine::open(dir, CACHE_BYTES)?;
+    // Without its share, each space would get the whole cache.
+    let engine = SledEngine::open(dir, 64 * CACHE_BYTES, 1)?;
+    engine.share_cache((1..=SPACES).map(|replica| (ReplicaId(replica), 1.0 / 64.0)).collect());
     let space = |replica| engine.open_space(SpaceId { replica: ReplicaId(replica), generation: 0 });
     Ok((1..=SPACES).map(space).collect::<Result<_, _>>()?)
 }

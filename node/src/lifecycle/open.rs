@@ -9,6 +9,7 @@ use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +34,10 @@ use crate::wal::{Options, Wal};
 
 const LOG_DIR: &str = "log";
 const ENGINE_DIR: &str = "engine";
-/// For sizing the engine's page cache at the start.
+/// Sizes the page cache of the catalog, and of replicas that the stored map does not list.
 const SPACES_EXPECTED: usize = 33;
+/// Replicas that recover at the same time. sled reads all that was written since the last start.
+const OPENED_AT_ONCE: usize = 8;
 
 const RESTORE_OR_REPLACE: &str = "Put it back as it was (not an older copy), or remove this node from the \
                                   cluster and start it with an empty directory";
@@ -233,8 +236,12 @@ pub(crate) async fn open_stored(node: &Arc<Node>) -> Result<(), RunError> {
     let stored = node.groups.stored().map_err(|error| fail(error.to_string()))?;
     node.groups.sweep_spaces().map_err(|error| fail(error.to_string()))?;
     let mut damaged = false;
-    for (replica, group) in stored {
-        match node.open(group, replica, None, 0).await {
+    node.share_engine_cache(&node.map.get());
+    let open =
+        |(replica, group)| node.open(group, replica, None, 0).map(move |opened| (replica, group, opened));
+    let opening: Vec<_> = stored.into_iter().map(open).collect();
+    for (replica, group, opened) in stream::iter(opening).buffered(OPENED_AT_ONCE).collect::<Vec<_>>().await {
+        match opened {
             Ok(()) => {
                 node.behind.lock().insert(replica);
             }

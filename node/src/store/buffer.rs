@@ -16,8 +16,10 @@ mod key;
 mod layers;
 mod merged;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use borough_proto::ReplicaId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
@@ -87,6 +89,10 @@ impl Engine for BufferedEngine {
 
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
+    }
+
+    fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
+        self.inner.share_cache(shares);
     }
 
     fn takes_long_batches(&self) -> bool {

@@ -21,6 +21,7 @@ mod tests;
 mod unsynced;
 mod value;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -161,6 +162,9 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     fn check(&self) -> Result<(), StoreError> {
         Ok(())
     }
+
+    /// The fraction of the page cache for each replica, if every space has a cache of its own. Open spaces keep theirs.
+    fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
 
     /// Whether long batches, of half a megabyte, cost no more than the same changes in short ones.
     fn takes_long_batches(&self) -> bool {

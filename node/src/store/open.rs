@@ -11,7 +11,6 @@ use crate::config::EngineKind;
 
 const MARKER: &str = "ENGINE";
 const MARKER_NEW: &str = "ENGINE.new";
-const CACHE_BYTES_PER_SPACE_MIN: u64 = 1 << 20;
 
 /// Opens the engine in `dir`, creating both when they are new. `cache_bytes` is the bound of its page
 /// cache over all spaces, of which `spaces_expected` are expected.
@@ -33,10 +32,7 @@ pub fn open_engine(
     }
     let open = || -> Result<Arc<dyn Engine>, StoreError> {
         Ok(match kind {
-            EngineKind::Sled => {
-                let per_space = cache_bytes / spaces_expected.max(1) as u64;
-                Arc::new(SledEngine::open(dir, per_space.max(CACHE_BYTES_PER_SPACE_MIN))?)
-            }
+            EngineKind::Sled => Arc::new(SledEngine::open(dir, cache_bytes, spaces_expected)?),
             EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes)?),
         })
     };

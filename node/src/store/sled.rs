@@ -18,6 +18,7 @@ mod eviction;
 mod fsync;
 mod parts;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::fs::OpenOptions;
 use std::ops::Bound;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use borough_proto::ReplicaId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sled::{Db, IVec, Mode, Tree};
@@ -44,6 +46,7 @@ use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_
 
 /// Largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
 const CHUNK_BYTES: usize = 6 << 10;
+const CACHE_BYTES_PER_SPACE_MIN: u64 = 1 << 20;
 /// The lock of a closed database is released by sled's background threads.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 const HALFWAY: &str =
@@ -60,19 +63,29 @@ const STAGED_WHOLE: u8 = 4;
 #[derive(Debug)]
 pub struct SledEngine {
     dir: PathBuf,
-    cache_bytes_per_space: u64,
+    cache_bytes: u64,
+    spaces_expected: usize,
+    shares: Mutex<HashMap<ReplicaId, f64>>,
     slots: Slots<SledSpace>,
 }
 
 impl SledEngine {
-    /// Opens the engine in `dir`; spaces are opened one by one. `cache_bytes_per_space` bounds each one's page cache.
+    /// Opens the engine in `dir`; spaces are opened one by one. `cache_bytes` is for all their page caches. A replica
+    /// without a share of its own gets that of one among `spaces_expected`.
     ///
     /// # Errors
     /// [`StoreError::Io`] when the directory cannot be used.
-    pub fn open(dir: &Path, cache_bytes_per_space: u64) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path, cache_bytes: u64, spaces_expected: usize) -> Result<Self, StoreError> {
         create_dir(dir)?;
         empty_trash(dir)?;
-        Ok(Self { dir: dir.to_owned(), cache_bytes_per_space, slots: Slots::default() })
+        let (shares, slots) = (Mutex::default(), Slots::default());
+        Ok(Self { dir: dir.to_owned(), cache_bytes, spaces_expected, shares, slots })
+    }
+
+    fn cache_bytes_of(&self, replica: ReplicaId) -> u64 {
+        let share = self.shares.lock().get(&replica).copied();
+        let share = share.unwrap_or(1.0 / self.spaces_expected.max(1) as f64);
+        ((self.cache_bytes as f64 * share) as u64).max(CACHE_BYTES_PER_SPACE_MIN)
     }
 }
 
@@ -84,7 +97,7 @@ impl Engine for SledEngine {
         }
         let dir = self.dir.join(id.to_string());
         let opened = unsynced::write_part_again(&dir)
-            .and_then(|()| SledSpace::open(id, dir, self.cache_bytes_per_space));
+            .and_then(|()| SledSpace::open(id, dir, self.cache_bytes_of(id.replica)));
         let space = Arc::new(unsynced::noted(&self.dir, opened)?);
         slot.set(Arc::clone(&space));
         Ok(space)
@@ -104,6 +117,10 @@ impl Engine for SledEngine {
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
         allocated_bytes(&self.dir)
+    }
+
+    fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
+        *self.shares.lock() = shares;
     }
 }
 
