@@ -151,7 +151,7 @@ enum Command {
 struct ClusterArgs {
     #[arg(long, global = true, default_value_t = 3)]
     nodes: usize,
-    #[arg(long, global = true, default_value_t = 32)]
+    #[arg(long, global = true, default_value_t = local_cluster::SHARDS)]
     shards: u32,
     /// `sled` or `fjall`.
     #[arg(long, global = true, default_value = "sled")]

@@ -49,7 +49,7 @@ def runs(path):
 
 
 class Borough:
-    """Three nodes, replication 3, 32 shards, one router: what `borough dev` starts."""
+    """Three nodes, replication 3, 8 shards, one router: what `borough dev` starts."""
 
     loads = ("get", "put", "mix", "batchGet")
     requests = None

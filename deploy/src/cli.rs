@@ -302,7 +302,7 @@ pub struct InitArgs {
     /// gRPC address of an empty node
     #[arg(long, value_name = "ADDR")]
     pub node: String,
-    /// Initial number of shards; giving it turns automatic splits off [default: 32]
+    /// Initial number of shards; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
     /// Replicas per shard, once there are enough nodes [default: 3]

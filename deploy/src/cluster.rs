@@ -16,9 +16,9 @@ use tonic::transport::Channel;
 
 use crate::cli::InitArgs;
 use crate::exit::{print, say};
+use crate::local_cluster::SHARDS;
 
-/// Settings of a cluster that `init` is given none for.
-pub const SHARDS: u32 = 32;
+/// The default of `--replicas`.
 const REPLICAS: u32 = 3;
 /// How long `init` waits for the node.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -50,7 +50,7 @@ async fn run_in(args: &DevArgs, dir: &Path) -> Result<()> {
     }
     let options = Options {
         nodes: usize::from(args.nodes),
-        shards: args.shards.unwrap_or(crate::cluster::SHARDS),
+        shards: args.shards.unwrap_or(crate::local_cluster::SHARDS),
         auto_split: args.shards.is_none(),
         engine: args.engine.clone(),
         router_port: args.port,

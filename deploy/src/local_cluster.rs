@@ -30,6 +30,8 @@ pub use startup::start_servers;
 use crate::plain_http::Http;
 use crate::process::Launch;
 
+/// The shards that a new cluster starts with. Fewer shards put more writes into each Raft round.
+pub const SHARDS: u32 = 8;
 /// Limit for one request to the router.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between readiness checks.
@@ -78,7 +80,7 @@ impl Options {
             binary: binary.into(),
             data_dir: data_dir.into(),
             nodes: 3,
-            shards: 32,
+            shards: SHARDS,
             auto_split: false,
             replicas: 3,
             engine: None,

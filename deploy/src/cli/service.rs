@@ -30,7 +30,7 @@ pub struct DevArgs {
     /// Storage engine, `sled` or `fjall`
     #[arg(long, env = "BOROUGH_ENGINE", value_parser = ["sled", "fjall"])]
     pub engine: Option<String>,
-    /// Number of shards in a new cluster; giving it turns automatic splits off [default: 32]
+    /// Number of shards in a new cluster; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
 }

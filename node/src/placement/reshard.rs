@@ -17,6 +17,8 @@ const DISK_PER_BYTE: u64 = 4;
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
+/// With one shard per node, a node that leads two would have twice the load of the others.
+const SHARDS_PER_NODE_MIN: usize = 2;
 /// No shard splits automatically for this long after its split has failed or was cancelled.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
@@ -66,7 +68,7 @@ pub fn start(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Size,
-    /// The cluster has fewer shards than nodes.
+    /// The cluster has too few shards to spread the leaders evenly over its nodes.
     IdleNodes,
     /// It has to last before it counts.
     Load,
@@ -103,7 +105,7 @@ pub fn due<'a>(
     {
         return Some((largest, Cause::Size));
     }
-    if map.shards.len() < members.len() {
+    if members.len() > 1 && map.shards.len() < SHARDS_PER_NODE_MIN * members.len() {
         return candidates()
             .max_by_key(|info| info.last - info.first)
             .map(|widest| (widest, Cause::IdleNodes));

@@ -144,12 +144,14 @@ fn an_index_becomes_ready_only_after_a_split() {
 
 #[test]
 fn shards_are_due_by_size_by_load_and_for_idle_nodes() {
-    let cluster = Cluster::new(3, 4);
+    let cluster = Cluster::new(3, 6);
     assert_eq!(cluster.due(0, |_| (SPLIT_BYTES, 5000.0)), None);
-    assert_eq!(cluster.due(0, |shard| (SPLIT_BYTES - 1 + u64::from(shard), 0.0)), Some((3, Cause::Size)));
+    assert_eq!(cluster.due(0, |shard| (SPLIT_BYTES - 1 + u64::from(shard), 0.0)), Some((5, Cause::Size)));
     assert_eq!(cluster.due(0, |shard| (0, if shard == 2 { 5000.0 } else { 500.0 })), Some((2, Cause::Load)));
     assert_eq!(cluster.due(0, |shard| (0, if shard == 2 { 500.0 } else { 0.0 })), None);
-    assert_eq!(Cluster::new(2, 1).due(0, |_| (0, 0.0)), Some((0, Cause::IdleNodes)));
+    let cause = |nodes, shards| Cluster::new(nodes, shards).due(0, |_| (0, 0.0)).map(|(_, cause)| cause);
+    assert_eq!([cause(2, 1), cause(2, 3)], [Some(Cause::IdleNodes); 2]);
+    assert_eq!([cause(2, 4), cause(1, 1)], [None; 2]);
 }
 
 #[test]
