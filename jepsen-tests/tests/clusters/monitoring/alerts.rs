@@ -36,7 +36,12 @@ impl Prometheus {
         let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
         let rules = read("deploy/monitoring/alerts.yaml")?;
         let rules = SHORTENED.iter().fold(rules, |rules, (long, short)| rules.replace(long, short));
-        let lines = rules.lines().map(|line| if line.contains(" for: ") { "        for: 3s" } else { line });
+        let lines = rules.lines().map(|line| match line.trim().strip_prefix("for: ") {
+            // Twice the five-minute window, as shipped: one slow fsync leaves the window before the alert fires.
+            Some("10m") => "        for: 20s",
+            Some(_) => "        for: 3s",
+            None => line,
+        });
         std::fs::write(dir.path().join("alerts.yaml"), lines.collect::<Vec<_>>().join("\n"))?;
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
