@@ -340,7 +340,7 @@ impl Node {
     }
 
     fn change_shards(&self, change: impl FnOnce(&mut HashMap<ShardId, Shard>)) {
-        // Only called while `reconciling` is held or before anything else runs.
+        // Only called while `reconciling` is held, or from one task before anything else runs.
         let mut shards = HashMap::clone(&self.shards.load());
         change(&mut shards);
         self.shards.store(Arc::new(shards));
