@@ -248,7 +248,9 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 large::run(&mut cluster, &binary(args)?, load, *cache_bytes).await?;
             }
-            Command::Growth(growth) => growth::run(&mut cluster, &binary(args)?, growth).await?,
+            Command::Growth(growth) => {
+                growth::run(&mut cluster, &binary(args)?, &args.engine, growth).await?
+            }
             Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
             Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
             Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,

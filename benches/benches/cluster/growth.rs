@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use borough::local_cluster::{LocalCluster, Server};
 use borough_benches::options::Options;
+use borough_node::config::memory::STANDARD_CACHE_BYTES;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::{READY_WITHIN, large, memory_bytes, on};
@@ -24,23 +25,40 @@ pub struct Args {
     /// Duration of the reads after each step, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
+    /// Fail if a node exceeds the documented memory budget for caches of 256 MiB each.
+    #[arg(long)]
+    check_memory: bool,
+    /// Evict the cluster's files from the operating system's cache before the reads (Linux).
+    #[arg(long)]
+    cold: bool,
 }
 
-pub async fn run(cluster: &mut LocalCluster, binary: &Path, args: &Args) -> Result<()> {
+/// The formula in `docs/configuration.md`, for a node that holds `documents`.
+fn memory_budget(engine: &str, documents: u64) -> u64 {
+    let (fixed_mib, per_document) = if engine == "sled" { (320, 64) } else { (480, 0) };
+    2 * STANDARD_CACHE_BYTES + (fixed_mib << 20) + documents * per_document
+}
+
+pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: &Args) -> Result<()> {
+    let (nodes, mut over_budget) = (cluster.nodes.len() as u64, false);
     for step in 1..=args.steps {
         let keys = step * args.documents;
         let load = Options { keys, seconds: args.seconds, seed: step, preloaded: true, ..Options::default() };
         println!("step {step}: {keys} documents");
         large::import_from(cluster, binary, &load, keys - args.documents).await?;
+        if args.cold {
+            evict(cluster.data_dir())?;
+        }
         let report = on(cluster, &load)?.measure().await?;
         ensure!(report.failed() == 0, "requests failed:\n{report}");
         println!("uniform GET: {:.0}/s, p99 {:.2} ms", report.per_second, report.all.p99_us as f64 / 1e3);
-        let mut peaks = Vec::new();
+        let (mut peaks, budget) = (Vec::new(), memory_budget(engine, keys * nodes.min(3) / nodes));
         for node in cluster.nodes.values() {
             let bytes = memory_bytes(node.pid().context("a node has exited")?, "VmHWM:")?;
             peaks.push(format!("{} {}", node.name(), bytes >> 20));
+            over_budget |= bytes > budget;
         }
-        println!("peak memory, MiB: {}", peaks.join(", "));
+        println!("peak memory, MiB: {}; budget {}", peaks.join(", "), budget >> 20);
     }
     for node in cluster.nodes.values_mut() {
         node.process.take().context("the node is not running")?.kill()?;
@@ -50,6 +68,23 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, args: &Args) -> Resu
     let probes = probe(cluster, PROBES.min(args.steps * args.documents));
     tokio::time::timeout(READY_WITHIN, probes).await.context("the cluster does not serve again")??;
     println!("serving {:.1} s after kill -9 of all nodes", start.elapsed().as_secs_f64());
+    ensure!(!(args.check_memory && over_budget), "a node exceeded its memory budget");
+    Ok(())
+}
+
+fn evict(dir: &Path) -> Result<()> {
+    let mut find = std::process::Command::new("find");
+    find.arg(dir).args(["-ignore_readdir_race", "-type", "f", "-exec"]);
+    find.args([
+        "dd",
+        "of={}",
+        "oflag=nocache",
+        "conv=nocreat,notrunc,fdatasync",
+        "count=0",
+        "status=none",
+        ";",
+    ]);
+    ensure!(find.status().context("run find")?.success(), "failed to evict {}", dir.display());
     Ok(())
 }
 
