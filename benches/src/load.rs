@@ -3,8 +3,8 @@
 //! In the open loop requests are due at fixed times whatever the answers do, and latency counts from the time
 //! a request was due: a stall is paid for by every request that waited for it (no coordinated omission).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -91,16 +91,16 @@ impl Load {
     pub async fn preload(&self) -> Result<Report> {
         let next = Arc::new(AtomicU64::new(0));
         let start = Instant::now();
-        let mut workers = JoinSet::new();
+        let (mut workers, record) = (JoinSet::new(), Shared::default());
         let keys = self.options.keys;
         for number in 0..self.options.connections {
             let next = Arc::clone(&next);
-            let mut worker = self.worker(number)?;
+            let mut worker = self.worker(number, &record)?;
             workers.spawn(async move {
                 loop {
                     let key = next.fetch_add(1, Ordering::Relaxed);
-                    if key >= keys || worker.record.has_failures() {
-                        return Ok(worker.record);
+                    if key >= keys || worker.record.lock().has_failures() {
+                        return Ok(());
                     }
                     let now = Instant::now();
                     let give_up = now + worker.plan.timeout;
@@ -108,8 +108,8 @@ impl Load {
                 }
             });
         }
-        let record = join(workers).await?;
-        let report = Report::new(None, self.options.connections, start.elapsed(), record);
+        join(workers).await?;
+        let report = Report::new(None, self.options.connections, start.elapsed(), record.take());
         ensure!(report.failed() == 0, "writing the documents failed:\n{report}");
         Ok(report)
     }
@@ -129,9 +129,9 @@ impl Load {
             schedule.as_ref().is_none_or(|schedule| schedule.is_measured()),
             "--rate is too low to send any request within --seconds"
         );
-        let mut workers = JoinSet::new();
+        let (mut workers, record) = (JoinSet::new(), Shared::default());
         for number in 0..connections {
-            let worker = self.worker(number)?;
+            let worker = self.worker(number, &record)?;
             match &schedule {
                 Some(schedule) => drop(workers.spawn(worker.open_loop(Arc::clone(schedule), times))),
                 None => drop(workers.spawn(worker.closed_loop(times))),
@@ -144,7 +144,8 @@ impl Load {
         if let Some(schedule) = &schedule {
             schedule.close();
         }
-        let mut record = joined?;
+        joined?;
+        let mut record = record.take();
         for _ in 0..schedule.map_or(0, |schedule| schedule.left()) {
             record.failed(NOT_SENT);
         }
@@ -152,7 +153,7 @@ impl Load {
         Ok(Report::new(rate, connections, elapsed, record))
     }
 
-    fn worker(&self, number: usize) -> Result<Worker> {
+    fn worker(&self, number: usize, record: &Shared) -> Result<Worker> {
         let target = self.plan.service.target(number).context("no server to benchmark")?;
         let seed = self.options.seed.wrapping_mul(0x9e37_79b9).wrapping_add(number as u64);
         Ok(Worker {
@@ -160,7 +161,7 @@ impl Load {
             mix: self.options.mix.clone(),
             connection: Connection::new(target.clone()),
             rng: StdRng::seed_from_u64(seed),
-            record: Record::default(),
+            record: record.clone(),
         })
     }
 }
@@ -181,12 +182,25 @@ fn seconds(what: &str, value: f64) -> Result<Duration> {
     Duration::try_from_secs_f64(value).with_context(|| format!("{what}: {value} seconds"))
 }
 
-async fn join(mut workers: JoinSet<Result<Record>>) -> Result<Record> {
-    let mut all = Record::default();
-    while let Some(record) = workers.join_next().await {
-        all.merge(record.context("a connection task failed")??);
+async fn join(mut workers: JoinSet<Result<()>>) -> Result<()> {
+    while let Some(ended) = workers.join_next().await {
+        ended.context("a connection task failed")??;
     }
-    Ok(all)
+    Ok(())
+}
+
+/// One record for all connections. A histogram for each would take a gigabyte with 8,000 of them.
+#[derive(Default, Clone)]
+struct Shared(Arc<Mutex<Record>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Record> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self) -> Record {
+        std::mem::take(&mut self.lock())
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -215,36 +229,36 @@ struct Worker {
     mix: Mix,
     connection: Connection,
     rng: StdRng,
-    record: Record,
+    record: Shared,
 }
 
 impl Worker {
-    async fn closed_loop(mut self, times: Times) -> Result<Record> {
+    async fn closed_loop(mut self, times: Times) -> Result<()> {
         loop {
             let now = Instant::now();
             if now >= times.end {
-                return Ok(self.record);
+                return Ok(());
             }
             let sending = Sending { since: now, measured: now >= times.first, give_up: times.give_up };
             self.send_any(sending).await?;
         }
     }
 
-    async fn open_loop(mut self, schedule: Arc<Schedule>, times: Times) -> Result<Record> {
+    async fn open_loop(mut self, schedule: Arc<Schedule>, times: Times) -> Result<()> {
         while let Some((due, measured)) = schedule.take().await {
             let now = Instant::now();
             if now >= times.give_up {
                 if measured {
-                    self.record.failed(NOT_SENT);
+                    self.record.lock().failed(NOT_SENT);
                 }
-                return Ok(self.record);
+                return Ok(());
             }
             // What the warm-up could not send is no debt of what is measured.
             if measured || now < times.first {
                 self.send_any(Sending { since: due, measured, give_up: times.give_up }).await?;
             }
         }
-        Ok(self.record)
+        Ok(())
     }
 
     async fn send_any(&mut self, sending: Sending) -> Result<()> {
@@ -264,6 +278,9 @@ impl Worker {
         let patience = plan.timeout.min(give_up.saturating_duration_since(Instant::now()));
         let answer = self.connection.send(request, expect.is_some(), patience).await;
         let latency = since.elapsed();
+        if measured && matches!(answer, Ok(Answer { status: StatusCode::SERVICE_UNAVAILABLE, .. })) {
+            self.record.lock().refused(latency);
+        }
         let fault = match answer {
             Ok(Answer { status, from_router: false, .. })
                 if plan.service.is_borough && (status.is_success() || status == StatusCode::NOT_FOUND) =>
@@ -272,7 +289,7 @@ impl Worker {
             }
             Ok(Answer { status: StatusCode::NOT_FOUND, .. }) if plan.may_be_absent && kind != Kind::Put => {
                 if measured {
-                    self.record.absent();
+                    self.record.lock().absent();
                 }
                 None
             }
@@ -285,8 +302,8 @@ impl Worker {
         };
         plan.progress.count(fault.is_none());
         match fault {
-            None if measured => self.record.answered(kind, latency),
-            Some(fault) if measured => self.record.failed(&format!("{}{fault}", kind.name())),
+            None if measured => self.record.lock().answered(kind, latency),
+            Some(fault) if measured => self.record.lock().failed(&format!("{}{fault}", kind.name())),
             None | Some(_) => {}
         }
         Ok(())

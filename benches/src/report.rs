@@ -1,4 +1,4 @@
-//! Latencies and failures of a load: recorded by each connection, merged, summed up for people and programs.
+//! Latencies and failures of a load: recorded, then summed up for people and programs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,6 +17,8 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 #[derive(Debug, Clone, Default)]
 pub struct Record {
     latencies: BTreeMap<Kind, Histogram<u64>>,
+    /// Of answers 503, which also count as errors.
+    refusals: Option<Histogram<u64>>,
     /// Answers 404 where a document may be absent.
     absent: u64,
     errors: BTreeMap<String, u64>,
@@ -25,9 +27,16 @@ pub struct Record {
 impl Record {
     /// A request of `kind` was answered after `latency`.
     pub fn answered(&mut self, kind: Kind, latency: Duration) {
-        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         if let Some(histogram) = self.histogram(kind) {
-            histogram.saturating_record(micros.max(1));
+            histogram.saturating_record(micros(latency));
+        }
+    }
+
+    /// A request was answered with 503 after `latency`.
+    pub fn refused(&mut self, latency: Duration) {
+        self.refusals = self.refusals.take().or_else(new_histogram);
+        if let Some(histogram) = &mut self.refusals {
+            histogram.saturating_record(micros(latency));
         }
     }
 
@@ -49,26 +58,20 @@ impl Record {
         !self.errors.is_empty()
     }
 
-    /// Adds what another connection recorded.
-    pub fn merge(&mut self, other: Self) {
-        for (kind, histogram) in &other.latencies {
-            if let Some(own) = self.histogram(*kind) {
-                // Same bounds, so it always fits.
-                own.add(histogram).unwrap_or_default();
-            }
-        }
-        self.absent += other.absent;
-        for (why, count) in other.errors {
-            *self.errors.entry(why).or_default() += count;
-        }
-    }
-
     fn histogram(&mut self, kind: Kind) -> Option<&mut Histogram<u64>> {
         if let std::collections::btree_map::Entry::Vacant(vacant) = self.latencies.entry(kind) {
-            vacant.insert(Histogram::new_with_max(LATENCY_US_MAX, SIGNIFICANT_DIGITS).ok()?);
+            vacant.insert(new_histogram()?);
         }
         self.latencies.get_mut(&kind)
     }
+}
+
+fn new_histogram() -> Option<Histogram<u64>> {
+    Histogram::new_with_max(LATENCY_US_MAX, SIGNIFICANT_DIGITS).ok()
+}
+
+fn micros(latency: Duration) -> u64 {
+    u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 /// Quantiles of latency, in microseconds.
@@ -124,6 +127,9 @@ pub struct Report {
     pub absent: u64,
     /// Failed requests by what went wrong.
     pub errors: BTreeMap<String, u64>,
+    /// Of answers 503.
+    #[serde(skip)]
+    pub refusals: Latency,
 }
 
 impl Report {
@@ -149,6 +155,7 @@ impl Report {
             kinds,
             absent: record.absent,
             errors: record.errors,
+            refusals: record.refusals.as_ref().map(latency).unwrap_or_default(),
         }
     }
 
@@ -195,18 +202,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merged_records_sum_up_to_quantiles_by_kind_and_of_all() {
-        let (mut first, mut second) = (Record::default(), Record::default());
+    fn records_sum_up_to_quantiles_by_kind_and_of_all() {
+        let mut record = Record::default();
         for millis in 1..=500 {
-            first.answered(Kind::Get, Duration::from_millis(millis));
-            second.answered(Kind::Put, Duration::from_millis(500 + millis));
+            record.answered(Kind::Get, Duration::from_millis(millis));
+            record.answered(Kind::Put, Duration::from_millis(500 + millis));
         }
-        second.failed("timeout");
-        first.failed("timeout");
-        second.failed("status 503");
-        second.absent();
-        first.merge(second);
-        let report = Report::new(None, 2, Duration::from_secs(10), first);
+        record.failed("timeout");
+        record.failed("timeout");
+        record.failed("status 503");
+        record.absent();
+        record.refused(Duration::from_millis(2));
+        let report = Report::new(None, 2, Duration::from_secs(10), record);
         let near = |micros: u64, millis: u64| micros.abs_diff(millis * 1000) <= millis * 2;
         assert_eq!((report.all.requests, report.absent, report.failed()), (1000, 1, 3));
         assert!((report.per_second - 100.0).abs() < 1e-9);
@@ -216,6 +223,7 @@ mod tests {
             near(report.kinds["get"].p90_us, 450) && near(report.kinds["put"].max_us, 1000),
             "{report:?}"
         );
+        assert!(report.refusals.requests == 1 && near(report.refusals.p99_us, 2), "{report:?}");
         assert_eq!(report.errors["timeout"], 2);
         let text = report.to_string();
         assert!(text.contains("100 requests/s") && text.contains("FAILED 2: timeout"), "{text}");

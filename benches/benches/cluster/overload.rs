@@ -28,14 +28,16 @@ pub struct Args {
     mix: Mix,
     #[arg(long, default_value_t = 300)]
     value_bytes: usize,
+    #[arg(long, default_value_t = 10_000)]
+    keys: u64,
 }
 
 /// Finds the peak rate, offers a multiple of it in an open loop, and then watches latency recover.
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    let Args { seconds, factor, connections, value_bytes, .. } = *args;
-    let base = Options { seconds, value_bytes, mix: args.mix.clone(), ..Options::default() };
+    let Args { seconds, factor, connections, value_bytes, keys, .. } = *args;
+    let base = Options { seconds, value_bytes, keys, mix: args.mix.clone(), ..Options::default() };
     on(cluster, &base)?.preload().await?;
     let peak = on(cluster, &base)?.measure().await?.per_second;
     println!("peak: {peak:.0} requests/s on {} connections", base.connections);
@@ -51,7 +53,7 @@ pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
         anyhow::Ok(())
     };
     probe("before".to_owned()).await?;
-    let flood = on(cluster, &Options { rate: Some(peak * factor), connections, ..base })?;
+    let flood = on(cluster, &Options { rate: Some((peak * factor).round()), connections, ..base })?;
     let halfway = async {
         tokio::time::sleep(Duration::from_secs_f64(seconds / 2.0)).await;
         Usage::of(cluster)
@@ -59,6 +61,8 @@ pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     let (report, halfway) = tokio::try_join!(flood.measure(), halfway)?;
     let ended = Instant::now();
     print!("{report}");
+    let [p50, p99] = [report.refusals.p50_us, report.refusals.p99_us].map(|micros| micros as f64 / 1e3);
+    println!("503, from being due: p50 {p50:.1} ms, p99 {p99:.1} ms");
     let timely = report.all.within_a_second as f64 / seconds;
     println!(
         "served within 1 s of being due: {timely:.0} requests/s, {:.0} % of the peak",
