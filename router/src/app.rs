@@ -170,7 +170,7 @@ impl App {
         let response = answer.unwrap_or_else(Refusal::into_response);
         self.metrics.request(route, response.status(), took);
         if route.is_data() && response.status() < StatusCode::TOO_MANY_REQUESTS {
-            self.admission.served(1, took, arrived + took);
+            self.admission.served(1, took, arrived + took, self.in_flight());
         }
         if let Some(problem) = logged {
             request_log::write(head, route, problem.as_ref(), took, span.as_ref(), &response);

@@ -4,8 +4,11 @@
 //! Its length is derived instead from the latency of served requests (Little's law). Light traffic on a slow
 //! machine is then a short queue, and requests stuck behind a pause or an election count only once, when
 //! they finish. Neither is overload.
+//!
+//! Latency lags behind the queue, so the current number of requests in flight is used as well: to notice a
+//! growing queue early, and to cap the queue while the share adjusts.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,9 +25,13 @@ pub const QUEUE_LENGTH_MIN: usize = 1024;
 /// A window lasts as long as its mean latency, within these bounds, so that it sees the last change's effect.
 const WINDOW_MIN_US: u64 = 50_000;
 const WINDOW_MAX_US: u64 = 500_000;
+/// The upper bound while nothing is shed, when there is no effect to wait for.
+const WINDOW_ADMITTING_MAX_US: u64 = 100_000;
 /// A queue is standing after this many congested windows in a row that together last this long.
 const STANDING_WINDOWS: u32 = 3;
 const STANDING_US: u64 = 500_000;
+/// When served requests are delayed by this multiple of the limit, all requests in flight count as queued.
+const LONG_DELAY_FACTOR: u64 = 10;
 /// The last verdict expires when no request has been served for this long.
 const EXPIRY_US: u64 = 2_000_000;
 const ADMITTED_PERCENT_MIN: u32 = 5;
@@ -52,8 +59,33 @@ pub struct Admission {
     baseline_us: AtomicU64,
     delay_us: AtomicU64,
     shed_percent: AtomicU32,
-    /// The number and total length of consecutive congested windows.
-    congestion: Mutex<(u32, u64)>,
+    /// During overload, nearly all requests are refused while more than this many are in flight.
+    in_flight_max: AtomicUsize,
+    congestion: Mutex<Option<Congestion>>,
+}
+
+/// Consecutive congested windows. The first only marks the start, because it may contain a pause.
+#[derive(Clone, Copy)]
+struct Congestion {
+    in_flight_at_start: usize,
+    windows: u32,
+    duration_us: u64,
+}
+
+impl Congestion {
+    /// Adds a window, or starts over if the queue has shrunk by a quarter: a backlog that drains is not overload.
+    fn after(earlier: Option<Self>, window_us: u64, in_flight: usize) -> Self {
+        match earlier.filter(|earlier| in_flight >= earlier.in_flight_at_start / 4 * 3) {
+            Some(earlier) => {
+                Self { windows: earlier.windows + 1, duration_us: earlier.duration_us + window_us, ..earlier }
+            }
+            None => Self { in_flight_at_start: in_flight, windows: 1, duration_us: 0 },
+        }
+    }
+
+    fn is_standing(self) -> bool {
+        self.windows >= STANDING_WINDOWS && self.duration_us >= STANDING_US
+    }
 }
 
 impl Admission {
@@ -71,12 +103,13 @@ impl Admission {
             baseline_us: 0.into(),
             delay_us: 0.into(),
             shed_percent: 0.into(),
+            in_flight_max: usize::MAX.into(),
             congestion: Mutex::default(),
         }
     }
 
-    /// Records `count` requests that were served at `now`, each after `latency`.
-    pub fn served(&self, count: u64, latency: Duration, now: Instant) {
+    /// Records `count` requests that were served at `now`, each after `latency`, while `in_flight` remain.
+    pub fn served(&self, count: u64, latency: Duration, now: Instant, in_flight: usize) {
         let latency_us = micros(latency);
         let served = self.served.fetch_add(count, Relaxed) + count;
         let sum_us = self.latency_sum_us.fetch_add(latency_us * count, Relaxed) + latency_us * count;
@@ -85,15 +118,17 @@ impl Admission {
         }
         let (start_us, now_us) = (self.window_start_us.load(Relaxed), micros(now - self.created));
         let window_us = now_us.saturating_sub(start_us);
+        let max_us =
+            if self.shed_percent.load(Relaxed) > 0 { WINDOW_MAX_US } else { WINDOW_ADMITTING_MAX_US };
         if window_us >= WINDOW_MIN_US
-            && window_us >= (sum_us / served.max(1)).min(WINDOW_MAX_US)
+            && window_us >= (sum_us / served.max(1)).min(max_us)
             && self.window_start_us.compare_exchange(start_us, now_us, Relaxed, Relaxed).is_ok()
         {
-            self.close_window(window_us);
+            self.close_window(window_us, in_flight);
         }
     }
 
-    fn close_window(&self, window_us: u64) {
+    fn close_window(&self, window_us: u64, in_flight: usize) {
         let mut congestion = self.congestion.lock();
         let served = self.served.swap(0, Relaxed).max(1);
         let most_late = self.served_late.swap(0, Relaxed) * 2 > served;
@@ -104,18 +139,29 @@ impl Admission {
         let baseline_us = self.baseline_us.load(Relaxed);
         let baseline_us = mean_us.min(if light { baseline_us + baseline_us / 16 + 100 } else { baseline_us });
         self.baseline_us.store(baseline_us, Relaxed);
-        self.delay_us.store(mean_us - baseline_us, Relaxed);
+        let delay_us = mean_us - baseline_us;
+        self.delay_us.store(delay_us, Relaxed);
+        // The cap leaves room for a queue that counts as congested. Otherwise shedding would end under load.
+        let latency_max_us = self.delay_max_us.saturating_mul(2).saturating_add(baseline_us);
+        let in_flight_max = (served.saturating_mul(latency_max_us) / window_us) as usize;
+        self.in_flight_max.store(in_flight_max.max(self.length_min.saturating_mul(5) / 4), Relaxed);
+        let length =
+            if delay_us / LONG_DELAY_FACTOR > self.delay_max_us { length.max(in_flight) } else { length };
         let congested = length > self.length_min
             && self.delay_max_us > 0
-            && mean_us - baseline_us > self.delay_max_us
+            && delay_us > self.delay_max_us
             && (most_late || self.delayed == Delayed::Some);
-        *congestion = if congested { (congestion.0 + 1, congestion.1 + window_us) } else { (0, 0) };
-        let standing = congestion.0 >= STANDING_WINDOWS && congestion.1 >= STANDING_US;
+        *congestion = congested.then(|| Congestion::after(*congestion, window_us, in_flight));
+        let standing = congestion.is_some_and(Congestion::is_standing);
         let admitted = if window_us > EXPIRY_US { 100 } else { 100 - self.shed_percent.load(Relaxed) };
         let admitted = if congested && (standing || admitted < 100) {
-            if length / 2 > self.length_min { admitted / 2 } else { admitted * 4 / 5 }
+            if length / 2 > self.length_min && delay_us > baseline_us {
+                admitted / 2
+            } else {
+                admitted * 4 / 5
+            }
         } else {
-            admitted + if light { 20 } else { 2 }
+            admitted + if length <= self.length_min / 4 { 20 } else { 2 }
         };
         self.shed_percent.store(100 - admitted.clamp(ADMITTED_PERCENT_MIN, 100), Relaxed);
     }
@@ -123,9 +169,13 @@ impl Admission {
     /// The percentage of new requests to refuse. It is 0 whenever the queue is short, so the process never
     /// runs out of work and recovers as soon as the load ends.
     pub fn shed_percent(&self, in_flight: usize, now: impl FnOnce() -> Instant) -> u32 {
-        match self.shed_percent.load(Relaxed) {
-            percent if percent > 0 && in_flight > self.length_min / 2 && self.is_current(now()) => percent,
-            _ => 0,
+        let percent = self.shed_percent.load(Relaxed);
+        if percent == 0 || in_flight <= self.length_min / 2 || !self.is_current(now()) {
+            0
+        } else if in_flight > self.in_flight_max.load(Relaxed) {
+            100 - ADMITTED_PERCENT_MIN
+        } else {
+            percent
         }
     }
 
@@ -137,7 +187,7 @@ impl Admission {
     pub fn publish(&self) {
         let delay_us = if self.is_current(Instant::now()) { self.delay_us.load(Relaxed) } else { 0 };
         metrics::gauge!("borough_queue_delay_seconds").set(Duration::from_micros(delay_us));
-        let admitted = 100 - self.shed_percent(usize::MAX, Instant::now);
+        let admitted = 100 - self.shed_percent(self.length_min, Instant::now);
         metrics::gauge!("borough_admitted_ratio").set(f64::from(admitted) / 100.0);
     }
 }

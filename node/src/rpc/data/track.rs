@@ -44,7 +44,7 @@ impl Tracked {
     /// Records replies that became ready together.
     pub(super) fn answered<'a>(&mut self, replies: impl ExactSizeIterator<Item = &'a wire::DataReply>) {
         self.unanswered -= replies.len();
-        self.traffic.in_flight.fetch_sub(replies.len(), Ordering::Relaxed);
+        let in_flight = self.traffic.in_flight.fetch_sub(replies.len(), Ordering::Relaxed) - replies.len();
         let now = Instant::now();
         let (latency, mut served) = (now - self.arrived, 0);
         for reply in replies {
@@ -60,7 +60,7 @@ impl Tracked {
             }
         }
         if served > 0 {
-            self.traffic.admission.served(served, latency, now);
+            self.traffic.admission.served(served, latency, now, in_flight);
         }
     }
 }
