@@ -12,6 +12,8 @@ use nix::sys::signal::Signal;
 use super::{Usage, on};
 
 const RECOVERY_SLICE: f64 = 0.5;
+/// Enough to fill Raft's batches, and below `limits.queue-length-min`, so that nothing is refused.
+const PEAK_CONNECTIONS: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -22,7 +24,7 @@ pub struct Args {
     #[arg(long, default_value_t = 3.0)]
     factor: f64,
     /// Connections during the overload; must be well above `limits.queue-length-min`.
-    #[arg(long, default_value_t = 8000)]
+    #[arg(long, default_value_t = 6000)]
     connections: usize,
     #[arg(long, default_value = "put=1")]
     mix: Mix,
@@ -39,8 +41,9 @@ pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     let Args { seconds, factor, connections, value_bytes, keys, .. } = *args;
     let base = Options { seconds, value_bytes, keys, mix: args.mix.clone(), ..Options::default() };
     on(cluster, &base)?.preload().await?;
-    let peak = on(cluster, &base)?.measure().await?.per_second;
-    println!("peak: {peak:.0} requests/s on {} connections", base.connections);
+    let saturating = Options { connections: PEAK_CONNECTIONS, ..base.clone() };
+    let peak = on(cluster, &saturating)?.measure().await?.per_second;
+    println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
     Usage::of(cluster)?.print_memory("at the peak");
     let light = Options { rate: Some(peak / 4.0), seconds: RECOVERY_SLICE, warm_up: 0.0, ..base.clone() };
     let probe = async |when: String| {
