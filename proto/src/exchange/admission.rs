@@ -32,7 +32,7 @@ const STANDING_WINDOWS: u32 = 3;
 const STANDING_US: u64 = 500_000;
 /// When served requests are delayed by this multiple of the limit, all requests in flight count as queued.
 const LONG_DELAY_FACTOR: u64 = 10;
-/// The last verdict expires when no request has been served for this long.
+/// The last verdict expires when, for this long, no window has ended and no request has met a long queue.
 const EXPIRY_US: u64 = 2_000_000;
 const ADMITTED_PERCENT_MIN: u32 = 5;
 
@@ -52,6 +52,8 @@ pub struct Admission {
     delayed: Delayed,
     created: Instant,
     window_start_us: AtomicU64,
+    /// When the verdict was last made or applied. It must outlast a stall that the overload itself causes.
+    confirmed_us: AtomicU64,
     served: AtomicU64,
     served_late: AtomicU64,
     latency_sum_us: AtomicU64,
@@ -97,6 +99,7 @@ impl Admission {
             delayed,
             created: Instant::now(),
             window_start_us: 0.into(),
+            confirmed_us: 0.into(),
             served: 0.into(),
             served_late: 0.into(),
             latency_sum_us: 0.into(),
@@ -124,6 +127,10 @@ impl Admission {
             && window_us >= (sum_us / served.max(1)).min(max_us)
             && self.window_start_us.compare_exchange(start_us, now_us, Relaxed, Relaxed).is_ok()
         {
+            if !self.is_current(now) {
+                self.shed_percent.store(0, Relaxed);
+            }
+            self.confirmed_us.fetch_max(now_us, Relaxed);
             self.close_window(window_us, in_flight);
         }
     }
@@ -153,7 +160,7 @@ impl Admission {
             && (most_late || self.delayed == Delayed::Some);
         *congestion = congested.then(|| Congestion::after(*congestion, window_us, in_flight));
         let standing = congestion.is_some_and(Congestion::is_standing);
-        let admitted = if window_us > EXPIRY_US { 100 } else { 100 - self.shed_percent.load(Relaxed) };
+        let admitted = 100 - self.shed_percent.load(Relaxed);
         let admitted = if congested && (standing || admitted < 100) {
             if length / 2 > self.length_min && delay_us > baseline_us {
                 admitted / 2
@@ -161,7 +168,7 @@ impl Admission {
                 admitted * 4 / 5
             }
         } else {
-            admitted + if length <= self.length_min / 4 { 20 } else { 2 }
+            admitted + if light && in_flight <= self.length_min { 20 } else { 2 }
         };
         self.shed_percent.store(100 - admitted.clamp(ADMITTED_PERCENT_MIN, 100), Relaxed);
     }
@@ -170,24 +177,29 @@ impl Admission {
     /// runs out of work and recovers as soon as the load ends.
     pub fn shed_percent(&self, in_flight: usize, now: impl FnOnce() -> Instant) -> u32 {
         let percent = self.shed_percent.load(Relaxed);
-        if percent == 0 || in_flight <= self.length_min / 2 || !self.is_current(now()) {
-            0
-        } else if in_flight > self.in_flight_max.load(Relaxed) {
-            100 - ADMITTED_PERCENT_MIN
-        } else {
-            percent
+        if percent == 0 || in_flight <= self.length_min / 2 {
+            return 0;
         }
+        let now = now();
+        if !self.is_current(now) {
+            return 0;
+        }
+        self.confirmed_us.fetch_max(micros(now - self.created), Relaxed);
+        if in_flight > self.in_flight_max.load(Relaxed) { 100 - ADMITTED_PERCENT_MIN } else { percent }
     }
 
     fn is_current(&self, now: Instant) -> bool {
-        micros(now - self.created) <= self.window_start_us.load(Relaxed) + EXPIRY_US
+        micros(now - self.created) <= self.confirmed_us.load(Relaxed) + EXPIRY_US
     }
 
     /// Sets the gauges.
     pub fn publish(&self) {
-        let delay_us = if self.is_current(Instant::now()) { self.delay_us.load(Relaxed) } else { 0 };
+        let (delay_us, admitted) = if self.is_current(Instant::now()) {
+            (self.delay_us.load(Relaxed), 100 - self.shed_percent.load(Relaxed))
+        } else {
+            (0, 100)
+        };
         metrics::gauge!("borough_queue_delay_seconds").set(Duration::from_micros(delay_us));
-        let admitted = 100 - self.shed_percent(self.length_min, Instant::now);
         metrics::gauge!("borough_admitted_ratio").set(f64::from(admitted) / 100.0);
     }
 }

@@ -98,6 +98,19 @@ fn a_burst_during_overload_does_not_refill_the_queue() {
 }
 
 #[test]
+fn shedding_continues_when_overload_stalls_the_server() {
+    let mut server = Server::new(2);
+    server.run(5000, 6, 2);
+    for _ in 0..3 {
+        let stall = server.run(5000, 6, 0);
+        assert!(stall.refused >= 5000 * 6 * 9 / 10, "{stall:?}");
+        server.run(1, 6, 2);
+    }
+    server.run(5000, 1, 2);
+    assert_eq!(server.run(1000, 1, 2).refused, 0);
+}
+
+#[test]
 fn requests_stuck_behind_an_election_are_not_overload() {
     let admission = Admission::new(QUEUE_DELAY_MAX, QUEUE_LENGTH_MIN, Delayed::Some);
     for ms in 0..3000 {
