@@ -33,10 +33,13 @@ pub struct Args {
     cold: bool,
 }
 
-/// The formula in `docs/configuration.md`, for a node that holds `documents`.
+/// The formula in `docs/sizing.md`, for a node that holds `documents`.
 fn memory_budget(engine: &str, documents: u64) -> u64 {
-    let (fixed_mib, per_document) = if engine == "sled" { (320, 64) } else { (480, 0) };
-    2 * STANDARD_CACHE_BYTES + (fixed_mib << 20) + documents * per_document
+    let engine_bytes = match engine {
+        "sled" => STANDARD_CACHE_BYTES + documents * 64,
+        _ => (STANDARD_CACHE_BYTES + (160 << 20)) / 4 * 5,
+    };
+    STANDARD_CACHE_BYTES + engine_bytes + (320 << 20)
 }
 
 pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: &Args) -> Result<()> {
