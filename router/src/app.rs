@@ -155,7 +155,7 @@ impl App {
         response
     }
 
-    /// Builds the response and records it in metrics, admission control, the log and the trace.
+    /// Builds the response and records it in metrics, the log and the trace.
     fn finish(
         &self,
         head: &Parts,
@@ -169,9 +169,6 @@ impl App {
         let logged = self.log.wants(route, problem, took).then(|| problem.cloned());
         let response = answer.unwrap_or_else(Refusal::into_response);
         self.metrics.request(route, response.status(), took);
-        if route.is_data() && response.status() < StatusCode::TOO_MANY_REQUESTS {
-            self.admission.served(1, took, arrived + took, self.in_flight());
-        }
         if let Some(problem) = logged {
             request_log::write(head, route, problem.as_ref(), took, span.as_ref(), &response);
         }
@@ -251,6 +248,7 @@ impl App {
         }
         let change = audit::Change::begin(head, caller);
         let result = dispatch(&call, target, body).await;
+        overload::record(&call, *route, &result);
         if let Some(change) = change {
             change.end(&result);
         }

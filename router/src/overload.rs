@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use axum::response::Response;
 use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::sheds;
+use tokio::time::Instant;
 
 use crate::api::call::Call;
 use crate::http::path::Target;
@@ -43,6 +45,18 @@ pub fn admit(call: &Call<'_>, target: &Target<'_>, route: Route) -> Result<(), R
     // The jitter keeps refused clients from returning together.
     let pause = Duration::from_secs(rand::random_range(1..=3));
     Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(pause))
+}
+
+/// Reports the latency of an admitted request, unless it was refused for load or failed.
+pub fn record(call: &Call<'_>, route: Route, result: &Result<Response, Refusal>) {
+    let status = match result {
+        Ok(response) => response.status().as_u16(),
+        Err(refusal) => refusal.problem().status,
+    };
+    if route.is_data() && status < 429 {
+        let now = Instant::now();
+        call.app.admission.served(1, call.busy_time(now), now, call.app.in_flight());
+    }
 }
 
 fn may_be_stale(call: &Call<'_>, id: &str) -> bool {

@@ -17,6 +17,8 @@ use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::monitoring::{env, metric, restart_router};
 
@@ -33,6 +35,39 @@ async fn an_overloaded_node_has_excess_requests_refused() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_overloaded_router_refuses_excess_requests() -> Result<()> {
     shed(NO_ADMISSION, &[SHORT_QUEUE], "in the router").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_uploads_and_unknown_collections_are_not_overload() -> Result<()> {
+    const CLIENTS: u64 = 100;
+    let mut cluster = Cluster::start(Options { nodes: 1, shards: 1, ..Options::default() }).await?;
+    restart_router(&mut cluster, &[SHORT_QUEUE]).await?;
+    // The router answers both kinds itself, so a slow node cannot cause a real queue.
+    let client = async |n: u64, collection: &str, pause_ms: u64, status: &str| {
+        tokio::time::sleep(Duration::from_millis(3 * n)).await;
+        for _ in 0..12 {
+            let mut stream = TcpStream::connect(&cluster.router.addr).await?;
+            let head =
+                "host: test\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: 1";
+            stream
+                .write_all(format!("PUT /v1/{collection}/{n} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes())
+                .await?;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            stream.write_all(b"{").await?;
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await?;
+            ensure!(response.split(' ').nth(1) == Some(status), "{response}");
+        }
+        Ok(())
+    };
+    let mut cases = Cases::new();
+    for (name, collection, pause_ms, status) in
+        [("slow uploads", "users", 300, "400"), ("an unknown collection", "missing", 0, "404")]
+    {
+        let clients = try_join_all((0..CLIENTS).map(|n| client(n, collection, pause_ms, status)));
+        cases.run(name, async { clients.await.map(drop) }).await;
+    }
+    cases.finish()
 }
 
 /// A slow disk keeps the node the bottleneck on any machine.

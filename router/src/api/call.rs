@@ -1,6 +1,8 @@
 //! One request: its headers, its deadline, and what it needs of the cluster map.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::body::Body;
 use borough_proto::ClusterMap;
@@ -35,6 +37,8 @@ pub struct Call<'a> {
     session: Option<Session>,
     cache: CacheControl,
     body: Taken<&'a Room>,
+    /// Time spent in [`Self::idle`].
+    idle_us: AtomicU64,
 }
 
 impl<'a> Call<'a> {
@@ -50,7 +54,30 @@ impl<'a> Call<'a> {
         let session = headers::session(&head.headers)?;
         let cache = CacheControl::read(&head.headers)?;
         let body = Taken::nothing(&app.bodies);
-        Ok(Self { app, head, arrived, caller, deadline: arrived + timeout, session, cache, body })
+        Ok(Self {
+            app,
+            head,
+            arrived,
+            caller,
+            deadline: arrived + timeout,
+            session,
+            cache,
+            body,
+            idle_us: 0.into(),
+        })
+    }
+
+    /// Awaits something whose duration says nothing about load, such as the client's upload.
+    async fn idle<T>(&self, wait: impl Future<Output = T>) -> T {
+        let start = Instant::now();
+        let result = wait.await;
+        self.idle_us.fetch_add(start.elapsed().as_micros() as u64, Relaxed);
+        result
+    }
+
+    /// The latency that admission control goes by: the time since arrival, without idle waits.
+    pub fn busy_time(&self, now: Instant) -> Duration {
+        (now - self.arrived).saturating_sub(Duration::from_micros(self.idle_us.load(Relaxed)))
     }
 
     /// Whether the caller may use `right` on a document that the body names.
@@ -77,7 +104,7 @@ impl<'a> Call<'a> {
         if map.shards().is_empty() {
             let refusal =
                 Refusal::new(ProblemType::Unavailable, "no cluster was found among the configured nodes");
-            return Err(refusal.retry_after(std::time::Duration::from_secs(1)));
+            return Err(refusal.retry_after(Duration::from_secs(1)));
         }
         Ok(map)
     }
@@ -91,7 +118,7 @@ impl<'a> Call<'a> {
         if known.is_ok() || !valid_collection_name(name) {
             return known;
         }
-        Box::pin(self.app.catalog.catch_up(self)).await?;
+        Box::pin(self.idle(self.app.catalog.catch_up(self))).await?;
         collection(&*self.map().await?, name)
     }
 
@@ -134,7 +161,7 @@ impl<'a> Call<'a> {
     /// 413, 415, 400, 503.
     pub async fn body(&self, body: &mut Body, bytes_max: usize, accepted: &[&str]) -> Result<Bytes, Refusal> {
         headers::content_type(&self.head.headers, accepted)?;
-        body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline).await
+        self.idle(body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline)).await
     }
 
     /// The caller's `Idempotency-Key` with the fingerprint of what it is used for.
