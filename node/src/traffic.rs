@@ -1,6 +1,7 @@
 //! What a node remembers about recent requests, in memory only: load, hot keys and refresh claims.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use borough_proto::exchange::admission::{Admission, Delayed};
 use borough_proto::exchange::trace::OPERATIONS;
@@ -16,6 +17,8 @@ pub mod warm;
 pub use hot_keys::HotKeys;
 
 const REFRESH_CLAIMS_MAX: usize = 65_536;
+/// Long enough for all replies to one batch of writes to be sent.
+const SHED_HOLD: Duration = Duration::from_millis(50);
 
 /// The `result` label of a data request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +42,9 @@ pub struct Traffic {
     pub admission: Admission,
     /// Requests received and not yet answered.
     pub in_flight: AtomicUsize,
+    /// The last nonzero percentage to refuse, and when it applied. See [`Self::answering`].
+    held_percent: AtomicU32,
+    held_at: Mutex<Instant>,
     /// Set by each request other than a transaction step. Index builds clear it, to learn whether the node is idle.
     pub requested: AtomicBool,
     pub hot_keys: HotKeys,
@@ -52,6 +58,8 @@ impl Traffic {
         Self {
             admission: Admission::new(limits.queue_delay_max, limits.queue_length_min, Delayed::Some),
             in_flight: 0.into(),
+            held_percent: 0.into(),
+            held_at: Mutex::new(Instant::now()),
             requested: false.into(),
             hot_keys: HotKeys::default(),
             refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
@@ -62,9 +70,27 @@ impl Traffic {
         }
     }
 
+    /// Takes `count` requests out of flight, and returns how many remain.
+    ///
+    /// One batch can empty the queue. Its replies must still ask for shedding, or callers would admit
+    /// everything until the next batch is answered.
+    pub fn answering(&self, count: usize, now: Instant) -> usize {
+        let before = self.in_flight.fetch_sub(count, Ordering::Relaxed);
+        let percent = self.admission.shed_percent(before, || now);
+        if percent > 0 {
+            *self.held_at.lock() = now;
+            self.held_percent.store(percent, Ordering::Relaxed);
+        }
+        before - count
+    }
+
     /// The percentage of new requests that callers should refuse.
     pub fn shed_percent(&self) -> u32 {
-        self.admission.shed_percent(self.in_flight.load(Ordering::Relaxed), Instant::now)
+        if self.held_percent.load(Ordering::Relaxed) > 0 && self.held_at.lock().elapsed() > SHED_HOLD {
+            self.held_percent.store(0, Ordering::Relaxed);
+        }
+        let current = self.admission.shed_percent(self.in_flight.load(Ordering::Relaxed), Instant::now);
+        current.max(self.held_percent.load(Ordering::Relaxed))
     }
 
     /// Counts an answered request. `kind` is a position in [`OPERATIONS`].

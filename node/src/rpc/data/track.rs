@@ -44,8 +44,8 @@ impl Tracked {
     /// Records replies that became ready together.
     pub(super) fn answered<'a>(&mut self, replies: impl ExactSizeIterator<Item = &'a wire::DataReply>) {
         self.unanswered -= replies.len();
-        let in_flight = self.traffic.in_flight.fetch_sub(replies.len(), Ordering::Relaxed) - replies.len();
         let now = Instant::now();
+        let in_flight = self.traffic.answering(replies.len(), now);
         let (latency, mut served) = (now - self.arrived, 0);
         for reply in replies {
             let ending = ending(reply);
