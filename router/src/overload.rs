@@ -13,6 +13,9 @@ use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::metrics::{self, Route};
 
+/// This many requests in flight are light load, however low `limits.queue-length-min` is.
+const LIGHT_LOAD_MIN: usize = 8;
+
 /// Decides on a request before its body is read.
 ///
 /// # Errors
@@ -21,7 +24,7 @@ pub fn admit(call: &Call<'_>, target: &Target<'_>, route: Route) -> Result<(), R
     let (app, in_flight) = (call.app, call.app.in_flight());
     let limits = &app.config.limits;
     // A router with few requests is not the cause of a node's queue.
-    if in_flight <= limits.queue_length_min / 8 || !route.is_data() {
+    if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) || !route.is_data() {
         return Ok(());
     }
     let id = match target {

@@ -107,9 +107,7 @@ async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) 
     };
     let writers = try_join_all((0..WRITERS).map(|writer| flood.write(&http, writer, place)));
     let (acknowledged, ()) = tokio::try_join!(writers, watch)?;
-    // The router learns from the node's next reply that the overload is over.
-    http.post("/v1/users", &json!({})).expect(201).await.context("right after the overload")?;
-    light().await.context("one round trip after the overload")?;
+    light().await.context("right after the overload")?;
     for (writer, last) in acknowledged.into_iter().enumerate() {
         let stored = http.document(&format!("/v1/users/{writer}")).await?;
         check_eq!(
