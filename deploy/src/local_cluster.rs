@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use borough_client::{Client, Error};
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::http_api::{ClusterStatus, OperationStatus};
 use tokio::time::Instant;
 
 mod layout;
@@ -244,7 +244,7 @@ impl LocalCluster {
     }
 
     /// Waits until the router is ready and every shard has a leader and as many voters as the replication factor and
-    /// the number of nodes allow.
+    /// the number of nodes allow, and the meta group is replicated.
     ///
     /// # Errors
     /// When a server fails, or after `timeout`.
@@ -268,7 +268,10 @@ impl LocalCluster {
             return Ok(Some(format!("the router is not ready: {error:#}")));
         }
         Ok(match self.status().await {
-            Ok(status) => unready(&status, self.nodes.len()),
+            Ok(status) => match unready(&status, self.nodes.len()) {
+                None => self.meta_group_missing(&status).await,
+                missing => missing,
+            },
             // The user has required or revoked tokens since the last start. The router is serving.
             Err(error)
                 if matches!(error.downcast_ref(), Some(Error::Unauthorized(_) | Error::Forbidden(_))) =>
@@ -277,6 +280,19 @@ impl LocalCluster {
             }
             Err(error) => Some(format!("{error:#}")),
         })
+    }
+
+    async fn meta_group_missing(&self, status: &ClusterStatus) -> Option<String> {
+        for running in status.operations.iter().filter(|operation| operation.state == "running") {
+            match self.client.admin().operation(&running.id).await {
+                Ok(operation) if grows_meta_group(&operation) => {
+                    return Some("the meta group is still being replicated".to_owned());
+                }
+                Ok(_) => {}
+                Err(error) => return Some(error.to_string()),
+            }
+        }
+        None
     }
 
     /// Stops the router, so that requests in flight can finish, then all nodes at once.
@@ -294,6 +310,13 @@ fn reserve(saved: &mut u16, moved: &mut Vec<(u16, u16)>) -> Result<Port> {
         moved.push((old, port.number()));
     }
     Ok(port)
+}
+
+/// Whether `operation` has yet to add a voter to the meta group. Until it has, one failed node may cost the quorum.
+pub fn grows_meta_group(operation: &OperationStatus) -> bool {
+    operation.moves.iter().flatten().any(|step| {
+        step.shard.is_none() && step.from.is_none() && matches!(step.step.as_str(), "planned" | "copying")
+    })
 }
 
 /// What a cluster of `nodes` nodes still lacks to be ready.

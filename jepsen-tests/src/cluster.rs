@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough::local_cluster::{Port, start_servers};
+use borough::local_cluster::{Port, grows_meta_group, start_servers};
 use borough_proto::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
@@ -57,7 +57,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts and initialises a cluster, and waits until all shards are whole.
+    /// Starts and initialises a cluster, and waits until all shards and the meta group are replicated.
     ///
     /// # Errors
     /// When a process fails or the cluster does not become whole; with logs.
@@ -105,7 +105,21 @@ impl Cluster {
         cluster.nodes.iter().try_for_each(|node| node.ensure_preloaded())?;
         cluster.routers().try_for_each(|router| router.ensure_preloaded())?;
         cluster.wait_whole(HEAL_LIMIT).await?;
+        cluster.wait_meta_group().await?;
         Ok(cluster)
+    }
+
+    async fn wait_meta_group(&self) -> anyhow::Result<()> {
+        until(HEAL_LIMIT, "the meta group to be replicated", || async {
+            for running in self.status().await?.operations.iter().filter(|found| found.state == "running") {
+                let answer =
+                    self.router.http.get(&format!("/admin/v1/operations/{}", running.id)).expect(200).await?;
+                let operation = serde_json::from_slice(&answer.body)?;
+                ensure!(!grows_meta_group(&operation), "{operation:?}");
+            }
+            Ok(())
+        })
+        .await
     }
 
     pub fn http(&self) -> Http {

@@ -1,4 +1,4 @@
-use borough_proto::http_api::{NodeStatus, ShardStatus};
+use borough_proto::http_api::{MoveStatus, NodeStatus, ShardStatus};
 use borough_proto::wire;
 use prost::Message as _;
 
@@ -30,6 +30,18 @@ fn ready_is_as_many_voters_as_nodes_and_factor_allow() {
     let mut leaderless = status(3, &[3]);
     leaderless.shards[0].leader = None;
     assert!(unready(&leaderless, 3).is_some());
+}
+
+#[test]
+fn only_an_unfinished_new_voter_of_the_meta_group_delays_readiness() {
+    let grows = |shard, from, step: &str| {
+        let step = MoveStatus { shard, from, to: Some(3), step: step.to_owned(), ..MoveStatus::default() };
+        grows_meta_group(&OperationStatus { moves: Some(vec![step]), ..OperationStatus::default() })
+    };
+    assert!(grows(None, None, "planned") && grows(None, None, "copying"));
+    assert!(
+        !grows(None, None, "done") && !grows(None, Some(1), "copying") && !grows(Some(0), None, "copying")
+    );
 }
 
 #[tokio::test]
