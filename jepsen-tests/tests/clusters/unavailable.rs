@@ -62,7 +62,7 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
         http.put(&path(id), &json!({"n": 0})).expect(201).await?;
     }
     // Leaders move until they are even, and a former leader needs that time too, once it follows.
-    let status = cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+    cluster.wait_even(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     let written = Instant::now();
     until(HEAL_LIMIT, "replicas that know how stale they are", || async {
         ensure!(written.elapsed() > PROOFS, "not yet");
@@ -71,6 +71,7 @@ async fn no_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     .await?;
     // Who leads the catalog is who can tell how the others are.
     let survivor = until(HEAL_LIMIT, "a leader of the catalog", || cluster.meta_leader()).await?;
+    let status = cluster.wait_whole(HEAL_LIMIT).await?;
     let led = |own: bool| {
         let shards = status.shards.iter().filter(move |shard| (shard.leader == Some(survivor)) == own);
         shards

@@ -31,7 +31,7 @@ use super::trace::Span;
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
 use crate::limits::MESSAGE_BYTES_MAX;
-use crate::wire::{self, changes_client::ChangesClient, traffic_client::TrafficClient};
+use crate::wire::{self, changes_client::ChangesClient, data_request::Op, traffic_client::TrafficClient};
 
 mod health;
 
@@ -251,14 +251,31 @@ impl Pool {
             peer.mux()?
         };
         let (span, started) = (Span::of_call(node.get(), &mut request), Instant::now());
+        let (reads, writes) =
+            (matches!(request.op, Some(Op::Read(_))), matches!(request.op, Some(Op::Write(_))));
         let result = mux.call(request, deadline).await;
         if result.is_ok() {
-            self.health(node, |health| health.seconds.record(started.elapsed()));
+            self.health(node, |health| {
+                let latency = started.elapsed();
+                health.seconds.record(latency);
+                if (reads || writes) && self.caller() != Caller::Node && fault_of(&result).is_none() {
+                    health.served(writes, latency);
+                }
+            });
         }
         if let Some(mut span) = span {
             span.0.error = fault_of(&result).map(str::to_owned);
         }
         result
+    }
+
+    /// How long to wait for `node`: `attempt`, or longer if it serves a queue slowly. Sending a queued call again
+    /// would only lengthen that queue. With so many calls waiting, the breaker notices if the node fails.
+    pub(super) fn patience(&self, node: NodeId, write: bool, attempt: Duration) -> Duration {
+        let queued = self.health(node, |health| health.queue_patience(write));
+        queued
+            .filter(|&queued| queued > attempt && self.backlog(node) >= Some(health::UNANSWERED_MIN))
+            .unwrap_or(attempt)
     }
 
     /// Sends requests to several nodes at once, each with a name for its answer.

@@ -32,6 +32,8 @@ pub(super) enum Act {
     Answer(data_reply::Result),
     /// Returns the answer of the node with this id.
     Relay(u64, data_reply::Result),
+    /// Answers after a delay, during which other requests are served.
+    Delay(Duration, data_reply::Result),
     /// Breaks the connection without an answer.
     Break,
     Silence,
@@ -166,9 +168,10 @@ impl wire::data_server::Data for Node {
                 for request in message.requests {
                     this.seen.lock().push((this.id, request.clone()));
                     let act = (this.script.lock())(this.id, &request);
-                    let (node, result) = match act {
-                        Act::Answer(result) => (this.id, Some(result)),
-                        Act::Relay(leader, result) => (leader, Some(result)),
+                    let (node, result, delay) = match act {
+                        Act::Answer(result) => (this.id, Some(result), None),
+                        Act::Relay(leader, result) => (leader, Some(result), None),
+                        Act::Delay(delay, result) => (this.id, Some(result), Some(delay)),
                         Act::Break => return,
                         Act::Silence => continue,
                     };
@@ -180,9 +183,16 @@ impl wire::data_server::Data for Node {
                         index: 77,
                         successors: Vec::new(),
                     };
-                    let _ = sender
-                        .send(Ok(wire::DataReplies { replies: vec![reply], ..Default::default() }))
-                        .await;
+                    let message = Ok(wire::DataReplies { replies: vec![reply], ..Default::default() });
+                    let Some(delay) = delay else {
+                        let _ = sender.send(message).await;
+                        continue;
+                    };
+                    let sender = sender.clone();
+                    this.tasks.spawn(async move {
+                        tokio::time::sleep(delay).await;
+                        let _ = sender.send(message).await;
+                    });
                 }
             }
         });

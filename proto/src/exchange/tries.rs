@@ -15,6 +15,7 @@ use crate::wire::{self, FaultCode, data_reply, data_request};
 
 /// Between rounds, once every replica was tried.
 const PAUSES: Backoff = Backoff { first: Duration::from_millis(10), max: Duration::from_millis(100) };
+const REPLY_RESERVE_MAX: Duration = Duration::from_millis(200);
 /// After this many rounds without an answer the map itself is doubted.
 const ROUNDS_TRUSTED: u32 = 3;
 /// After this many refusals for load the caller is told, so that retries do not feed the overload.
@@ -120,10 +121,10 @@ impl<'a> Tries<'a> {
         let Some((node, epoch)) = next else { return Ok(None) };
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
-        if left.is_zero() {
+        if left <= self.reply_reserve() {
             return Err(self.expired());
         }
-        let patience = left.min(self.forwarder.attempt);
+        let patience = left.min(pool.patience(node, self.writes, self.forwarder.attempt));
         // A write that is at work may go on when its attempt is over; a read is of no use then.
         let timeout = if self.writes { left } else { patience };
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
@@ -144,6 +145,15 @@ impl<'a> Tries<'a> {
         }
         self.attempts += 1;
         Ok(Some(Attempt { node, request, until: now + patience }))
+    }
+
+    /// The time that a retry needs for its reply. Without it, a write that every node refused would end as unknown.
+    fn reply_reserve(&self) -> Duration {
+        if self.writes && !self.tainted && self.pauses > 0 {
+            (self.deadline.saturating_duration_since(self.started) / 8).min(REPLY_RESERVE_MAX)
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// What came of an attempt: the answer, if it is one; else the next attempt may be made.

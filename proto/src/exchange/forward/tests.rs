@@ -69,6 +69,19 @@ async fn a_hint_is_followed_and_remembered() {
 }
 
 #[tokio::test]
+async fn a_refused_write_is_not_retried_when_no_time_is_left_for_the_reply() {
+    let cluster = Cluster::start(3, |_, _| fault(Fault::not_leader(None))).await;
+    cluster.forwarder.write(SHARD, units(), within(2000)).await.unwrap_err();
+    cluster.seen.lock().clear();
+    let write = |_| cluster.forwarder.write(SHARD, units(), within(2000));
+    futures::future::join_all((0..10).map(write)).await;
+    // The first round has three attempts.
+    let seen = cluster.seen.lock();
+    let shortest_ms = seen.iter().skip(10 * 3).map(|(_, request)| request.timeout_ms).min();
+    assert!(shortest_ms >= Some(200), "{shortest_ms:?}");
+}
+
+#[tokio::test]
 async fn a_lost_write_is_resent_under_the_same_session_and_sequence() {
     let mut sent = 0;
     let cluster = Cluster::start(2, move |_, _| {

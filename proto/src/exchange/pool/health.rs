@@ -16,7 +16,9 @@ use crate::wire::{self, FaultCode, data_reply};
 /// A node's request to shed load expires unless a reply repeats it.
 const SHED_EXPIRY: Duration = Duration::from_secs(1);
 /// The breaker ignores a silence that affects fewer calls.
-const UNANSWERED_MIN: usize = 20;
+pub(super) const UNANSWERED_MIN: usize = 20;
+/// A queued call may take this multiple of the node's mean latency before the node counts as failed.
+const QUEUE_PATIENCE: u32 = 4;
 const HEDGE_DELAY_MIN_US: u64 = 2000;
 const FAULTS: [&str; 5] = ["busy", "not_leader", "silent", "broken", "other"];
 
@@ -26,6 +28,9 @@ pub(crate) struct Health {
     /// The circuit breaker for a node that is connected but does not answer.
     silent: AtomicBool,
     read_p95_us: AtomicU64,
+    /// Moving averages of the latency of served reads and writes. Writes can queue while reads stay fast.
+    read_mean_us: AtomicU64,
+    write_mean_us: AtomicU64,
     pub(super) seconds: Histogram,
     faults: Vec<(&'static str, Counter)>,
 }
@@ -37,6 +42,8 @@ impl Health {
             shed_at: Mutex::new(Instant::now()),
             silent: false.into(),
             read_p95_us: HEDGE_DELAY_MIN_US.into(),
+            read_mean_us: 0.into(),
+            write_mean_us: 0.into(),
             seconds: Histogram::noop(),
             faults: Vec::new(),
         };
@@ -68,12 +75,27 @@ impl Health {
         self.silent.load(Relaxed)
     }
 
+    fn mean_us(&self, write: bool) -> &AtomicU64 {
+        if write { &self.write_mean_us } else { &self.read_mean_us }
+    }
+
+    pub(super) fn served(&self, write: bool, latency: Duration) {
+        let (mean, latency_us) = (self.mean_us(write), latency.as_micros() as u64);
+        mean.store((mean.load(Relaxed) * 15 + latency_us) / 16, Relaxed);
+    }
+
+    /// How long a call may plausibly wait in the node's queue.
+    pub(super) fn queue_patience(&self, write: bool) -> Duration {
+        Duration::from_micros(self.mean_us(write).load(Relaxed)) * QUEUE_PATIENCE
+    }
+
     /// Probes a stream that has been silent for `patience`. If the probe gets no reply in that time either,
     /// opens the breaker and fails the waiting calls, so that they try other replicas.
     ///
     /// The probe is an empty request, which a node rejects at once. It tells a silent node from slow
-    /// requests, and from a pause of this process.
+    /// requests, and from a pause of this process. A node that was already slow gets longer.
     pub(super) async fn check_silence(&self, mux: &Mux<DataProtocol>, addr: &str, patience: Duration) {
+        let patience = patience.max(self.queue_patience(true).max(self.queue_patience(false)) / 2);
         if mux.backlog() < UNANSWERED_MIN || mux.silence() < patience {
             return;
         }

@@ -68,3 +68,30 @@ async fn the_breaker_opens_for_a_silent_node_but_not_for_slow_requests() {
     };
     tokio::join!(scenario(true), scenario(false));
 }
+
+#[tokio::test]
+async fn calls_wait_in_a_long_queue_but_leave_a_node_that_falls_silent() {
+    const CALLS: usize = 200;
+    let delay = Arc::new(parking_lot::Mutex::new(Duration::ZERO));
+    let current = Arc::clone(&delay);
+    let script = move |node, _: &wire::DataRequest| match (node, *current.lock(), written()) {
+        (1, Duration::MAX, _) => Act::Silence,
+        (1, delay, Act::Answer(result)) => Act::Delay(delay, result),
+        (_, _, answer) => answer,
+    };
+    let cluster = Cluster::called_by(Caller::Client, Duration::from_secs(2), 2, script).await;
+    let retried = async |next_delay| {
+        *delay.lock() = next_delay;
+        cluster.forwarder.watch().topology().set_leader(SHARD, NodeId(1));
+        let write = |_| cluster.forwarder.write(SHARD, units(), within(60_000));
+        let answers = join_all((0..CALLS).map(write)).await;
+        answers.into_iter().filter(|answer| answer.as_ref().unwrap().attempts > 1).count()
+    };
+    for millis in [200, 400, 800, 1500] {
+        retried(Duration::from_millis(millis)).await;
+    }
+    // The first 20 find no queue, so they keep the configured timeout.
+    let resent = retried(Duration::from_millis(2200)).await;
+    assert!(resent <= 20, "{resent} of {CALLS} queued writes were sent again");
+    assert_eq!(retried(Duration::MAX).await, CALLS);
+}
