@@ -1,5 +1,6 @@
 //! The nodes' side of backup and restore, step by step: chains, closed collections, rights and crashes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,10 +18,13 @@ use tokio_util::task::TaskTracker;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn connect(cluster: &Cluster, token: Option<&str>) -> BackupClient {
+fn forwarder(cluster: &Cluster) -> Arc<Forwarder> {
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    let forwarder = Forwarder::start(cluster.seeds(), ForwardSettings::default(), &tasks, &stop);
-    BackupClient::new(forwarder, token.map(|token| token.to_owned().into()), HEAL_LIMIT)
+    Forwarder::start(cluster.seeds(), ForwardSettings::default(), &tasks, &stop)
+}
+
+fn connect(cluster: &Cluster, token: Option<&str>) -> BackupClient {
+    BackupClient::new(forwarder(cluster), token.map(|token| token.to_owned().into()), HEAL_LIMIT)
 }
 
 fn named(names: &[&str]) -> Vec<wire::CollectionInfo> {
@@ -183,5 +187,30 @@ async fn a_cut_and_a_restore_survive_the_crash_of_a_leader() -> Result<()> {
     client.finish_restore(restore.id).await?;
     let count = until(HEAL_LIMIT, "the collection", || http.get("/v1/copy:count").expect(200)).await?;
     assert_eq!(count.json()?.get("count"), Some(&json!(20)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_cut_names_its_cause_and_not_just_a_dead_node() -> Result<()> {
+    let mut cluster = Cluster::start(Options { shards: 3, replicas: 1, ..Options::default() }).await?;
+    cluster.wait_placed(&[1, 2, 3], HEAL_LIMIT).await?;
+    let forwarder = forwarder(&cluster);
+    BackupClient::new(Arc::clone(&forwarder), None, HEAL_LIMIT).start_chain("chain", HOUR).await?;
+    for (node, cause) in [(1, "has no reachable leader"), (2, "meta group: no leader")] {
+        cluster.node_mut(node)?.kill()?;
+        // Calls of different lengths end at different nodes.
+        let cut = async |tenths: u64| {
+            let patience = Duration::from_millis(500 + tenths * 100);
+            BackupClient::new(Arc::clone(&forwarder), None, patience).cut("chain").await
+        };
+        until(HEAL_LIMIT, cause, || async {
+            for result in futures::future::join_all((0..20).map(cut)).await {
+                let error = result.err().context("the cut succeeded")?;
+                ensure!(error.to_string().contains(cause), "{error}");
+            }
+            Ok(())
+        })
+        .await?;
+    }
     Ok(())
 }

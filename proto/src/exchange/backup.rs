@@ -148,7 +148,9 @@ impl BackupClient {
         let (watch, deadline) = (self.forwarder.watch(), Instant::now() + self.patience);
         let (first, last) = hashes.unwrap_or_default();
         let mut request = wire::BackupRequest { epoch: 0, first, last, call: Some(call) };
-        let (mut hint, mut failures, mut cause) = (None, 0_u32, "no leader was found".to_owned());
+        let (mut hint, mut failures, mut last_error) = (None, 0_u32, String::new());
+        // The last reason that a node gave, and `failures` at that time.
+        let mut refusal = None;
         loop {
             let map = self.map().await?;
             crate::format::check_nodes(map.wire()).map_err(BackupError::Refused)?;
@@ -172,7 +174,7 @@ impl BackupClient {
                         continue;
                     }
                     (FaultCode::NotLeader, _) => {}
-                    _ => cause = fault.detail,
+                    _ => refusal = Some((fault.detail, failures)),
                 },
                 Ok(reply) => {
                     if let Some(info) = shard {
@@ -183,11 +185,21 @@ impl BackupClient {
                 Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
                     return Err(BackupError::Denied(status.message().to_owned()));
                 }
-                Err(status) => cause = format!("node {}: {}", node.get(), status.message()),
+                Err(status) => last_error = format!(" (node {}: {})", node.get(), status.message()),
             }
             if Instant::now() >= deadline {
-                let place = shard.map(|info| format!("shard {}: ", info.id)).unwrap_or_default();
-                return Err(BackupError::Unavailable(format!("{place}{cause}")));
+                let place = shard.map(|info| format!("shard {}: ", info.id));
+                // A reason from this round says more than the error of a node that is down.
+                let message = match refusal.filter(|&(_, at)| (failures - at) as usize <= replicas.len()) {
+                    Some((reason, _)) => place.unwrap_or_default() + &reason,
+                    None => {
+                        format!(
+                            "{}no leader responded{last_error}",
+                            place.as_deref().unwrap_or("meta group: ")
+                        )
+                    }
+                };
+                return Err(BackupError::Unavailable(message));
             }
             if failures as usize >= replicas.len() {
                 watch.refresh();
