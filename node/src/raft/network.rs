@@ -251,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if *self.state.deaf.borrow() {
             let silent = AnyError::error("the leader lost contact with its quorum");
@@ -270,14 +270,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let paced = if newcomer { self.keep_pace(&mut entries, committed).await } else { Paced::Whole };
         let sent = rpc.entries.get(..entries.len()).and_then(<[_]>::last).map(|entry| entry.log_id);
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
-        // What Raft allows is made for heartbeats. Entries that a busy peer has not answered by then would be sent again, and again,
-        // which keeps it busier still; one that is gone fails them all at once.
-        let patience = if entries.is_empty() { option.soft_ttl() } else { STALL };
         let request = append_request(&rpc, entries);
         let term = rpc.vote.leader_id.term;
         // Read before sending: replies can overtake each other, so a later acknowledgement proves nothing.
         let acknowledged = *self.acknowledged.lock();
-        match self.call(Body::Append(request), patience).await? {
+        // Raft's timeout is shorter than a heartbeat. With it, replication to a busy peer would fail and start over, also
+        // for an empty append. Raft limits the wait for heartbeats itself, and a broken stream fails at once.
+        match self.call(Body::Append(request), STALL).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
                 if newcomer {

@@ -83,7 +83,7 @@ impl AddressBook for At {
 
 /// Sent again, they would keep a busy peer busier still.
 #[test]
-fn entries_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
+fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
     runtime().block_on(async {
         let came = Arc::new(AtomicUsize::new(0));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -106,15 +106,14 @@ fn entries_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
             acknowledged: Default::default(),
         };
         let mut network = factory.new_client(2, &Member { node: NodeId(2) }).await;
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: None,
-            entries: vec![normal(1, 0, &wire::Command::default())],
-            leader_commit: None,
-        };
-        let answer = network.append_entries(request, RPCOption::new(HEARTBEAT)).await.unwrap();
-        assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
-        assert_eq!(came.load(Ordering::Relaxed), 1);
+        // Replication also sends empty appends, and pauses if one fails.
+        for entries in [vec![normal(1, 0, &wire::Command::default())], Vec::new()] {
+            let vote = Vote::new_committed(1, 1);
+            let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+            let answer = network.append_entries(request, RPCOption::new(HEARTBEAT)).await.unwrap();
+            assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
+        }
+        assert_eq!(came.load(Ordering::Relaxed), 2);
         stop.cancel();
         wal.close();
     });
