@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::{Admission, Delayed};
@@ -147,9 +147,12 @@ impl App {
         }
         self.name_shard(&head, response.headers_mut());
         response.headers_mut().extend(extra);
+        if !body.is_end_stream() {
+            Box::pin(body::discard_small(&head.headers, &mut body)).await;
+        }
         // What is left of a body ends its connection; and while the router drains, callers open their next one elsewhere. Told so,
         // they send no request on a connection that is about to close.
-        if body::ends_connection(&body) || self.draining.load(Ordering::Relaxed) {
+        if !body.is_end_stream() || self.draining.load(Ordering::Relaxed) {
             response.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -241,7 +244,7 @@ impl App {
         }
         let call = Call::new(self, head, arrived, caller)?;
         if let Err(refusal) = overload::admit(&call, &target, *route) {
-            if body::ends_connection(body) {
+            if body::is_large(body) {
                 Box::pin(body::discard(&head.headers, body, call.deadline)).await;
             }
             return Err(refusal);

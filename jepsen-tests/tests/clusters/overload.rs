@@ -70,6 +70,33 @@ async fn slow_uploads_and_unknown_collections_are_not_overload() -> Result<()> {
     cases.finish()
 }
 
+#[tokio::test]
+async fn an_early_refusal_keeps_the_connection_or_says_that_it_closes() -> Result<()> {
+    let cluster = Cluster::start(Options { nodes: 1, shards: 1, ..Options::default() }).await?;
+    // Many clients send the head and the body separately.
+    let stays_open = async |pause_ms| {
+        let mut stream = TcpStream::connect(&cluster.router.addr).await?;
+        let head = "host: test\r\nborough-timeout-ms: invalid\r\ncontent-length: 2";
+        stream.write_all(format!("PUT /v1/users/1 HTTP/1.1\r\n{head}\r\n\r\n").as_bytes()).await?;
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        stream.write_all(b"{}GET /livez HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await?;
+        let mut received = Vec::new();
+        // A closed connection may be reset.
+        drop(stream.read_to_end(&mut received).await);
+        let text = String::from_utf8(received)?;
+        ensure!(text.starts_with("HTTP/1.1 400"), "{text}");
+        let reused = text.contains("HTTP/1.1 200");
+        ensure!(reused || text.contains("connection: close"), "closed without notice: {text}");
+        Ok(reused)
+    };
+    stays_open(500).await?;
+    until(HEAL_LIMIT, "a connection to be reused", || async {
+        ensure!(stays_open(20).await?, "it was closed");
+        Ok(())
+    })
+    .await
+}
+
 /// A slow disk keeps the node the bottleneck on any machine.
 async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });

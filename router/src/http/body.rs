@@ -16,8 +16,9 @@ use super::room::{Room, Taken};
 /// What is read of a body that is refused, so that its sender gets to read the answer on a connection that stays.
 const DRAIN_BYTES_MAX: usize = 8 << 20;
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// Less than the buffer that hyper begins to read a connection with.
-const PASSED_OVER_MAX: u64 = 4096;
+/// An unread body up to this size is awaited briefly, because many clients send it just after the head.
+const SMALL_BYTES_MAX: u64 = 4096;
+const SMALL_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Why a body was not read to its end.
 enum Unread {
@@ -52,9 +53,16 @@ pub async fn discard(headers: &HeaderMap, body: &mut Body, deadline: Instant) {
     }
 }
 
-/// Whether what has not been read of `body` ends its connection. A few bytes, which came with the head, are passed over by hyper.
-pub fn ends_connection(body: &Body) -> bool {
-    !body.is_end_stream() && body.size_hint().upper().is_none_or(|left| left > PASSED_OVER_MAX)
+/// Whether the unread part of `body` is large or of unknown size.
+pub fn is_large(body: &Body) -> bool {
+    !body.is_end_stream() && body.size_hint().upper().is_none_or(|left| left > SMALL_BYTES_MAX)
+}
+
+/// Drops a small unread body. Any other unread body ends its connection.
+pub async fn discard_small(headers: &HeaderMap, body: &mut Body) {
+    if !is_large(body) {
+        discard(headers, body, Instant::now() + SMALL_WAIT_MAX).await;
+    }
 }
 
 fn too_large(bytes_max: usize) -> Refusal {
