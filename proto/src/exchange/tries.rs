@@ -43,6 +43,8 @@ pub(super) struct Tries<'a> {
     refused_by: Option<NodeId>,
     pauses: u32,
     refusals: u32,
+    /// It has waited for a lock. Such retries stop by themselves, in time to report that cause.
+    contended: bool,
     /// What a fault of this round asked for.
     pause_min: Duration,
     /// Nodes left in this round, and what those of them said whose disk was full.
@@ -75,6 +77,7 @@ impl<'a> Tries<'a> {
             refused_by: None,
             pauses: 0,
             refusals: 0,
+            contended: false,
             pause_min: Duration::ZERO,
             left: 0,
             full: Vec::new(),
@@ -149,7 +152,7 @@ impl<'a> Tries<'a> {
 
     /// The time that a retry needs for its reply. Without it, a write that every node refused would end as unknown.
     fn reply_reserve(&self) -> Duration {
-        if self.writes && !self.tainted && self.pauses > 0 {
+        if self.writes && !self.tainted && !self.contended && self.pauses > 0 {
             (self.deadline.saturating_duration_since(self.started) / 8).min(REPLY_RESERVE_MAX)
         } else {
             Duration::ZERO
@@ -272,6 +275,7 @@ impl<'a> Tries<'a> {
                     && fault.retry_after_ms == 0
                     && Instant::now() + PAUSES.max * 2 < self.deadline =>
             {
+                self.contended = true;
                 self.last = fault.detail;
                 self.pause().await?;
             }

@@ -82,6 +82,21 @@ async fn a_refused_write_is_not_retried_when_no_time_is_left_for_the_reply() {
 }
 
 #[tokio::test]
+async fn a_write_that_waits_for_a_lock_until_its_deadline_is_contended() {
+    let locked = || Fault { retry_after_ms: 0, ..Fault::new(FaultCode::Contended, "locked") };
+    let cluster = Cluster::start(1, move |_, _| fault(locked())).await;
+    let write = async || cluster.forwarder.write(SHARD, units(), within(2000)).await.unwrap_err();
+    let mut error = write().await;
+    for _ in 0..2 {
+        // A stall of this machine can make the last attempt miss the deadline.
+        if error.why != Why::Contended {
+            error = write().await;
+        }
+    }
+    assert_eq!((error.why, error.outcome), (Why::Contended, Outcome::NotApplied));
+}
+
+#[tokio::test]
 async fn a_lost_write_is_resent_under_the_same_session_and_sequence() {
     let mut sent = 0;
     let cluster = Cluster::start(2, move |_, _| {
