@@ -6,7 +6,11 @@
 use crate::{ClusterMap, ShardId, wire};
 
 /// The newest format that this build supports.
-pub const CURRENT: u32 = 2;
+pub const CURRENT: u32 = V3;
+/// The format of release 0.2.
+pub const V2: u32 = 2;
+/// The format of release 0.3.
+pub const V3: u32 = 3;
 
 /// The newest format of a node that registered as `VERSION+fFORMAT.RUN`.
 pub fn supported_by(version: &str) -> u32 {
@@ -14,16 +18,24 @@ pub fn supported_by(version: &str) -> u32 {
     format().unwrap_or(1)
 }
 
-/// Checks that every node supports [`CURRENT`].
+/// Checks that every node supports [`V2`].
 ///
 /// # Errors
 /// A message that names a node that is too old.
 pub fn check_nodes(map: &wire::ClusterMap) -> Result<(), String> {
-    if map.format >= CURRENT {
+    check_nodes_for(map, V2)
+}
+
+/// Checks that every node supports `format`.
+///
+/// # Errors
+/// A message that names a node that is too old.
+pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String> {
+    if map.format >= format {
         return Ok(());
     }
     let mut members = map.nodes.iter().filter(|node| node.state() != wire::NodeState::Removed);
-    match members.find(|node| supported_by(&node.version) < CURRENT) {
+    match members.find(|node| supported_by(&node.version) < format) {
         Some(node) => Err(format!(
             "node {} ({}) runs a version that is too old for this feature; upgrade it first",
             node.id, node.addr
@@ -32,9 +44,14 @@ pub fn check_nodes(map: &wire::ClusterMap) -> Result<(), String> {
     }
 }
 
-/// Whether the cluster is at an older format than `units`, sent to `shard`, need.
+/// The value of [`wire::Command::format`] in a cluster with this map.
+pub fn stamp(map: &ClusterMap) -> u32 {
+    Some(map.wire().format).filter(|&format| format >= V3).unwrap_or(0)
+}
+
+/// Whether `units`, sent to `shard`, need [`V2`] and the cluster is at an older format.
 pub fn must_rise(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> bool {
     let is_new = |op: &wire::Op| op.returns_document() || matches!(op.action, Some(wire::op::Action::Add(_)));
-    map.wire().format < CURRENT
+    map.wire().format < V2
         && units.iter().any(|unit| unit.ops.iter().any(is_new) || map.spans_shards(shard, unit))
 }

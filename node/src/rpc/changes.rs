@@ -124,7 +124,7 @@ impl ChangesService {
         if action == Action::Create && holds()?.iter().filter(|hold| hold.0 != name).count() >= HOLDS_MAX {
             return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
         }
-        if self.node.map.get().wire().format < format::CURRENT {
+        if self.node.map.get().wire().format < format::V2 {
             raise_format(&self.node, deadline).await?;
         }
         let limits = Some(self.node.config.limits.changes());

@@ -131,6 +131,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.queues = Arc::new(Queues::load(self.overlay.view)?);
         }
         self.entry = index;
+        self.header.format = self.header.format.max(command.format);
         if let Some(task) = &command.reshard_task {
             return self.reshard_task(task).map(|()| wire::CommandReply::default());
         }

@@ -123,6 +123,10 @@ pub struct Header {
     /// The shard has ever had a rule or a hold for change records.
     #[prost(bool, tag = "50")]
     pub has_changes: bool,
+    /// The highest [`Command::format`](borough_proto::wire::Command::format) applied. Behaviour that older nodes
+    /// lack starts at that entry, on every replica alike (I5).
+    #[prost(uint32, tag = "8")]
+    pub format: u32,
     /// Bytes of change records with their keys.
     #[prost(uint64, tag = "51")]
     pub changes_bytes: u64,

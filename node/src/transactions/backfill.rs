@@ -23,7 +23,7 @@ pub const STEP_DOCUMENTS: usize = 250;
 pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     let (map, indexes) = (host.map(), host.machine().indexes.load_full());
     // A read never raises the format, so older clusters count by reading.
-    if map.wire().format < format::CURRENT {
+    if map.wire().format < format::V2 {
         return Ok(());
     }
     let counters: Vec<_> =

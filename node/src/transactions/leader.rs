@@ -128,6 +128,7 @@ impl Host for Leader {
         }
         // The leader stamps (I5).
         command.stamp_ms = now_ms();
+        command.format = borough_proto::format::stamp(&self.map());
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
         let proposed = Proposed::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);

@@ -5,31 +5,28 @@ use borough_proto::{format, wire};
 
 use super::refuse;
 
-// A log entry must raise the format alike in every build (I5).
-const _: () = assert!(format::CURRENT == 2, "give each command the format that it needs");
-
-/// Whether nodes of format 1 would misread the command or what follows from it.
-fn needs_current_format(change: &Change) -> bool {
-    match change {
-        Change::SetChanges(set) => set.images.is_some(),
-        Change::RaiseFormat(_)
-        | Change::Backup(_)
-        | Change::Reshard(_)
-        | Change::Security(_)
-        | Change::Subscription(_) => true,
-        Change::Index(change) => !change.delete,
-        _ => false,
+/// The oldest format whose nodes understand `command` and what follows from it. A log entry must raise the format
+/// alike in every build (I5), so the answer for a released command never changes.
+fn needed_by(command: &wire::CatalogCommand) -> u32 {
+    match &command.change {
+        Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
+        Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
+        Some(Change::Index(change)) if !change.delete => format::V2,
+        Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {
+            format::V2
+        }
+        _ => 0,
     }
 }
 
 /// Whether applying `command` raises the format of `map`.
 pub fn is_raised_by(map: &wire::ClusterMap, command: &wire::CatalogCommand) -> bool {
-    map.format < format::CURRENT && command.change.as_ref().is_some_and(needs_current_format)
+    map.format < needed_by(command)
 }
 
 /// The reply to `command` if a node is too old for it.
 pub fn refusal(map: &wire::ClusterMap, command: &wire::CatalogCommand) -> Option<wire::CatalogReply> {
-    let reason = format::check_nodes(map).err().filter(|_| is_raised_by(map, command))?;
+    let reason = format::check_nodes_for(map, needed_by(command)).err()?;
     Some(wire::CatalogReply { outdated_node: true, ..refuse(reason) })
 }
 
@@ -40,7 +37,7 @@ pub(super) fn raise(
 ) -> Option<wire::CatalogReply> {
     let refusal = refusal(map, command);
     if refusal.is_none() && is_raised_by(map, command) {
-        map.format = format::CURRENT;
+        map.format = needed_by(command);
         map.epoch += 1;
     }
     refusal

@@ -65,7 +65,7 @@ pub(super) async fn serve_steps(
 }
 
 pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, deadline: Instant) -> Result<(), Fault> {
-    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::CURRENT)) };
+    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V2)) };
     match meta_leader::propose(node, command, deadline).await {
         Ok(reply) if reply.refused.is_empty() => Ok(()),
         Ok(reply) => Err(Fault::new(FaultCode::OutdatedNode, reply.refused)),
