@@ -1,36 +1,22 @@
-//! `borough cert`: a private certificate authority for one cluster. Keys are ECDSA P-256.
+//! `borough cert`: creates, renews and shows the certificates of a cluster.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use anyhow::{Result, ensure};
+use borough_launch::ca::{self, is_label};
+use borough_proto::tls::Role;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use borough_proto::tls::{Certificate, Role, parse_pem};
-use borough_proto::{reload, token};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
-
-use crate::cli::{CertCommand, CertFiles, IssueArgs};
+use crate::cli::{CertCommand, IssueArgs};
 use crate::exit::print;
 
 mod show;
 
-const DAY: Duration = Duration::from_secs(86_400);
-/// New certificates must be valid on machines whose clocks are behind.
-const BACKDATE: Duration = Duration::from_secs(3600);
-pub const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
-
 /// Prints the paths that it has written.
 pub async fn run(command: CertCommand) -> Result<()> {
+    let issue = |args: &IssueArgs, role, name: &str, hosts: &[String]| {
+        ca::issue(&args.files.dir, role, name, hosts, args.days, args.files.force)
+    };
     let written = match command {
-        CertCommand::Ca { files, days, renew: false } => create_ca(&files, days),
-        CertCommand::Ca { files, days, renew: true } => renew_ca(&files.dir, days),
+        CertCommand::Ca { files, days, renew: false } => ca::create(&files.dir, days, files.force),
+        CertCommand::Ca { files, days, renew: true } => ca::renew(&files.dir, days),
         CertCommand::Node(args) => issue(&args.issue, Role::Node, "node", &args.hosts),
         CertCommand::Router(args) => issue(&args.issue, Role::Router, "router", &args.hosts),
         CertCommand::Admin(args) => issue(&args, Role::Admin, "admin", &[]),
@@ -44,145 +30,4 @@ pub async fn run(command: CertCommand) -> Result<()> {
         CertCommand::Show { files } => return show::run(&files),
     };
     written?.iter().try_for_each(|path| print(&format!("{}\n", path.display())))
-}
-
-fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(hosts)?;
-    params.distinguished_name.push(DnType::CommonName, name);
-    // The default is derived from the key, so a renewed CA would repeat it.
-    params.serial_number = Some(rand::random::<u64>().into());
-    params.not_before = (SystemTime::now() - BACKDATE).into();
-    params.not_after = (SystemTime::now() + DAY * days).into();
-    Ok(params)
-}
-
-/// Derived from the key, so that a key finds its certificate in a file of several CAs.
-fn ca_name(key: &KeyPair) -> String {
-    let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
-    format!("Borough CA {:.12}", hex(&token::digest(&hex(key.public_key_raw()))))
-}
-
-fn ca_params(key: &KeyPair, days: u32) -> Result<CertificateParams> {
-    let mut params = params(&ca_name(key), Vec::new(), days)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    Ok(params)
-}
-
-pub fn create_ca(files: &CertFiles, days: u32) -> Result<Vec<PathBuf>> {
-    fs::create_dir_all(&files.dir).with_context(|| format!("cannot create {}", files.dir.display()))?;
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    write_pair(files, "ca", &ca_params(&key, days)?.self_signed(&key)?, &key)
-}
-
-/// Other CAs in the file are kept.
-fn renew_ca(dir: &Path, days: u32) -> Result<Vec<PathBuf>> {
-    let (key, own) = read_ca(dir)?;
-    let path = dir.join("ca.crt");
-    let mut pem = ca_params(&key, days)?.self_signed(&key)?.pem();
-    for block in fs::read_to_string(&path)?.split_inclusive("-----END CERTIFICATE-----") {
-        if parse_pem(block.as_bytes()).is_ok_and(|found| found.iter().all(|ca| ca.subject != own.subject)) {
-            pem += &format!("{}\n", block.trim());
-        }
-    }
-    write(&path, &pem, PUBLIC)?;
-    Ok(vec![path])
-}
-
-fn read_certificates(path: &Path) -> Result<Vec<Certificate>> {
-    parse_pem(&reload::read(path).map_err(anyhow::Error::msg)?)
-        .map_err(|why| anyhow!("{}: {why}", path.display()))
-}
-
-fn read_ca(dir: &Path) -> Result<(KeyPair, Certificate)> {
-    let path = dir.join("ca.key");
-    let pem =
-        reload::read(&path).map_err(|why| anyhow!("{why}; run `borough cert ca` first, or pass --dir"))?;
-    let key = KeyPair::from_pem(&String::from_utf8_lossy(&pem)).ok();
-    let key = key.with_context(|| format!("{} is not a key from `borough cert ca`", path.display()))?;
-    let own = read_certificates(&dir.join("ca.crt"))?.into_iter().find(|ca| ca.subject == ca_name(&key));
-    Ok((
-        key,
-        own.with_context(|| {
-            format!("ca.crt has no certificate that `borough cert ca` made for {}", path.display())
-        })?,
-    ))
-}
-
-/// Writes `NAME.crt` and `NAME.key`.
-pub fn issue(args: &IssueArgs, role: Role, name: &str, hosts: &[String]) -> Result<Vec<PathBuf>> {
-    let (ca_key, ca) = read_ca(&args.files.dir)?;
-    ca.check_dates().map_err(|why| anyhow!("ca.crt: {why}; run `borough cert ca --renew`"))?;
-    let serves = matches!(role, Role::Node | Role::Router);
-    let mut names = vec![role.dns_name().to_owned()];
-    // A renewal keeps the names that clients connect to.
-    let previous = read_certificates(&args.files.dir.join(format!("{name}.crt"))).unwrap_or_default();
-    let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
-    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
-    for host in hosts.iter().map(String::as_str).chain(local).map(str::to_ascii_lowercase) {
-        let valid = host.parse::<IpAddr>().is_ok()
-            || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label);
-        ensure!(valid, "{host:?} is not a DNS name or IP address; leave out the scheme and port");
-        if !names.contains(&host) {
-            ensure!(
-                !host.ends_with(Role::DOMAIN),
-                "{host}: names in {} are reserved for roles",
-                Role::DOMAIN
-            );
-            names.push(host);
-        }
-    }
-    let mut params = params(name, names, args.days)?;
-    params.is_ca = IsCa::ExplicitNoCa;
-    params.use_authority_key_identifier_extension = true;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    params.extended_key_usages.extend(serves.then_some(ExtendedKeyUsagePurpose::ServerAuth));
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key, args.days)?, ca_key))?;
-    write_pair(&args.files, name, &certificate, &key)
-}
-
-fn is_label(text: &str) -> bool {
-    (1..=63).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-}
-
-fn write_pair(
-    files: &CertFiles,
-    name: &str,
-    certificate: &rcgen::Certificate,
-    key: &KeyPair,
-) -> Result<Vec<PathBuf>> {
-    let [cert_path, key_path] = ["crt", "key"].map(|extension| files.dir.join(format!("{name}.{extension}")));
-    for path in [&cert_path, &key_path] {
-        ensure!(
-            files.force || !path.exists(),
-            "{} already exists; pass --force to replace it",
-            path.display()
-        );
-    }
-    write(&key_path, &key.serialize_pem(), PRIVATE)?;
-    write(&cert_path, &certificate.pem(), PUBLIC)?;
-    Ok(vec![cert_path, key_path])
-}
-
-/// Replaces a file atomically. It never has wider permissions than `mode`.
-pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let temporary = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
-    let written =
-        OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary).and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)
-        });
-    written
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
-        .with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// Whether the certificate at `path` is missing, unusable or expired.
-pub fn needs_renewal(path: &Path) -> bool {
-    !read_certificates(path)
-        .is_ok_and(|chain| chain.iter().all(|certificate| certificate.check_dates().is_ok()))
 }

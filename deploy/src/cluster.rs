@@ -1,14 +1,13 @@
 //! `borough cluster init`.
 
 use std::error::Error as _;
-use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
-use borough_proto::http_api::{TokenRequest, valid_bearer_token};
+pub use borough_launch::init::channel;
+use borough_launch::init::{INIT_TIMEOUT, admin_token};
+use borough_proto::exchange::channel::cluster_client;
+use borough_proto::http_api::valid_bearer_token;
 use borough_proto::secret::Secret;
-use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{token, wire};
 use tonic::Code;
@@ -20,8 +19,6 @@ use crate::local_cluster::SHARDS;
 
 /// The default of `--replicas`.
 const REPLICAS: u32 = 3;
-/// How long `init` waits for the node.
-const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Its digest is all that protects a token, so it must not be guessable.
 const TOKEN_BYTES_MIN: usize = 16;
 
@@ -52,30 +49,10 @@ pub async fn init(args: InitArgs) -> Result<()> {
     Ok(())
 }
 
-/// A channel to the node at `addr`, with the admin certificate in `cert_dir` if there is one.
-pub fn channel(addr: &str, cert_dir: Option<&Path>) -> Result<Channel> {
-    let mut settings = ChannelSettings {
-        connect_timeout: INIT_TIMEOUT,
-        keepalive_timeout: INIT_TIMEOUT,
-        ..Default::default()
-    };
-    if let Some(dir) = cert_dir {
-        ClusterTls::enable(&mut settings, &ClusterTlsConfig::in_dir(dir, Role::Admin), Role::Admin)
-            .context("--cert-dir")?;
-    }
-    let addr = addr.split_once("://").map_or(addr, |(_, rest)| rest).trim_end_matches('/');
-    Ok(settings.lazy(&if addr.contains(':') { addr.to_owned() } else { format!("{addr}:80") })?)
-}
-
 /// The innermost cause of a failed call.
 pub fn cause(status: &tonic::Status) -> String {
     let causes = std::iter::successors(status.source(), |&cause| cause.source());
     causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
-}
-
-/// The record of a guarded cluster's first token.
-pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
-    Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret)?)
 }
 
 /// Creates the cluster. For one that exists, the reply has only its id.
@@ -147,6 +124,8 @@ fn check_agreement(args: &InitArgs, map: &wire::ClusterMap) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use clap::Parser;
     use tempfile::TempDir;
     use tokio::net::{TcpListener, TcpStream};

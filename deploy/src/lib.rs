@@ -26,13 +26,10 @@ mod hints;
 mod hot_keys;
 mod import;
 mod indexes;
-pub mod local_cluster;
 mod logging;
 mod open_files;
 mod operations;
 mod pid1;
-mod plain_http;
-pub mod process;
 mod reload;
 mod scheduling;
 mod service;
@@ -50,6 +47,8 @@ mod text;
 mod tokens;
 mod watch;
 
+use borough_launch::plain_http;
+pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
 use exit::Failure;
 

@@ -1,5 +1,7 @@
 //! How the system schedules the threads of a service.
 
+use borough_launch::processors::{PROCESSORS_MAX, available};
+
 /// Threads of this process that are started from now on by this one do not interrupt others when they wake: they run when those
 /// on their processor have used up their time (`SCHED_BATCH`). Their share of the processors stays the same.
 ///
@@ -62,28 +64,6 @@ fn list(text: &str) -> Option<Vec<usize>> {
         processors.extend(first..=last);
     }
     Some(processors)
-}
-
-/// What Linux has room for in a set of them.
-const PROCESSORS_MAX: usize = 1024;
-
-/// The processors that this thread may run on, in ascending order.
-///
-/// # Errors
-/// Why they are not known.
-#[cfg(target_os = "linux")]
-pub fn available() -> Result<Vec<usize>, String> {
-    use nix::sched::sched_getaffinity;
-    use nix::unistd::Pid;
-
-    let set = sched_getaffinity(Pid::from_raw(0))
-        .map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
-    Ok((0..PROCESSORS_MAX).filter(|processor| set.is_set(*processor) == Ok(true)).collect())
-}
-
-#[cfg(not(target_os = "linux"))]
-pub fn available() -> Result<Vec<usize>, String> {
-    Err("CPU affinity is supported only on Linux".to_owned())
 }
 
 /// This thread, and those that it starts from now on, stay on `processors`.

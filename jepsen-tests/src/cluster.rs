@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough::local_cluster::{Port, grows_meta_group, start_servers};
+use borough_launch::local_cluster::{Port, grows_meta_group, start_servers};
 use borough_proto::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
@@ -22,7 +22,7 @@ mod node;
 mod options;
 mod router;
 
-pub use borough::local_cluster::Identity;
+pub use borough_launch::local_cluster::Identity;
 pub use member::{Excuse, Member, REFUSED};
 pub use node::Node;
 pub use options::{Options, Preload};

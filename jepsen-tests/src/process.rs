@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-pub use borough::process::is_alive as alive;
-use borough::process::{Launch, Logs};
+pub use borough_launch::process::is_alive as alive;
+use borough_launch::process::{Launch, Logs};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -99,10 +99,10 @@ pub async fn run_plain(args: &[&str]) -> anyhow::Result<Output> {
 /// A command of the binary under test that runs in the background and is killed when dropped.
 #[derive(Debug)]
 pub struct Process {
-    inner: borough::process::Process,
+    inner: borough_launch::process::Process,
 }
 
-deref!(Process, inner: borough::process::Process);
+deref!(Process, inner: borough_launch::process::Process);
 
 impl Process {
     /// Starts `borough args`; its output goes to `NAME.out` and `NAME.err` in `dir`. An earlier process's
@@ -126,7 +126,7 @@ impl Process {
         env: &[(String, String)],
     ) -> anyhow::Result<Self> {
         let launch = launch(binary, is_node(args), dir, env)?;
-        Ok(Self { inner: borough::process::Process::spawn(name, &launch, args)? })
+        Ok(Self { inner: borough_launch::process::Process::spawn(name, &launch, args)? })
     }
 }
 

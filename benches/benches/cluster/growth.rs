@@ -4,9 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use borough::local_cluster::{LocalCluster, Server};
+use borough::local_cluster::{CACHE_BYTES, LocalCluster, Server};
 use borough_benches::options::Options;
-use borough_node::config::memory::STANDARD_CACHE_BYTES;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::{READY_WITHIN, large, memory_bytes, on};
@@ -36,10 +35,10 @@ pub struct Args {
 /// The formula in `docs/sizing.md`, for a node that holds `documents`.
 fn memory_budget(engine: &str, documents: u64) -> u64 {
     let engine_bytes = match engine {
-        "sled" => STANDARD_CACHE_BYTES + documents * 64,
-        _ => (STANDARD_CACHE_BYTES + (160 << 20)) / 4 * 5,
+        "sled" => CACHE_BYTES + documents * 64,
+        _ => (CACHE_BYTES + (160 << 20)) / 4 * 5,
     };
-    STANDARD_CACHE_BYTES + engine_bytes + (320 << 20)
+    CACHE_BYTES + engine_bytes + (320 << 20)
 }
 
 pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: &Args) -> Result<()> {

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use borough_launch::ca::read_certificates;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{Certificate, Credentials, Role, verify};
 use borough_proto::token::now_ms;
 
-use super::read_certificates;
 use crate::exit::print;
 
 pub fn run(files: &[PathBuf]) -> Result<()> {

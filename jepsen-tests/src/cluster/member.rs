@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough::local_cluster::Server;
+use borough_launch::local_cluster::Server;
 use nix::sys::signal::Signal;
 
 use super::STOP_LIMIT;
@@ -305,8 +305,8 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
-    use borough::local_cluster::{Port, Role};
-    use borough::process::Launch;
+    use borough_launch::local_cluster::{Port, Role};
+    use borough_launch::process::Launch;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use borough::local_cluster::{Port, Role, Server};
+use borough_launch::local_cluster::{Port, Role, Server};
 
 use super::member::Member;
 use super::strings;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use borough::local_cluster::Port;
+use borough_launch::local_cluster::Port;
 use futures::future::try_join_all;
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;

@@ -32,10 +32,12 @@ use crate::process::Launch;
 
 /// The shards that a new cluster starts with. Fewer shards put more writes into each Raft round.
 pub const SHARDS: u32 = 8;
+/// The size of both caches of a local node, unless a setting gives another.
+pub const CACHE_BYTES: u64 = 256 << 20;
 /// Limit for one request to the router.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between readiness checks.
-pub(crate) const READY_POLL: Duration = Duration::from_millis(25);
+pub const READY_POLL: Duration = Duration::from_millis(25);
 
 /// Variables that would give all children the same identity.
 const ENV_REMOVED: &[&str] = &[
@@ -126,7 +128,7 @@ impl LocalCluster {
     }
 
     /// Reads the directory and reserves ports, without starting anything.
-    pub(crate) fn prepare(mut options: Options) -> Result<Self> {
+    pub fn prepare(mut options: Options) -> Result<Self> {
         let dir = &options.data_dir;
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         options.data_dir = dir.canonicalize().with_context(|| format!("resolve {}", dir.display()))?;
@@ -181,14 +183,15 @@ impl LocalCluster {
         self.layout.save(self.data_dir())
     }
 
-    pub(crate) async fn start_all(&mut self) -> Result<()> {
+    /// Starts the servers of a prepared cluster.
+    pub async fn start_all(&mut self) -> Result<()> {
         let Options { shards, replicas, auto_split, .. } = self.options;
         let request = borough_proto::wire::InitRequest { shards, replicas, auto_split, ..Default::default() };
         startup::start_with(self.nodes.values_mut().collect(), vec![&mut self.router], request).await
     }
 
     /// The nodes, then the router.
-    pub(crate) fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
+    pub fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
         self.nodes.values_mut().chain([&mut self.router])
     }
 
@@ -202,13 +205,13 @@ impl LocalCluster {
     }
 
     /// The highest directory number given out, including removed nodes.
-    pub(crate) fn last_number(&self) -> usize {
+    pub fn last_number(&self) -> usize {
         self.layout.nodes.len()
     }
 
     /// Takes out the nodes that exited because the cluster removed them. Later starts skip them, even if their
     /// directories are deleted.
-    pub(crate) fn take_removed(&mut self) -> Vec<Server> {
+    pub fn take_removed(&mut self) -> Vec<Server> {
         let mut numbers = Vec::new();
         for (number, node) in &mut self.nodes {
             if node.check_alive().is_err() && was_removed(&node.data_dir) {
@@ -258,7 +261,7 @@ impl LocalCluster {
     }
 
     /// Why the cluster is not ready yet, or an error if a server has failed.
-    pub(crate) async fn missing(&mut self) -> Result<Option<String>> {
+    pub async fn missing(&mut self) -> Result<Option<String>> {
         self.take_removed();
         self.servers().try_for_each(Server::check_startup)?;
         let url = format!("{}/readyz", self.router_url());

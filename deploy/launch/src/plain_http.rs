@@ -20,6 +20,12 @@ pub struct Http<C = HttpConnector>(Client<C, Full<Bytes>>);
 /// Connects to both `http://` and `https://` URLs.
 pub type Tls = HttpsConnector<HttpConnector>;
 
+impl Default for Http {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Http {
     pub fn new() -> Self {
         Self(Client::builder(TokioExecutor::new()).build_http())

@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use borough_proto::secret::Secret;
 use borough_proto::tls::{ClusterTlsConfig, Role};
 use borough_proto::token;
 
-use crate::cli::{CertFiles, IssueArgs};
-use crate::{cert, text};
+use crate::ca;
 
 #[derive(Debug, Clone)]
 pub struct Secure {
@@ -26,7 +25,7 @@ impl Secure {
     /// When the files are unusable, or a cluster `exists` that was created without them.
     pub fn prepare(dir: &Path, wanted: bool, exists: bool) -> Result<Option<Self>> {
         let token_file = dir.join(Self::TOKEN_FILE);
-        let mut files = CertFiles { dir: dir.join("certs"), force: false };
+        let cert_dir = dir.join("certs");
         if !token_file.exists() {
             if !wanted {
                 return Ok(None);
@@ -36,22 +35,19 @@ impl Secure {
                 "the cluster in {} was created without --secure; choose another --data-dir, or delete its data with --fresh",
                 dir.display()
             );
-            cert::write(&token_file, token::generate().reveal(), cert::PRIVATE)?;
+            ca::write(&token_file, token::generate().reveal(), ca::PRIVATE)?;
         }
-        if !files.dir.join("ca.crt").exists() {
-            cert::create_ca(&files, 3650)?;
+        if !cert_dir.join("ca.crt").exists() {
+            ca::create(&cert_dir, 3650, false)?;
         }
-        files.force = true;
-        let args = IssueArgs { files, days: 365 };
         for role in [Role::Node, Role::Router, Role::Admin] {
-            if cert::needs_renewal(&ClusterTlsConfig::in_dir(&args.files.dir, role).cert) {
-                cert::issue(&args, role, role.name(), &[])?;
+            if ca::needs_renewal(&ClusterTlsConfig::in_dir(&cert_dir, role).cert) {
+                ca::issue(&cert_dir, role, role.name(), &[], 365, true)?;
             }
         }
-        Ok(Some(Self {
-            cert_dir: args.files.dir,
-            token: text::read_file(&token_file)?.trim().to_owned().into(),
-        }))
+        let token = std::fs::read_to_string(&token_file)
+            .with_context(|| format!("cannot read {}", token_file.display()))?;
+        Ok(Some(Self { cert_dir, token: token.trim_start_matches('\u{feff}').trim().to_owned().into() }))
     }
 
     pub fn ca(&self) -> PathBuf {

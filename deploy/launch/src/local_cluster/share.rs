@@ -1,6 +1,6 @@
 //! How the processes of a local cluster share the machine's processors.
 
-use crate::scheduling;
+use crate::processors;
 
 /// The settings of nodes and routers.
 const THREADS: &str = "BOROUGH_THREADS";
@@ -19,7 +19,7 @@ pub fn settings(process: usize, processes: usize) -> Vec<(String, String)> {
     let count = std::thread::available_parallelism().map_or(1, usize::from);
     let mut settings = vec![(THREADS.to_owned(), count.div_ceil(processes).to_string())];
     // Where threads cannot be kept, they are not.
-    let processors = scheduling::available().unwrap_or_default();
+    let processors = processors::available().unwrap_or_default();
     if !said(CPU_AFFINITY)
         && let Some(own) = processor(process, processes, &processors)
     {

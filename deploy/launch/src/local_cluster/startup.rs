@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use super::Secure;
 use super::layout::was_removed;
 use super::server::{STEP_TIMEOUT, Server};
-use crate::cluster;
+use crate::init::{admin_token, channel};
 
 /// Starts the nodes, then the routers. A new cluster is initialised with `shards` and `replicas`.
 ///
@@ -61,9 +61,8 @@ async fn restart(node: &mut Server) -> Result<()> {
 
 async fn init(addr: &str, secure: Option<&Secure>, request: wire::InitRequest) -> Result<()> {
     let call = async {
-        let mut node =
-            ClusterClient::new(cluster::channel(addr, secure.map(|secure| secure.cert_dir.as_path()))?);
-        let admin_token = secure.map(|secure| cluster::admin_token(&secure.token)).transpose()?;
+        let mut node = ClusterClient::new(channel(addr, secure.map(|secure| secure.cert_dir.as_path()))?);
+        let admin_token = secure.map(|secure| admin_token(&secure.token)).transpose()?;
         match node.init(wire::InitRequest { admin_token, ..request }).await {
             Err(status) if status.code() != tonic::Code::AlreadyExists => bail!("{}", status.message()),
             Ok(_) | Err(_) => Ok(()),

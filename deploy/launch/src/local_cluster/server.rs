@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use borough_node::config::memory::STANDARD_CACHE_BYTES;
 use borough_proto::tls;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -126,7 +125,7 @@ impl Server {
         for name in ["BOROUGH_CACHE_BYTES", "BOROUGH_ENGINE_CACHE_BYTES"] {
             let inherited = std::env::var_os(name).is_some() && !launch.env_removed.contains(&name.into());
             if self.role == Role::Node && !inherited && launch.env.iter().all(|(set, _)| set != name) {
-                launch.env.push((name.to_owned(), STANDARD_CACHE_BYTES.to_string()));
+                launch.env.push((name.to_owned(), super::CACHE_BYTES.to_string()));
             }
         }
         launch

@@ -1,0 +1,171 @@
+//! A private certificate authority for one cluster, kept in a directory. Keys are ECDSA P-256.
+//!
+//! Functions return the paths that they wrote. They replace existing files only with `force`.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use borough_proto::tls::{Certificate, Role, parse_pem};
+use borough_proto::{reload, token};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// New certificates must be valid on machines whose clocks are behind.
+const BACKDATE: Duration = Duration::from_secs(3600);
+pub(crate) const PRIVATE: u32 = 0o600;
+const PUBLIC: u32 = 0o644;
+
+fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    // The default is derived from the key, so a renewed CA would repeat it.
+    params.serial_number = Some(rand::random::<u64>().into());
+    params.not_before = (SystemTime::now() - BACKDATE).into();
+    params.not_after = (SystemTime::now() + DAY * days).into();
+    Ok(params)
+}
+
+/// Derived from the key, so that a key finds its certificate in a file of several CAs.
+fn ca_name(key: &KeyPair) -> String {
+    let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    format!("Borough CA {:.12}", hex(&token::digest(&hex(key.public_key_raw()))))
+}
+
+fn ca_params(key: &KeyPair, days: u32) -> Result<CertificateParams> {
+    let mut params = params(&ca_name(key), Vec::new(), days)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+/// Writes `ca.crt` and `ca.key`.
+pub fn create(dir: &Path, days: u32, force: bool) -> Result<Vec<PathBuf>> {
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    write_pair(dir, "ca", &ca_params(&key, days)?.self_signed(&key)?, &key, force)
+}
+
+/// Replaces the certificate in `ca.crt`, and keeps its key and any other CAs in the file.
+pub fn renew(dir: &Path, days: u32) -> Result<Vec<PathBuf>> {
+    let (key, own) = read_ca(dir)?;
+    let path = dir.join("ca.crt");
+    let mut pem = ca_params(&key, days)?.self_signed(&key)?.pem();
+    for block in fs::read_to_string(&path)?.split_inclusive("-----END CERTIFICATE-----") {
+        if parse_pem(block.as_bytes()).is_ok_and(|found| found.iter().all(|ca| ca.subject != own.subject)) {
+            pem += &format!("{}\n", block.trim());
+        }
+    }
+    write(&path, &pem, PUBLIC)?;
+    Ok(vec![path])
+}
+
+pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>> {
+    parse_pem(&reload::read(path).map_err(anyhow::Error::msg)?)
+        .map_err(|why| anyhow!("{}: {why}", path.display()))
+}
+
+fn read_ca(dir: &Path) -> Result<(KeyPair, Certificate)> {
+    let path = dir.join("ca.key");
+    let pem =
+        reload::read(&path).map_err(|why| anyhow!("{why}; run `borough cert ca` first, or pass --dir"))?;
+    let key = KeyPair::from_pem(&String::from_utf8_lossy(&pem)).ok();
+    let key = key.with_context(|| format!("{} is not a key from `borough cert ca`", path.display()))?;
+    let own = read_certificates(&dir.join("ca.crt"))?.into_iter().find(|ca| ca.subject == ca_name(&key));
+    Ok((
+        key,
+        own.with_context(|| {
+            format!("ca.crt has no certificate that `borough cert ca` made for {}", path.display())
+        })?,
+    ))
+}
+
+/// Writes `NAME.crt` and `NAME.key`.
+pub fn issue(
+    dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+    force: bool,
+) -> Result<Vec<PathBuf>> {
+    let (ca_key, ca) = read_ca(dir)?;
+    ca.check_dates().map_err(|why| anyhow!("ca.crt: {why}; run `borough cert ca --renew`"))?;
+    let serves = matches!(role, Role::Node | Role::Router);
+    let mut names = vec![role.dns_name().to_owned()];
+    // A renewal keeps the names that clients connect to.
+    let previous = read_certificates(&dir.join(format!("{name}.crt"))).unwrap_or_default();
+    let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
+    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
+    for host in hosts.iter().map(String::as_str).chain(local).map(str::to_ascii_lowercase) {
+        let valid = host.parse::<IpAddr>().is_ok()
+            || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label);
+        ensure!(valid, "{host:?} is not a DNS name or IP address; leave out the scheme and port");
+        if !names.contains(&host) {
+            ensure!(
+                !host.ends_with(Role::DOMAIN),
+                "{host}: names in {} are reserved for roles",
+                Role::DOMAIN
+            );
+            names.push(host);
+        }
+    }
+    let mut params = params(name, names, days)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages.extend(serves.then_some(ExtendedKeyUsagePurpose::ServerAuth));
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key, days)?, ca_key))?;
+    write_pair(dir, name, &certificate, &key, force)
+}
+
+/// Whether `text` can be one part of a DNS name.
+pub fn is_label(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn write_pair(
+    dir: &Path,
+    name: &str,
+    certificate: &rcgen::Certificate,
+    key: &KeyPair,
+    force: bool,
+) -> Result<Vec<PathBuf>> {
+    let [cert_path, key_path] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
+    for path in [&cert_path, &key_path] {
+        ensure!(force || !path.exists(), "{} already exists; pass --force to replace it", path.display());
+    }
+    write(&key_path, &key.serialize_pem(), PRIVATE)?;
+    write(&cert_path, &certificate.pem(), PUBLIC)?;
+    Ok(vec![cert_path, key_path])
+}
+
+/// Replaces a file atomically. It never has wider permissions than `mode`.
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
+    let temporary = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
+    let written =
+        OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary).and_then(|mut file| {
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&temporary, path)
+        });
+    written
+        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Whether the certificate at `path` is missing, unusable or expired.
+pub(crate) fn needs_renewal(path: &Path) -> bool {
+    !read_certificates(path)
+        .is_ok_and(|chain| chain.iter().all(|certificate| certificate.check_dates().is_ok()))
+}

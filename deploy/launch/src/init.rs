@@ -1,0 +1,35 @@
+//! What it takes to initialise a cluster: a channel to one of its nodes, and its first token.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::http_api::TokenRequest;
+use borough_proto::secret::Secret;
+use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
+use borough_proto::{token, wire};
+use tonic::transport::Channel;
+
+/// How long to wait for the node.
+pub const INIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A channel to the node at `addr`, with the admin certificate in `cert_dir` if there is one.
+pub fn channel(addr: &str, cert_dir: Option<&Path>) -> Result<Channel> {
+    let mut settings = ChannelSettings {
+        connect_timeout: INIT_TIMEOUT,
+        keepalive_timeout: INIT_TIMEOUT,
+        ..Default::default()
+    };
+    if let Some(dir) = cert_dir {
+        ClusterTls::enable(&mut settings, &ClusterTlsConfig::in_dir(dir, Role::Admin), Role::Admin)
+            .context("--cert-dir")?;
+    }
+    let addr = addr.split_once("://").map_or(addr, |(_, rest)| rest).trim_end_matches('/');
+    Ok(settings.lazy(&if addr.contains(':') { addr.to_owned() } else { format!("{addr}:80") })?)
+}
+
+/// The record of a guarded cluster's first token.
+pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
+    Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret)?)
+}
