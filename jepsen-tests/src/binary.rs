@@ -62,6 +62,23 @@ pub fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|name| !name.is_empty()).map(PathBuf::from)
 }
 
+/// The binary of a release such as `0.1`, which `JEPSEN_BIN_0_1` names.
+///
+/// # Errors
+/// When the variable is not set.
+pub fn release(number: &str) -> anyhow::Result<PathBuf> {
+    let variable = format!("{BINARY}_{}", number.replace('.', "_"));
+    named(&variable).with_context(|| format!("{variable} is not set"))
+}
+
+/// Whether `path` is a build from before data format 2. Releases 0.1 and 0.2 print the same version, so this asks for
+/// a command that came with that format.
+pub fn lacks_format_2(path: &Path) -> bool {
+    const USAGE_ERROR: i32 = 2;
+    let help = Command::new(path).args(["index", "--help"]).output();
+    help.is_ok_and(|output| output.status.code() == Some(USAGE_ERROR))
+}
+
 /// Whether `path` is a file that can be run.
 ///
 /// # Errors

@@ -27,10 +27,8 @@ fn rows() -> impl Iterator<Item = Vec<Nemesis>> {
 fn plans(length: Duration, seed: u64) -> impl Iterator<Item = Plan> {
     Workload::ALL.into_iter().zip(0..).flat_map(move |(workload, number)| {
         let seed = seed.wrapping_add(number);
-        let possible = move |row: &Vec<Nemesis>| {
-            !(workload.spans_shards() && row.contains(&Nemesis::Upgrade)
-                || workload == Workload::Backup && row.contains(&Nemesis::NewAddresses))
-        };
+        let possible =
+            move |row: &Vec<Nemesis>| !(workload == Workload::Backup && row.contains(&Nemesis::NewAddresses));
         rows().filter(possible).map(move |nemeses| {
             let longer = if nemeses.contains(&Nemesis::Mix) { MIX_LENGTHS } else { 1 };
             Plan::new(workload, nemeses, length * longer, seed)

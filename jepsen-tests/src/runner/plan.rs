@@ -125,11 +125,15 @@ impl Plan {
         self.nemeses.iter().any(|nemesis| nemesis.needs_journal() || *nemesis == Nemesis::Mix)
     }
 
-    /// Whether leaders are killed or paused at a crash point of a transaction. A power loss could rearm the point.
+    /// Whether leaders are killed or paused at a crash point of a transaction. A power loss could rearm the point,
+    /// and releases have no crash points.
     pub(super) fn interrupts_transactions(&self) -> bool {
         let hits_leaders =
             self.nemeses.iter().any(|it| matches!(it, Nemesis::KillLeader | Nemesis::PauseLeader));
-        hits_leaders && self.workload.spans_shards() && !self.needs_journal()
+        hits_leaders
+            && self.workload.spans_shards()
+            && !self.needs_journal()
+            && !self.nemeses.contains(&Nemesis::Upgrade)
     }
 
     /// What there is to make faults on.
@@ -206,8 +210,11 @@ impl Plan {
         if self.workload.spans_shards() && self.through != Through::Rest {
             return Some(format!("{} runs only over REST", self.workload.name()));
         }
-        if self.workload.spans_shards() && self.nemeses.contains(&Nemesis::Upgrade) {
-            return Some(format!("{} needs features that an older build lacks", self.workload.name()));
+        if self.workload.spans_shards()
+            && self.nemeses.contains(&Nemesis::Upgrade)
+            && self.other_binary().is_some_and(|other| binary::lacks_format_2(&other))
+        {
+            return Some(format!("{} needs features that the other build lacks", self.workload.name()));
         }
         let direct = self.through == Through::Direct || self.workload == Workload::Backup;
         if direct && self.nemeses.contains(&Nemesis::NewAddresses) {

@@ -62,6 +62,19 @@ async fn an_upgrade_to_the_build_under_test_is_refused() {
 }
 
 #[test]
+fn an_upgrade_runs_transactions_only_from_a_build_that_has_them() {
+    let skipped = |workload, other: &std::path::Path| {
+        let plan = Plan::new(workload, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
+        Plan { other_binary: Some(other.to_owned()), ..plan }.skipped()
+    };
+    assert_eq!(skipped(Workload::Transfer, crate::binary::path().unwrap()), None);
+    // Like release 0.1, `expr` exits with 2 when it gets `index --help`.
+    let old = std::path::Path::new("expr");
+    assert!(skipped(Workload::Transfer, old).unwrap().contains("lacks"));
+    assert_eq!(skipped(Workload::Register, old), None);
+}
+
+#[test]
 fn what_a_mix_went_without_is_told() {
     let left_out =
         vec!["partition-ring: needs at least 5 nodes".to_owned(), "disk-full: no library".to_owned()];

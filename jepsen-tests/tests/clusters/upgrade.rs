@@ -16,9 +16,9 @@ const LIMIT: Duration = Duration::from_secs(90);
 const ACCOUNTS: usize = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn new_features_wait_for_the_last_node() -> Result<()> {
-    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let released = Some(binary::release("0.1")?);
     let mut cluster =
         Cluster::start(Options { shards: 4, binary: released.clone(), ..Options::default() }).await?;
     let http = &cluster.http();
@@ -78,9 +78,9 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Result<()> {
-    let binary = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let binary = Some(binary::release("0.1")?);
     let mut cluster = Cluster::start(Options { shards: 2, binary, ..Options::default() }).await?;
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
     let (old, new) = (&cluster.http(), &router.http);

@@ -1,6 +1,6 @@
-//! Catalog tokens in a cluster that still has processes of the first release.
+//! Catalog tokens in a cluster that still has processes of release 0.1.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use borough::local_cluster::start_servers;
 use jepsen_tests::cluster::{Node, Router};
 use jepsen_tests::wait::until;
@@ -9,9 +9,9 @@ use serde_json::json;
 use super::{LIMIT, Shell, becomes, logged, process};
 
 #[tokio::test]
-#[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn tokens_wait_for_old_nodes_and_lock_old_routers_out() -> Result<()> {
-    let released = jepsen_tests::binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
+    let released = jepsen_tests::binary::release("0.1")?;
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let mut first = Node::prepare(dir, "node-1", &[], &[], None, None)?;

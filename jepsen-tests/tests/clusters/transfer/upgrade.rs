@@ -1,4 +1,4 @@
-//! With routers or nodes of the first release, exports and restores work exactly or fail with a message.
+//! With routers or nodes of release 0.1, exports and restores work exactly or fail with a message.
 
 use anyhow::{Context, Result};
 use jepsen_tests::check_eq;
@@ -7,9 +7,9 @@ use jepsen_tests::cluster::{Cluster, Options};
 use super::{LIMIT, borough, expires};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn old_routers_and_nodes_lose_nothing_silently() -> Result<()> {
-    let released = jepsen_tests::binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
+    let released = jepsen_tests::binary::release("0.1")?;
     // The release cannot open a cluster that a newer build has created.
     let binary = Some(released.clone());
     let mut cluster =

@@ -1,0 +1,74 @@
+"""Runs `borough dev` and sends requests to it."""
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass
+from email.message import Message
+from pathlib import Path
+from typing import Any
+
+START_SECONDS = 120
+STOP_SECONDS = 60
+REQUEST_SECONDS = 30
+
+# Every server is on loopback, so proxy variables do not apply.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+@dataclass
+class Response:
+    status: int
+    headers: Message
+    text: str
+
+    def json(self) -> Any:
+        return json.loads(self.text)
+
+
+def call(url: str, method: str = "GET", body: Any = None, headers: dict[str, str] | None = None) -> Response:
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, {"Content-Type": "application/json", **(headers or {})}, method=method)
+    try:
+        with OPENER.open(request, timeout=REQUEST_SECONDS) as response:
+            return Response(response.status, response.headers, response.read().decode())
+    except urllib.error.HTTPError as error:
+        return Response(error.code, error.headers, error.read().decode())
+
+
+def environment(**settings: str) -> dict[str, str]:
+    """This process's environment, with `settings` as its only Borough settings."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("BOROUGH_")} | settings
+
+
+@contextlib.contextmanager
+def dev(borough: Path, directory: Path, engine: str = "sled") -> Iterator[str]:
+    """Runs the cluster in `directory`, or a new one there, and yields its router's URL."""
+    log = directory.with_suffix(".out")
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            [borough, "dev", "--data-dir", directory, "--port", "0"],
+            stdout=output,
+            stderr=output,
+            env=environment(BOROUGH_ENGINE=engine),
+        )
+    try:
+        deadline = time.monotonic() + START_SECONDS
+        while not (ready := re.search(r"^ready: (\S+)\n", log.read_text(), re.MULTILINE)):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"the cluster did not become ready:\n{log.read_text()}")
+            time.sleep(0.1)
+        yield ready[1]
+    finally:
+        process.terminate()
+        try:
+            process.wait(STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()

@@ -1,0 +1,83 @@
+"""Lists what a binary offers: commands and flags, routes with their parameters and response fields, and metrics.
+
+Usage: interface.py BOROUGH    prints the interface.json of a new release
+"""
+
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from cluster import call, dev
+
+METHODS = ("get", "put", "post", "patch", "delete", "head")
+
+
+def commands(borough: Path, *path: str) -> dict[str, list[str]]:
+    """The command at `path` and all below it, each with its long flags."""
+    text = subprocess.run([borough, *path, "--help"], stdout=subprocess.PIPE, text=True, check=True).stdout
+    flags = set(re.findall(r"^\s+(?:-\w, )?(--[a-z][a-z-]*)", text, re.MULTILINE))
+    found = {" ".join(path): sorted(flags - {"--help", "--version"})}
+    if section := re.search(r"^Commands:\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL):
+        for name in re.findall(r"^  ([a-z][a-z-]*)\b", section[1], re.MULTILINE):
+            if name != "help":
+                found |= commands(borough, *path, name)
+    return found
+
+
+def resolve(api: Any, node: Any) -> Any:
+    while "$ref" in node:
+        steps, node = node["$ref"].lstrip("#/").split("/"), api
+        for step in steps:
+            node = node[step]
+    return node
+
+
+def routes(api: Any) -> dict[str, Any]:
+    found = {}
+    for path, item in api["paths"].items():
+        for method in item.keys() & METHODS:
+            parameters = item.get("parameters", []) + item[method].get("parameters", [])
+            fields = {}
+            for status, response in item[method]["responses"].items():
+                schema = resolve(api, response).get("content", {}).get("application/json", {}).get("schema", {})
+                fields[status] = sorted(resolve(api, schema).get("properties", {}))
+            names = sorted(resolve(api, parameter)["name"].lower() for parameter in parameters)
+            found[f"{method.upper()} {path}"] = {"parameters": names, "answers": fields}
+    return found
+
+
+def metrics(url: str) -> list[str]:
+    return sorted(set(re.findall(r"^[a-z_]+", call(f"{url}/metrics").text, re.MULTILINE)))
+
+
+def offered(borough: Path) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as temporary, dev(borough, data := Path(temporary, "data")) as url:
+        # Some metrics appear with their first request.
+        call(f"{url}/v1/users/1", "PUT", {})
+        call(f"{url}/v1/users/1")
+        node = json.loads((data / "dev.json").read_text())["nodes"][0]
+        return {
+            "metrics": {"router": metrics(url), "node": metrics(f"http://{node['admin']}")},
+            "routes": routes(call(f"{url}/openapi.json").json()),
+            "commands": commands(borough),
+        }
+
+
+def missing(old: Any, new: Any, path: str = "") -> Iterator[str]:
+    """Names everything in the interface `old` that `new` lacks."""
+    for key in old:
+        if key not in new:
+            yield f"{path}{key} is missing"
+        elif isinstance(old, dict):
+            yield from missing(old[key], new[key], f"{path}{key} > ")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    print(json.dumps(offered(Path(sys.argv[1])), indent=1, sort_keys=True))
