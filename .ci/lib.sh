@@ -62,45 +62,49 @@ readme_command() {
   ' README.md
 }
 
-# run_tests [ARG...]: runs the README's test command with extra arguments.
+# run_tests [ARG...]: runs the README's test command with these arguments in place of `--` and what follows it.
 run_tests() {
   local line words
   line=$(readme_command test-command)
-  read -ra words <<<"$line"
-  echo "\$ $line $*"
+  read -ra words <<<"${line%% -- *}"
+  echo "\$ ${words[*]} $*"
   "${words[@]}" "$@"
 }
 
 # `cargo test` skips the fault injection library, so the first test to need it would compile it while others run.
 build_tests() {
-  run_tests --no-run
+  run_tests --no-run --timings
   cargo build --locked -p jepsen-preload
 }
 
 step_times=()
+failed=0
+keep_going=
 
-# step NAME COMMAND...: runs the command and records its time. After a failure, prints the times and exits.
+# step NAME COMMAND...: runs the command and records its times. Exits after a failure, unless `keep_going` is set.
 step() {
-  local name=$1 start=$SECONDS status
+  local name=$1 start=$SECONDS status usage cpu
   printf '\n== %s\n' "$name"
+  usage=$(mktemp)
   # `if` or `||` would turn off `set -e` inside the command.
   set +e
-  (set -e; "${@:2}")
+  (set -e; "${@:2}"; times >"$usage")
   status=$?
   set -e
-  if [ "$status" -ne 0 ]; then name+=" (FAILED)"; fi
-  step_times+=("$(format_time $((SECONDS - start)))  $name")
-  if [ "$status" -ne 0 ]; then
-    print_times
-    exit "$status"
-  fi
+  cpu=$(awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }' "$usage")
+  rm "$usage"
+  if [ "$status" -ne 0 ]; then name+=" (FAILED)" failed=$status; fi
+  step_times+=("$(format_time $((SECONDS - start)))  $(format_time "$cpu")  $name")
+  if [ "$status" -ne 0 ] && [ -z "$keep_going" ]; then finish || exit; fi
 }
 
 format_time() {
   printf '%3d:%02d' $(($1 / 60)) $(($1 % 60))
 }
 
-print_times() {
-  printf '\n== times (min:s)\n'
-  printf '%s\n' "${step_times[@]}" "$(format_time "$SECONDS")  total"
+# Prints the times, and returns the status of the last step that failed.
+finish() {
+  printf '\n== times (min:s)\n  wall     CPU\n'
+  printf '%s\n' "${step_times[@]}" "$(format_time "$SECONDS")          total"
+  return "$failed"
 }

@@ -1,4 +1,4 @@
-//! A few runs of the chaos harness, short enough for every change; `cargo run -p jepsen-tests` makes longer ones.
+//! Runs of the chaos harness that are short enough for every change; `cargo run -p jepsen-tests` makes longer ones.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn length() -> Duration {
     Duration::from_secs(size::pick(8, 15))
 }
 
-async fn passes(workload: Workload, nemeses: &[Nemesis], seed: u64) -> anyhow::Result<()> {
+pub async fn passes(workload: Workload, nemeses: &[Nemesis], seed: u64) -> anyhow::Result<()> {
     passes_with(None, Through::Rest, workload, nemeses, seed).await.map(drop)
 }
 
@@ -58,11 +58,6 @@ async fn passes_with(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registers_are_linearizable_while_leaders_die() -> anyhow::Result<()> {
-    passes(Workload::Register, &[Nemesis::KillLeader], 11).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_are_consistent_while_meta_leaders_die() -> anyhow::Result<()> {
     passes(Workload::Backup, &[Nemesis::KillMeta], 15).await
 }
@@ -78,18 +73,8 @@ async fn documents_go_when_their_time_is_over_while_leaders_die() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_are_serializable_across_partitions() -> anyhow::Result<()> {
-    passes(Workload::Append, &[Nemesis::PartitionMajority], 12).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resent_writes_apply_once_over_lossy_links() -> anyhow::Result<()> {
     passes(Workload::Idempotent, &[Nemesis::LinkLoss], 13).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_items_outlive_a_loss_of_power() -> anyhow::Result<()> {
-    passes(Workload::Set, &[Nemesis::PowerLossAll], 15).await
 }
 
 /// fjall once refused its directory here.
@@ -167,11 +152,6 @@ async fn unique_values_have_one_owner_while_coordinators_pause() -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_indexes_share_a_cluster_while_coordinators_die() -> anyhow::Result<()> {
     passes(Workload::Mixed, &[Nemesis::KillLeader], 23).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_and_indexes_hold_while_shards_split_and_merge() -> anyhow::Result<()> {
-    passes(Workload::Mixed, &[Nemesis::Reshard], 51).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,44 +1,51 @@
 //! Tests against real `borough` processes. They are one binary, so they link once and run in parallel.
 //!
 //! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
+//! The README's test command runs every module but those in `slow`, which `.ci/run` runs afterwards.
 
 mod auth;
 mod backups;
-mod bounded_disk;
 mod change_records;
-mod chaos;
+mod chaos_smoke;
 mod cli;
 mod cli_usage;
 mod client;
-mod cuts;
-mod defects;
-mod dev_startup;
-mod elastic;
 mod external;
-mod full_follower;
-mod growth;
-mod identity;
 mod indexes;
 mod manual;
 mod monitoring;
-mod moves;
-mod node_kills;
-mod operating_system;
-mod operator_faults;
-mod overload;
-mod preload;
-mod readiness;
 mod real_input;
-mod recovery;
-mod relay;
-mod replicas;
-mod resharding;
 mod rest_contract;
 mod security;
 mod sink;
 mod size;
 mod subscriptions;
 mod transfer;
-mod unavailable;
 mod upgrade;
 mod watch;
+
+/// Tests of faults and of changes to a cluster's shape. Their files are in this folder too.
+#[path = "."]
+mod slow {
+    pub mod bounded_disk;
+    pub mod chaos;
+    pub mod cuts;
+    pub mod defects;
+    pub mod dev_startup;
+    pub mod elastic;
+    pub mod full_follower;
+    pub mod growth;
+    pub mod identity;
+    pub mod moves;
+    pub mod node_kills;
+    pub mod operating_system;
+    pub mod operator_faults;
+    pub mod overload;
+    pub mod preload;
+    pub mod readiness;
+    pub mod recovery;
+    pub mod relay;
+    pub mod replicas;
+    pub mod resharding;
+    pub mod unavailable;
+}

@@ -62,7 +62,7 @@ impl Bench {
     /// Runs a task of [`child`], whatever its end.
     fn run(&self, task: &str) -> anyhow::Result<Output> {
         let output = Command::new(std::env::current_exe()?)
-            .args(["--exact", "preload::child", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "slow::preload::child", "--nocapture", "--test-threads=1"])
             .envs(self.shim.env())
             .env(TASK, task)
             .env(TASK_DIR, self.dir.path().canonicalize()?.join("data"))
