@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, Record, format_ttl,
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, Object, Record, format_ttl,
 };
 use borough_proto::problem::FullProblem;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use crate::document::{Doc, Etag, Json, RawDoc, Written};
 use crate::error::{Error, Refusal, Result};
 use crate::request::{call_options, read_options, write_options};
 use crate::transport::rest::Rest;
-use crate::transport::{AnyWrite, BatchItem, Call};
+use crate::transport::{BatchItem, BatchOp, Call};
 
 /// Reads up to 100 documents; answers a result for each, in the order asked.
 #[derive(Debug, Clone)]
@@ -356,7 +356,7 @@ pub(crate) fn ttl_text(ttl: Duration) -> String {
     format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn wire(call: &Call, item: Item) -> Result<AnyWrite> {
+fn wire(call: &Call, item: Item) -> Result<BatchOp> {
     let Item { id, sort, action, if_match, if_absent, ttl } = item;
     let (if_match, ttl) = (if_match.map(|etag| etag.as_str().to_owned()), ttl.map(ttl_text));
     Ok(match action {
@@ -364,14 +364,16 @@ fn wire(call: &Call, item: Item) -> Result<AnyWrite> {
             let (request, mut write) = (counters.request(call)?, BatchAdd::default());
             (write.id, write.sort, write.if_match, write.ttl) = (id, sort, if_match, ttl);
             (write.add, write.at_least, write.at_most) = (request.add, request.at_least, request.at_most);
-            AnyWrite::Add(write)
+            BatchOp::Add(Object(write))
         }
         ItemAction::Restore { text, expires_ms } => {
             let record = Record::new(id, sort, text, expires_ms);
-            AnyWrite::Restore(BatchRestore::new(record, if_match, if_absent))
+            BatchOp::Restore(Object(BatchRestore::new(record, if_match, if_absent)))
         }
-        ItemAction::Put(document) => AnyWrite::Put(BatchPut { id, sort, document, if_match, if_absent, ttl }),
-        ItemAction::Patch(merge) => AnyWrite::Patch(BatchPatch { id, sort, merge, if_match, ttl }),
-        ItemAction::Delete => AnyWrite::Delete(BatchDelete { id, sort, if_match }),
+        ItemAction::Put(document) => {
+            BatchOp::Put(Object(BatchPut { id, sort, document, if_match, if_absent, ttl }))
+        }
+        ItemAction::Patch(merge) => BatchOp::Patch(Object(BatchPatch { id, sort, merge, if_match, ttl })),
+        ItemAction::Delete => BatchOp::Delete(Object(BatchDelete { id, sort, if_match })),
     })
 }

@@ -106,7 +106,8 @@ impl ClientBuilder {
     ///
     /// - page tokens are not interchangeable with a router's;
     /// - writes carry no idempotency key unless you set one or turn on
-    ///   [`idempotency_keys`](Self::idempotency_keys). Retries within a call are safe either way;
+    ///   [`idempotency_keys`](Self::idempotency_keys). Retries within a call are safe either way, and a key
+    ///   also holds through a router, except for tokens that have keys of their own;
     /// - admin calls and change feeds still need a [`router`](Self::router).
     #[cfg(feature = "direct")]
     pub fn direct<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = A>) -> Self {

@@ -162,6 +162,13 @@ pub enum Error {
     /// The changes after this position are no longer available. Start again from a snapshot.
     #[error("{0}")]
     PositionExpired(Box<Refusal>),
+    /// An earlier patch or add with this idempotency key **was applied**, and left the document at `etag`. The
+    /// cluster no longer has that document to return; read the current one if you need it.
+    #[error(
+        "{operation}: already applied under its idempotency key, but the resulting document is no longer stored"
+    )]
+    #[non_exhaustive]
+    BodyDropped { operation: String, etag: Etag },
 }
 
 /// Whether the problem has one of Borough's types, including those of newer versions.
@@ -259,6 +266,7 @@ impl Error {
             | Self::Transport { outcome, .. }
             | Self::Decode { outcome, .. } => *outcome,
             Self::Encode { .. } | Self::NeedsRouter { .. } => Outcome::NotApplied,
+            Self::BodyDropped { .. } => Outcome::Applied,
             other => other.refusal().map_or(Outcome::NotApplied, |refusal| refusal.problem.outcome),
         }
     }
@@ -287,6 +295,7 @@ impl Error {
             | Self::Forbidden(_)
             | Self::Decode { .. }
             | Self::Encode { .. }
+            | Self::BodyDropped { .. }
             | Self::NeedsRouter { .. } => false,
         }
     }
@@ -325,6 +334,7 @@ impl Error {
             | Self::Transport { .. }
             | Self::Decode { .. }
             | Self::Encode { .. }
+            | Self::BodyDropped { .. }
             | Self::NeedsRouter { .. } => None,
         }
     }
@@ -378,6 +388,7 @@ impl Error {
             | Self::Unknown(_)
             | Self::Decode { .. }
             | Self::Encode { .. }
+            | Self::BodyDropped { .. }
             | Self::NeedsRouter { .. } => {}
         }
         self

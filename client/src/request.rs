@@ -261,7 +261,10 @@ pub(crate) async fn update<T: DeserializeOwned>(
     rule: &WriteRule,
 ) -> Result<Doc<T>> {
     let RawWritten { document, etag, expires, .. } = core.data().write(call, &key, action, rule).await?;
-    let raw = RawDoc { json: document.unwrap_or_default(), etag, expires, cache_hit: None };
+    let Some(json) = document else {
+        return Err(Error::BodyDropped { operation: call.operation.clone(), etag });
+    };
+    let raw = RawDoc { json, etag, expires, cache_hit: None };
     raw.typed(&call.operation, key.id, key.sort, Outcome::Applied)
 }
 

@@ -152,6 +152,16 @@ tests:
       - expr: count(ALERTS{alertname="ClockWrong", severity="warning", alertstate="firing"})
         eval_time: 360s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: NoRoomForKeys (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_idempotency_window_seconds{instance="evicts"}', values: '20x200'}
+      - {series: 'borough_idempotency_refused_total{instance="refuses"}', values: '0+1x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: NoRoomForKeys, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NoRoomForKeys", severity="warning", alertstate="firing"})
+        eval_time: 180s
+        exp_samples: [{labels: '{}', value: 2}]
   - name: no node can be scraped
     interval: 30s
     external_labels: {borough_docs: 'https://example.com/docs'}
@@ -180,6 +190,7 @@ tests:
       - {series: 'borough_log_flush_duration_seconds_bucket{le="+Inf"}', values: '0+1000x200'}
       - {series: 'borough_cluster_operation_age_seconds', values: '0+30x200'}
       - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1300000x200'}
+      - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
       - {series: 'borough_exposed', values: '0x200'}
       - {series: 'borough_clock_offset_seconds', values: '1x200'}
     promql_expr_test:

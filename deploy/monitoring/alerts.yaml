@@ -76,6 +76,13 @@ groups:
         annotations:
           summary: Requests are being shed because of overload
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#overload'
+      - alert: NoRoomForKeys
+        expr: borough_idempotency_window_seconds < 3600 or rate(borough_idempotency_refused_total[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Idempotency keys are evicted within an hour, or writes with new keys are refused
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#no-room-for-idempotency-keys'
       - alert: SlowLog
         expr: histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -174,9 +174,10 @@ pub struct LimitsConfig {
     /// Applied writes that the engine has yet to be given, over all shards, in bytes. The log has them, too.
     #[garde(range(min = 1 << 16))]
     pub engine_buffer_bytes_max: u64,
-    /// Idempotency records of one shard, in bytes; the oldest go first.
+    /// Idempotency records of one shard, in bytes; the oldest go first. Unset: sized from the disk, and none
+    /// goes within an hour.
     #[garde(range(min = 1 << 16))]
-    pub idempotency_bytes_max: u64,
+    pub idempotency_bytes_max: Option<u64>,
     /// Change records of one shard, in bytes; the oldest go first.
     #[garde(range(min = 1 << 16))]
     pub changes_bytes_max: u64,
@@ -270,7 +271,7 @@ impl Default for LimitsConfig {
             proposed_bytes_max: 64 << 20,
             cut_hold_max: Duration::from_millis(50),
             engine_buffer_bytes_max: 64 << 20,
-            idempotency_bytes_max: 16 << 20,
+            idempotency_bytes_max: None,
             changes_bytes_max: 64 << 20,
             changes_held_bytes_max: 512 << 20,
             changes_retention: Duration::from_secs(24 * 3600),

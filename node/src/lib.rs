@@ -19,6 +19,7 @@ pub mod fencing;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod health;
+mod idempotency;
 pub mod identity;
 pub mod lifecycle;
 pub mod map;

@@ -68,6 +68,27 @@ pub struct NodeDiagnostics {
     /// When it will, at the rate of the last hours; `null` if free space is not shrinking.
     pub disk_full_in_seconds: Option<u64>,
     pub tls: Exposure,
+    /// Absent for nodes of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = IdempotencyKeys, required = false))]
+    pub idempotency: Option<IdempotencyKeys>,
+}
+
+/// The idempotency keys on one node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct IdempotencyKeys {
+    /// The shards that it leads have evicted no key younger than this. At most 24 hours.
+    pub window_seconds: u64,
+    /// The size of the keys in all its replicas, and the room for them.
+    pub bytes: u64,
+    pub bytes_max: u64,
+    /// Whether `limits.idempotency-bytes-max` is set, so that keys of any age can be evicted.
+    pub explicit_limit: bool,
+    /// Whether callers above their fair share are refused new keys.
+    pub refusing: bool,
 }
 
 /// A process's TLS state.

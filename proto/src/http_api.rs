@@ -10,6 +10,7 @@ use crate::wire;
 mod access;
 mod changes;
 mod index;
+mod object;
 mod record;
 mod subscription;
 mod transaction;
@@ -19,6 +20,7 @@ pub use access::{
 };
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
+pub use object::Object;
 pub use record::{BatchRestore, Record, parse_time};
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
@@ -31,6 +33,8 @@ pub mod headers {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
     pub const SESSION: &str = "borough-session";
     pub const EXPIRES: &str = "borough-expires";
+    /// `dropped` on a repeated write whose stored response body is gone.
+    pub const BODY: &str = "borough-body";
     pub const REFRESH: &str = "borough-refresh";
     pub const SHARD: &str = "borough-shard";
     pub const NODE: &str = "borough-node";

@@ -5,12 +5,47 @@
 //! does, the key is first *claimed* for the whole request in the shard of the key itself; the records of what
 //! is then written lie with the documents, under their places in the request.
 
+use xxhash_rust::xxh3::Xxh3;
+
 use crate::key::hash_id;
 use crate::limits::BATCH_ITEMS_MAX;
 use crate::wire;
 
 /// The position of a claim.
 pub const CLAIM: u32 = u32::MAX;
+
+/// A caller's key, as it is stored.
+#[derive(Debug, Clone)]
+pub struct Key {
+    text: String,
+    caller: u64,
+}
+
+impl Key {
+    /// `caller` identifies the token for fair shares of the room for keys, and is 0 without one.
+    pub fn new(text: String, caller: u64) -> Self {
+        Self { text, caller }
+    }
+
+    /// One use of the key. Shards hold fingerprints for a day and backups for longer, so the bytes that are hashed
+    /// must never change.
+    pub(crate) fn used(&self, position: u32, method: &str, parts: &[&[u8]]) -> wire::Idempotency {
+        let mut hash = Xxh3::new();
+        for part in std::iter::once(&method.as_bytes()).chain(parts) {
+            hash.update(&(part.len() as u64).to_le_bytes());
+            hash.update(part);
+        }
+        let (key, caller) = (self.text.clone(), self.caller);
+        wire::Idempotency { key, position, fingerprint: hash.digest(), caller, ..Default::default() }
+    }
+}
+
+/// Whether `ops` delete, and write nothing.
+pub fn only_delete<'a>(mut ops: impl Iterator<Item = &'a wire::Op> + Clone) -> bool {
+    let deletes = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Delete(_)));
+    ops.clone().any(deletes)
+        && ops.all(|op| deletes(op) || matches!(op.action, Some(wire::op::Action::Check(_))))
+}
 
 /// The position of what a path names by `parts`. Two targets share one once in four thousand million, and then the second
 /// use is refused as another request: nothing is applied that should not be.

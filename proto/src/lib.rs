@@ -12,6 +12,7 @@ pub mod decimal;
 pub mod diagnostics;
 pub mod document;
 pub mod error;
+pub mod etags;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 pub mod format;
@@ -39,6 +40,7 @@ pub mod subscription;
 pub mod tls;
 #[cfg(feature = "exchange")]
 pub mod token;
+pub mod write;
 
 /// The generated protobuf messages and gRPC services of `proto/borough/v1`.
 pub mod wire {

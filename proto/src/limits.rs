@@ -46,7 +46,9 @@ pub const REPLICAS_MAX: u32 = 7;
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of documents that one locked read may ask for. Its reply must fit into a message.
 pub const LOCKED_READ_BYTES_MAX: usize = 48 << 20;
-/// How long an idempotency key is remembered at least, in stamped time.
+/// How long an idempotency key is remembered whatever the load, in stamped time.
+pub const IDEMPOTENCY_RETENTION_MIN: Duration = Duration::from_secs(3600);
+/// How long it is remembered while there is room.
 pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// How long a silent session is remembered; far above any deadline, so that no resent write outlives it.
 pub const SESSION_RETENTION: Duration = Duration::from_secs(3600);

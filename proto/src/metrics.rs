@@ -114,6 +114,10 @@ pub const ALL: &[Metric] = table! {
     Node Counter "borough_subscription_dead_letters_total" [] "Events moved to dead letters";
     Node Counter "borough_swept_documents_total" [] "Documents removed after they expired or their collection was deleted";
     Node Counter "borough_idempotency_evicted_total" [] "Idempotency records evicted before their 24 hours were up";
+    Node Counter "borough_idempotency_bodies_dropped_total" [] "Response bodies dropped from idempotency records to make room";
+    Node Counter "borough_idempotency_refused_total" [] "Writes refused because their caller holds more than its share of idempotency keys";
+    Node Gauge "borough_idempotency_window_seconds" [] "The shards led here have evicted no idempotency key younger than this; at most 24 hours";
+    Node Gauge "borough_idempotency_bytes" [] "Idempotency records in all replicas";
     Node Gauge "borough_clock_offset_seconds" [] "Wall clock minus the time used for expiry";
 
     Both Gauge "borough_queue_delay_seconds" [] "Recent mean latency above the latency under light load";

@@ -5,10 +5,12 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use crate::ClusterMap;
+use crate::document::DocumentError;
 use crate::error::{Problem, ProblemType};
-use crate::http_api::FieldType;
+use crate::http_api::{FieldType, TtlError};
 use crate::index::Invalid;
-use crate::limits::{INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
+use crate::limits::{DOCUMENT_BYTES_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
+use crate::place::join;
 use crate::wire::{self, OpStatus};
 
 /// Any problem type of the REST API.
@@ -100,6 +102,42 @@ impl FullProblem {
         problem
     }
 
+    /// Names the member of the request that is at fault.
+    #[must_use]
+    pub fn at(mut self, field: &str) -> Self {
+        self.field = Some(field.to_owned());
+        self
+    }
+
+    /// Names the limit that was passed.
+    #[must_use]
+    pub fn over(mut self, limit: usize) -> Self {
+        self.limit = u64::try_from(limit).ok();
+        self
+    }
+
+    /// Makes the field relative to `outer`. Without a field, `outer` is at fault as a whole.
+    #[must_use]
+    pub fn within(mut self, outer: &str) -> Self {
+        self.field = Some(join(outer, &self.field.take().unwrap_or_default()));
+        self
+    }
+
+    /// Adds a clause to the detail.
+    #[must_use]
+    pub fn and(mut self, more: &str) -> Self {
+        self.detail = format!("{}; {more}", self.detail);
+        self
+    }
+
+    /// Locates the problem inside one operation of a transaction.
+    #[must_use]
+    pub fn within_op(mut self, position: usize) -> Self {
+        let place = format!("ops[{position}]");
+        self.op = u32::try_from(position).ok();
+        self.within(&place).and(&place)
+    }
+
     /// Explains a refusal caused by an index, a counter or a lock. `added` has the operation's [`crate::add::fields`].
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         match reply.status() {
@@ -162,6 +200,41 @@ fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
 impl From<Problem> for FullProblem {
     fn from(base: Problem) -> Self {
         Self { base: Box::new(base), index: None, oldest: None }
+    }
+}
+
+impl From<Invalid> for FullProblem {
+    fn from(invalid: Invalid) -> Self {
+        Self::invalid(ProblemType::BadRequest, invalid)
+    }
+}
+
+impl From<DocumentError> for FullProblem {
+    fn from(error: DocumentError) -> Self {
+        let detail = error.to_string();
+        match error {
+            DocumentError::TooLarge { .. } => {
+                Self::new(ProblemType::TooLarge, detail).over(DOCUMENT_BYTES_MAX)
+            }
+            DocumentError::Malformed { field, limit, .. } => {
+                let mut problem = Self::new(ProblemType::MalformedJson, detail);
+                problem.field = field;
+                problem.limit = limit.and_then(|limit| u64::try_from(limit).ok());
+                problem
+            }
+            DocumentError::NotAnObject { .. } => Self::new(ProblemType::MalformedJson, detail),
+            DocumentError::BadKeyField { field, .. } | DocumentError::KeyMismatch { field, .. } => {
+                Self::new(ProblemType::BadId, detail).at(field)
+            }
+        }
+    }
+}
+
+impl From<TtlError> for FullProblem {
+    fn from(error: TtlError) -> Self {
+        let mut problem = Self::new(ProblemType::BadParameter, error.to_string());
+        problem.limit = error.limit;
+        problem
     }
 }
 

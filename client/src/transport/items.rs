@@ -1,20 +1,9 @@
 //! The items of batches and transactions. Their public counterparts in `http_api` are exhaustive and lack newer members.
 
-use borough_proto::http_api::{BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore};
 use borough_proto::problem::FullProblem;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::document::Json;
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum AnyWrite {
-    Put(BatchPut),
-    Patch(BatchPatch),
-    Delete(BatchDelete),
-    Restore(BatchRestore),
-    Add(BatchAdd),
-}
 
 #[derive(Deserialize)]
 pub(crate) struct BatchReply {

@@ -14,7 +14,9 @@ use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp};
 use borough_proto::limits;
 use bytes::Bytes;
 
-pub(crate) use self::items::{AnyWrite, BatchItem, BatchReply};
+pub(crate) use borough_proto::write::batch::BatchOp;
+
+pub(crate) use self::items::{BatchItem, BatchReply};
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Result};
 use crate::session::SessionState;
@@ -108,7 +110,7 @@ pub(crate) struct RawWritten {
     pub created: bool,
     pub etag: Etag,
     pub expires: Option<std::time::SystemTime>,
-    /// Patches only: the whole document.
+    /// Patches and adds only: the whole document, unless a repeat found it dropped.
     pub document: Option<Bytes>,
 }
 
@@ -215,7 +217,7 @@ impl Transport {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<AnyWrite>,
+        writes: Vec<BatchOp>,
     ) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
         check_items(call, writes.len())?;
@@ -238,6 +240,11 @@ impl Transport {
         let reply = either!(self.transact(call, partition, ops))?;
         check_reply(call, asked, reply)
     }
+}
+
+/// The body of a batch or a transaction. Idempotency keys cover it, so both transports need the same bytes.
+fn envelope<T: serde::Serialize>(call: &Call, name: &str, items: &[T]) -> Result<Bytes> {
+    crate::request::encode(&call.operation, &std::collections::BTreeMap::from([(name, items)]))
 }
 
 /// Refuses too large a batch before it is sent (I8).

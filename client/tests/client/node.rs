@@ -326,6 +326,7 @@ impl Node {
             sort_key,
             default_ttl_ms: None,
             require_preconditions,
+            ..Default::default()
         };
         wire::ClusterMap {
             cluster_id: "memory".to_owned(),

@@ -1,10 +1,11 @@
 //! The checks of a cluster. They only judge documents that the router has served.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use borough_proto::diagnostics::{Diagnostics, NodeDiagnostics};
 use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus, parse_time};
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, HumanDuration};
 use serde_json::Value;
 
 use super::Level::{Error, Warning};
@@ -130,6 +131,7 @@ pub(super) fn check_diagnostics(report: &mut Report, found: &Diagnostics, nodes:
         }
     }
     disks(report, &found.nodes);
+    idempotency(report, &found.nodes);
     clocks(report, &found.nodes);
     tls(report, found, now_ms);
 }
@@ -142,6 +144,33 @@ fn disks(report: &mut Report, nodes: &[NodeDiagnostics]) {
             report.add(Error, format!("the disk of node {} is full, so it rejects writes", node.id), fix);
         } else if let Some(hours @ ..=24) = node.disk_full_in_seconds.map(|seconds| seconds.div_ceil(3600)) {
             report.add(Warning, format!("the disk of node {} will be full within {hours} h", node.id), fix);
+        }
+    }
+}
+
+fn idempotency(report: &mut Report, nodes: &[NodeDiagnostics]) {
+    report.check("retries");
+    let add_room = "grow the volume, or add a node with `borough node --join ADDR`";
+    for (id, keys) in nodes.iter().filter_map(|node| Some((node.id, node.idempotency.as_ref()?))) {
+        let window = HumanDuration(Duration::from_secs(keys.window_seconds));
+        let window =
+            if keys.window_seconds < DAY_MS / 1000 { window.to_string() } else { "24 hours".to_owned() };
+        if keys.explicit_limit {
+            let problem = format!(
+                "node {id} sets limits.idempotency-bytes-max, so it can evict keys of any age and a retry could \
+                 apply twice; it now keeps them for {window}"
+            );
+            report.add(Warning, problem, "remove that setting and restart the node");
+        } else if keys.refusing {
+            let problem = format!(
+                "the last hour's idempotency keys fill their {} on node {id}, so the callers with the most get 503",
+                HumanBytes(keys.bytes_max)
+            );
+            report.add(Error, problem, add_room);
+        } else if keys.window_seconds < DAY_MS / 1000 {
+            let problem =
+                format!("node {id} has room to keep idempotency keys for {window}, not for 24 hours");
+            report.add(Warning, problem, add_room);
         }
     }
 }

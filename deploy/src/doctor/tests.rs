@@ -19,7 +19,8 @@ fn healthy() -> Value {
     };
     let tls = json!({"exposed": false, "certificates": [{"use": "cluster", "expiresMs": 30 * DAY_MS}]});
     let node = json!({"id": 1, "clockOffsetMs": 1200, "clockErrorMs": 300, "engine": "sled", "engineCacheBytes": 9,
-        "diskFull": false, "diskFullInSeconds": 90_000, "tls": tls});
+        "diskFull": false, "diskFullInSeconds": 90_000, "tls": tls,
+        "idempotency": {"windowSeconds": 86_400, "bytes": 1, "bytesMax": 2, "explicitLimit": false, "refusing": false}});
     json!({
         "status": status,
         "required": true,
@@ -54,6 +55,9 @@ fn each_fault_gives_exactly_its_finding() {
         ("/found/unreachable", json!([2]), "connectivity", Warning),
         ("/found/nodes/0/diskFull", json!(true), "disks", Error),
         ("/found/nodes/0/diskFullInSeconds", json!(80_000), "disks", Warning),
+        ("/found/nodes/0/idempotency/windowSeconds", json!(7200), "retries", Warning),
+        ("/found/nodes/0/idempotency/explicitLimit", json!(true), "retries", Warning),
+        ("/found/nodes/0/idempotency/refusing", json!(true), "retries", Error),
         ("/found/nodes/0/clockOffsetMs", json!(-1400), "clocks", Warning),
         ("/found/nodes/0/tls/exposed", json!(true), "exposure", Warning),
         ("/found/nodes/0/tls/certificates/0/expiresMs", json!(10 * DAY_MS), "certificates", Warning),

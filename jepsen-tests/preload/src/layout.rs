@@ -37,6 +37,8 @@ pub enum Word {
     SyncFailuresOfEngine = 7,
     /// Fsyncs of those that could fail that still succeed before.
     SyncsBeforeFailures = 8,
+    /// Not 0: the bytes that the disk says it has free. Writes are not limited.
+    FreeBytes = 9,
     // From here on counted by the library.
     /// Calls refused, or told of no space, by `DiskFull`.
     Refused = 16,

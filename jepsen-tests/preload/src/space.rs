@@ -25,6 +25,12 @@ unsafe fn told(result: c_int, of_root: bool, answer: *mut libc::statvfs) -> c_in
         if let Some(answer) = unsafe { answer.as_mut() } {
             (answer.f_bfree, answer.f_bavail) = (0, 0);
         }
+    } else if let Some(shim) = shim().filter(|shim| result == 0 && of_root && shim.on(Word::FreeBytes))
+        // SAFETY: the caller's promise.
+        && let Some(answer) = unsafe { answer.as_mut() }
+    {
+        let blocks = shim.get(Word::FreeBytes) / answer.f_frsize.max(1);
+        (answer.f_bfree, answer.f_bavail) = (blocks, blocks);
     }
     result
 }

@@ -34,6 +34,7 @@ mod relay;
 mod replicas;
 mod resharding;
 mod rest_contract;
+mod retries;
 mod security;
 mod sink;
 mod size;

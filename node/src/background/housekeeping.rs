@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::ticker;
+use crate::idempotency::Budget;
 use crate::node::Node;
 use crate::shard::sweep::sweep;
-use crate::state::SweepLimits;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
@@ -34,7 +34,8 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
         if !node.disk_full.load(Ordering::Relaxed) {
             let mut led = node.led_shards();
             led.retain(|shard| !shard.machine.header().is_closed());
-            sweep(led, &node.map.get(), SweepLimits::new(node.config.limits.idempotency_bytes_max)).await;
+            let budget = Budget::of(&node);
+            sweep(led, &node.map.get(), |header| budget.limits(header)).await;
         }
         node.groups.learn_latency();
         node.disk_trend

@@ -50,6 +50,8 @@ pub(super) fn install_metrics() {
         "borough_subscription_dead_letters_total",
         "borough_swept_documents_total",
         "borough_idempotency_evicted_total",
+        "borough_idempotency_bodies_dropped_total",
+        "borough_idempotency_refused_total",
     ] {
         ::metrics::counter!(name).increment(0);
     }

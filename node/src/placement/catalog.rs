@@ -37,7 +37,13 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::SetChanges(set)) => changes::set(catalog, set),
         Some(Change::Init(init)) => initialize(catalog, init),
         Some(Change::Join(join)) => join_node(catalog, &join),
-        Some(Change::PutCollection(put)) => put_collection(catalog, put.collection.unwrap_or_default()),
+        Some(Change::PutCollection(put)) => {
+            let incarnation = catalog.map.as_ref().map_or(0, next_incarnation);
+            put_collection(
+                catalog,
+                wire::CollectionInfo { incarnation, ..put.collection.unwrap_or_default() },
+            )
+        }
         Some(Change::DeleteCollection(delete)) => delete_collection(catalog, &delete.name),
         Some(Change::Security(change)) => security::apply(catalog, change),
         Some(Change::Subscription(change)) => subscriptions::change(catalog, change),
@@ -178,6 +184,11 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
     wire::CatalogReply { node: id, changed, ..Default::default() }
 }
 
+/// Differs between clusters too, because a restore carries it to another one.
+fn next_incarnation(map: &wire::ClusterMap) -> u64 {
+    key::hash_id(&format!("{}/{}", map.cluster_id, map.next_collection))
+}
+
 fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     if !valid_collection_name(&wanted.name) {
@@ -187,7 +198,7 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
         if info.sort_key != wanted.sort_key {
             return refuse("sortKey: cannot be changed after the collection was created");
         }
-        let wanted = wire::CollectionInfo { id: info.id, ..wanted };
+        let wanted = wire::CollectionInfo { id: info.id, incarnation: info.incarnation, ..wanted };
         if *info != wanted {
             *info = wanted.clone();
             map.epoch += 1;
@@ -200,7 +211,9 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
             limits::COLLECTIONS_MAX
         ));
     }
-    let info = wire::CollectionInfo { id: map.next_collection, ..wanted };
+    // Older replicas would drop it (I5).
+    let incarnation = if map.format >= borough_proto::format::V3 { wanted.incarnation } else { 0 };
+    let info = wire::CollectionInfo { id: map.next_collection, incarnation, ..wanted };
     map.next_collection += 1;
     map.collections.push(info.clone());
     map.epoch += 1;

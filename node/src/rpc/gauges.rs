@@ -108,7 +108,11 @@ fn limits(node: &Node) {
     gauge!("borough_proposed_bytes").set(proposed as f64);
     let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
     let changes = node.shards.load().values().map(|shard| shard.machine.header().changes_bytes).max();
+    let keys = crate::idempotency::report(node);
+    gauge!("borough_idempotency_window_seconds").set(keys.window_seconds as f64);
+    gauge!("borough_idempotency_bytes").set(keys.bytes as f64);
     for (limit, used, max) in [
+        ("idempotency", keys.bytes, keys.bytes_max.max(1)),
         ("changes_held", changes.unwrap_or(0), limits.changes().held_bytes_max),
         ("requests", requests as u64, limits.requests_max as u64),
         ("proposed_bytes", proposed, limits.proposed_bytes_max),

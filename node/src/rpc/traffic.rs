@@ -47,6 +47,7 @@ impl wire::traffic_server::Traffic for TrafficService {
         report.disk_full = node.disk_full.load(Ordering::Relaxed);
         report.disk_full_in_seconds =
             node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
+        report.idempotency = Some(crate::idempotency::report(node));
         report.tls = recorder::exposure();
         let clock_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
         Ok(Response::new(wire::DiagnoseReply {

@@ -43,6 +43,10 @@ pub struct ShardMachine {
     pub queues: watch::Sender<Arc<Queues>>,
     /// Until then its leader refuses prepares and commit records, so that the shard can be sealed.
     pub quiet_until: Mutex<Option<tokio::time::Instant>>,
+    /// While its idempotency records cannot be made to fit, the most bytes of them that a caller may hold.
+    pub key_share: Mutex<Option<u64>>,
+    /// The stamp of the newest idempotency record that this process has evicted.
+    pub keys_evicted_ms: AtomicU64,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
     /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
@@ -63,6 +67,8 @@ impl ShardMachine {
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
             quiet_until: Mutex::default(),
+            key_share: Mutex::default(),
+            keys_evicted_ms: AtomicU64::new(0),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             last_write: AtomicU64::new(0),
@@ -182,6 +188,11 @@ impl Machine for ShardMachine {
         }
         if applied.swept.keys_evicted > 0 {
             metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
+            self.keys_evicted_ms.fetch_max(applied.swept.keys_evicted_ms, Ordering::Relaxed);
+        }
+        if applied.swept.bodies_dropped > 0 {
+            metrics::counter!("borough_idempotency_bodies_dropped_total")
+                .increment(applied.swept.bodies_dropped);
         }
         let state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
         for (reason, count) in [("age", changes_aged), ("size", changes_evicted), ("held", changes_held)] {

@@ -12,14 +12,15 @@ use tokio::time::Instant;
 use super::Shard;
 use crate::clock::{self, now_ms};
 use crate::raft::proposal;
-use crate::state::{self, SweepLimits};
+use crate::state::dedup::retention::KeyLimits;
+use crate::state::{self, Header, SweepLimits};
 
 /// How long shards are swept again that have more to remove: the rest of a second is for callers alone.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
-pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
+pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: impl Fn(&Header) -> KeyLimits) {
     let deleted: Arc<[_]> = deleted_collections(map).into();
     let mut turns = VecDeque::from(shards);
     let (mut first_turns, until) = (turns.len(), Instant::now() + AGAIN_MAX);
@@ -28,7 +29,7 @@ pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
             return;
         }
         first_turns = first_turns.saturating_sub(1);
-        if shard.sweep(&deleted, limits).await {
+        if shard.sweep(&deleted, SweepLimits::new(limits(&shard.machine.header()))).await {
             turns.push_back(shard);
         }
     }
@@ -56,17 +57,15 @@ impl Shard {
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
         let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
-        let limits = if settled { limits } else { limits.documents_only() };
         let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
-        let limits = SweepLimits {
-            keys_retention: clock::extend_retention(limits.keys_retention),
-            sessions_retention: clock::extend_retention(limits.sessions_retention),
-            ..limits
-        };
+        let limits = limits.extended(clock::extend_retention);
         // It reads what would go: not on a thread that serves others.
         let looking = crate::blocking::spawn(move || {
-            let space = shard.group.state.space();
-            state::sweep_due(&space.space, &shard.machine.header(), now, limits, &deleted)
+            let (space, header) = (shard.group.state.space(), shard.machine.header());
+            let share = limits.keys.fair_share(&space.space, &header, now)?;
+            *shard.machine.key_share.lock() = share;
+            let limits = if settled { limits } else { limits.documents_only() };
+            state::sweep_due(&space.space, &header, now, limits, &deleted)
         });
         let sweep = match looking.await {
             Ok(Ok(Some(sweep))) => sweep,
@@ -115,13 +114,13 @@ mod tests {
     /// More than one sweep removes: the others follow at once, unless each takes long.
     #[tokio::test(start_paused = true)]
     async fn what_is_due_goes_at_once_or_as_far_as_there_is_time() {
-        let limits = SweepLimits::new(1 << 20);
-        let most = u64::from(limits.expire_max);
+        let limits = KeyLimits::evicting(1 << 20);
+        let most = u64::from(SweepLimits::new(limits).expire_max);
         for (flush, left) in [(Duration::from_millis(1), 0), (Duration::from_secs(1), 2 * most)] {
             let alone = Alone::start(flush).await;
             let expired = |n| ttl(put(&format!("{n}"), "{}"), 1);
             alone.write(1, (0..3 * most).map(expired).collect()).await;
-            sweep(vec![alone.shard.clone()], &map(&[1], 2), limits).await;
+            sweep(vec![alone.shard.clone()], &map(&[1], 2), |_| limits).await;
             assert_eq!(alone.shard.machine.header().documents, left);
             alone.end().await;
         }

@@ -259,7 +259,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut reply = self.attempt(unit)?;
         if !reply.is_blocked() {
             reply.note = idempotency.note.clone();
-            self.remember(self.entry, number, idempotency, &reply)?;
+            self.remember(number, unit, idempotency, &reply)?;
             self.record_idempotency(unit)?;
         }
         Ok(reply)

@@ -6,7 +6,7 @@ use borough_proto::wire;
 use bytes::Bytes;
 
 use super::record::decode_document;
-use super::{View, keys, read};
+use super::{View, dedup, keys, read};
 use crate::store::{KeyRange, StoreError};
 
 /// What to copy.
@@ -23,12 +23,13 @@ pub struct Selection {
 
 impl Selection {
     pub fn idempotency(&self, key: Bytes, value: Bytes) -> wire::CopyRecord {
-        let record =
-            wire::IdempotencyRecord { key, value, first: *self.shard.start(), last: *self.shard.end() };
+        let (first, last) =
+            dedup::hash_of(&value).map_or(self.shard.clone().into_inner(), |hash| (hash, hash));
+        let record = wire::IdempotencyRecord { key, value, first, last };
         wire::CopyRecord { idempotency: Some(record), ..Default::default() }
     }
 
-    /// In key order. Idempotency records have no hash of their own, so they go with every part of the shard.
+    /// In key order. Idempotency records are not ordered by hash, so they go with every part of the shard.
     fn ranges(&self) -> impl Iterator<Item = KeyRange> {
         let hashes = wire::HashRange { first: *self.hashes.start(), last: *self.hashes.end() };
         let documents = self.collections.iter().map(move |&collection| keys::hash_range(collection, hashes));

@@ -1,9 +1,17 @@
 //! Callers' idempotency keys: the first outcome of a unit is kept and answered again, byte for byte.
 //!
 //! A record is written in the batch of the unit that it remembers (I4), whatever the outcome, and goes only by a sweep.
-//! Its age index is ordered by stamp, so the oldest are found without reading the others.
+//! Its age index is ordered by stamp, so the oldest are found without reading the others. Records of format 3 also
+//! count toward their caller's share, and those with a document are in a second index, so that it can go before them.
 
+pub mod retention;
+#[cfg(test)]
+mod tests;
+
+use borough_proto::format;
+use borough_proto::key::hash_id;
 use borough_proto::wire::{self, OpStatus};
+use borough_proto::write::status::COLLECTION_RECREATED;
 use bytes::Bytes;
 use prost::Message;
 
@@ -26,6 +34,38 @@ struct KeyRecord {
     /// With the note.
     #[prost(message, optional, tag = "5")]
     reply: Option<wire::UnitReply>,
+    /// Set in every record of format 3, and in no older one.
+    #[prost(fixed64, optional, tag = "6")]
+    caller: Option<u64>,
+    /// The hash of the id that a repeat is routed by. Only the shard of that hash needs the record. Format 3.
+    #[prost(fixed64, optional, tag = "7")]
+    hash: Option<u64>,
+    /// [`wire::Idempotency::incarnations`]. Format 3.
+    #[prost(fixed64, tag = "8")]
+    incarnations: u64,
+}
+
+impl KeyRecord {
+    fn read(value: Bytes) -> Result<Self, StoreError> {
+        Self::decode(value).map_err(|error| damaged("idempotency record", &error))
+    }
+
+    fn age(&self) -> Bytes {
+        keys::idempotency_age(self.stamp_ms, self.index, self.unit)
+    }
+
+    fn body_bytes(&self) -> u64 {
+        self.reply.iter().flat_map(|reply| &reply.ops).map(|op| bytes_u64(op.document.len())).sum()
+    }
+
+    fn drop_body(&mut self) {
+        self.reply.iter_mut().flat_map(|reply| &mut reply.ops).for_each(|op| op.document = Bytes::new());
+    }
+}
+
+/// The hash whose shard needs the stored record `value`. Without one, every successor of its shard does.
+pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
+    KeyRecord::decode(value.clone()).ok()?.hash
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -37,46 +77,44 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<Option<wire::UnitReply>, StoreError> {
         let key = keys::idempotency(&idempotency.key, idempotency.position);
         let Some(record) = self.overlay.get(&key)? else { return Ok(None) };
-        let record = KeyRecord::decode(record).map_err(|error| damaged("idempotency record", &error))?;
-        if record.fingerprint != idempotency.fingerprint {
-            return Ok(Some(wire::UnitReply {
-                ops: vec![status(OpStatus::KeyReused); ops],
-                replayed: false,
-                note: None,
-                ..Default::default()
-            }));
+        let record = KeyRecord::read(record)?;
+        let same_request = record.fingerprint == idempotency.fingerprint;
+        if !same_request || record.incarnations != idempotency.incarnations {
+            let field = if same_request { COLLECTION_RECREATED } else { 0 };
+            let refusal = wire::OpReply { field, ..status(OpStatus::KeyReused) };
+            return Ok(Some(wire::UnitReply { ops: vec![refusal; ops], ..Default::default() }));
         }
         let mut reply = record.reply.unwrap_or_default();
         reply.replayed = true;
         Ok(Some(reply))
     }
 
-    /// Keeps the first outcome of a key.
+    /// Keeps the first outcome of a key, for the `number`th unit of this entry.
     pub(super) fn remember(
         &mut self,
-        index: u64,
-        unit: usize,
+        number: usize,
+        unit: &wire::Unit,
         idempotency: &wire::Idempotency,
         reply: &wire::UnitReply,
     ) -> Result<(), StoreError> {
-        // More units than that are not in one command: a length of its own precedes each.
-        let unit = u32::try_from(unit).unwrap_or(u32::MAX);
-        let stamp_ms = self.header.time_ms;
-        let record = KeyRecord {
-            stamp_ms,
-            index,
-            unit,
+        let mut record = KeyRecord {
+            stamp_ms: self.header.time_ms,
+            index: self.entry,
+            // More units than that are not in one command: a length of its own precedes each.
+            unit: u32::try_from(number).unwrap_or(u32::MAX),
             fingerprint: idempotency.fingerprint,
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
+            ..Default::default()
         };
-        let key = keys::idempotency(&idempotency.key, idempotency.position);
-        let age = keys::idempotency_age(stamp_ms, index, unit);
-        let value = Bytes::from(record.encode_to_vec());
-        self.header.idempotency_records += 1;
-        self.header.idempotency_bytes += record_bytes(&age, &key, &value);
-        self.overlay.put(age, key.clone());
-        self.overlay.put(key, value);
-        Ok(())
+        if self.header.format >= format::V3 {
+            record.caller = Some(idempotency.caller);
+            record.hash = unit.ops.first().map(|op| hash_id(&op.id));
+            record.incarnations = idempotency.incarnations;
+            if idempotency.omit_documents {
+                record.drop_body();
+            }
+        }
+        self.store_key(keys::idempotency(&idempotency.key, idempotency.position), &record)
     }
 
     /// Takes over a copied record, the `number`th of this entry, unless the key has a newer one.
@@ -87,38 +125,66 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Bytes,
         same_cluster: bool,
     ) -> Result<(), StoreError> {
-        let decode =
-            |value: Bytes| KeyRecord::decode(value).map_err(|error| damaged("idempotency record", &error));
-        let age_of = |record: &KeyRecord| keys::idempotency_age(record.stamp_ms, record.index, record.unit);
-        let mut record = KeyRecord { index: self.entry, unit: number, ..decode(value)? };
-        match self.overlay.get(&key)?.map(decode).transpose()? {
+        let mut record = KeyRecord { index: self.entry, unit: number, ..KeyRecord::read(value)? };
+        match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
             Some(held) if held.stamp_ms >= record.stamp_ms => return Ok(()),
-            Some(held) => self.forget(age_of(&held), key.clone())?,
+            Some(held) => drop(self.forget(held.age(), key.clone())?),
             None => {}
         }
         if !same_cluster {
             // They name entries of other logs, which a session would wait for.
             record.reply.iter_mut().for_each(|reply| reply.participants.clear());
+            if self.header.format < format::V3 {
+                // Older replicas drop the fields that they do not know (I5).
+                (record.caller, record.hash, record.incarnations) = (None, None, 0);
+            }
         }
-        let (age, value) = (age_of(&record), Bytes::from(record.encode_to_vec()));
-        self.header.idempotency_records += 1;
-        self.header.idempotency_bytes += record_bytes(&age, &key, &value);
+        self.store_key(key, &record)
+    }
+
+    fn store_key(&mut self, key: Bytes, record: &KeyRecord) -> Result<(), StoreError> {
+        let (age, value) = (record.age(), Bytes::from(record.encode_to_vec()));
+        self.count_key(record, record_bytes(&age, &key, &value), true)?;
         self.overlay.put(age, key.clone());
         self.overlay.put(key, value);
         Ok(())
     }
 
-    /// Drops the record that the entry `age` of the age index points to.
-    pub(super) fn forget(&mut self, age: Bytes, key: Bytes) -> Result<(), StoreError> {
+    /// Drops and returns the record that the entry `age` of the age index points to.
+    fn forget(&mut self, age: Bytes, key: Bytes) -> Result<KeyRecord, StoreError> {
         let value = self.overlay.get(&key)?.unwrap_or_default();
-        // Saturating: a header that was damaged on disk must not panic (I10).
-        let bytes = self.header.idempotency_bytes.saturating_sub(record_bytes(&age, &key, &value));
-        self.header.idempotency_bytes = bytes;
-        self.header.idempotency_records = self.header.idempotency_records.saturating_sub(1);
+        let record = KeyRecord::read(value.clone())?;
+        self.count_key(&record, record_bytes(&age, &key, &value), false)?;
         self.overlay.remove(age);
         self.overlay.remove(key);
+        Ok(record)
+    }
+
+    /// Updates the counters and the index of bodies for a record of `bytes` that is added or removed.
+    fn count_key(&mut self, record: &KeyRecord, bytes: u64, added: bool) -> Result<(), StoreError> {
+        // Saturating: a counter that was damaged on disk must not panic (I10).
+        let change = if added { u64::saturating_add } else { u64::saturating_sub };
+        self.header.idempotency_records = change(self.header.idempotency_records, 1);
+        self.header.idempotency_bytes = change(self.header.idempotency_bytes, bytes);
+        let Some(caller) = record.caller else { return Ok(()) };
+        let body_bytes = record.body_bytes();
+        if body_bytes > 0 {
+            self.header.idempotency_body_bytes = change(self.header.idempotency_body_bytes, body_bytes);
+            let entry = keys::with_prefix(keys::IDEMPOTENCY_BODY, &record.age());
+            if added { self.overlay.put(entry, Bytes::new()) } else { self.overlay.remove(entry) }
+        }
+        let counter = keys::idempotency_caller(caller);
+        match change(usage(self.overlay.get(&counter)?), bytes.saturating_sub(body_bytes)) {
+            0 => self.overlay.remove(counter),
+            used => self.overlay.put(counter, Bytes::copy_from_slice(&used.to_be_bytes())),
+        }
         Ok(())
     }
+}
+
+/// The value of a caller's counter.
+fn usage(counter: Option<Bytes>) -> u64 {
+    counter.as_deref().and_then(keys::parse_number).unwrap_or(0)
 }
 
 /// What a record costs: its key stands in the age index too.

@@ -11,48 +11,41 @@ use bytes::Bytes;
 
 use super::apply::{Apply, bytes_u64};
 use super::changes::Change;
+use super::dedup::retention::KeyLimits;
 use super::record::Record;
 use super::sessions::decode_session;
 use super::{Header, View, damaged, keys};
 use crate::store::StoreError;
 
-/// Most idempotency records that one sweep drops. All replicas must agree on it: part of the log's meaning.
-const KEYS_MAX: usize = 10_000;
-/// Idempotency records looked at in one go.
-const KEYS_READ: usize = 100;
-/// Most sessions that one sweep drops; likewise.
+/// Most sessions that one sweep drops. All replicas must agree on it: part of the log's meaning.
 const SESSIONS_MAX: usize = 256;
 /// Bytes of expired documents, and of a deleted collection's, after which the leader ends a sweep: every replica reads them
 /// while the shard waits.
-const SWEPT_BYTES_MAX: usize = 8 << 20;
+pub(super) const SWEPT_BYTES_MAX: usize = 8 << 20;
 
 /// When the leader proposes a sweep, and how large a one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SweepLimits {
     /// Expired documents removed by one sweep, and documents of a deleted collection, unless they are large.
     pub expire_max: u32,
-    /// Bound on idempotency records, in bytes.
-    pub keys_bytes_max: u64,
-    /// Idempotency records older than this go.
-    pub keys_retention: Duration,
+    pub keys: KeyLimits,
     /// Sessions silent for longer than this go.
     pub sessions_retention: Duration,
 }
 
 impl SweepLimits {
-    /// The contract's retentions, with a bound of `keys_bytes_max` on a shard's idempotency records.
-    pub fn new(keys_bytes_max: u64) -> Self {
-        Self {
-            expire_max: 1000,
-            keys_bytes_max,
-            keys_retention: limits::IDEMPOTENCY_RETENTION,
-            sessions_retention: limits::SESSION_RETENTION,
-        }
+    pub fn new(keys: KeyLimits) -> Self {
+        Self { expire_max: 1000, keys, sessions_retention: limits::SESSION_RETENTION }
+    }
+
+    /// The same with every retention changed by `extend`.
+    pub fn extended(self, extend: impl Fn(Duration) -> Duration) -> Self {
+        Self { sessions_retention: extend(self.sessions_retention), keys: self.keys.extended(extend), ..self }
     }
 
     /// The same, leaving sessions and idempotency records alone however old they are.
     pub fn documents_only(self) -> Self {
-        Self { keys_retention: Duration::MAX, sessions_retention: Duration::MAX, ..self }
+        self.extended(|_| Duration::MAX)
     }
 }
 
@@ -64,6 +57,10 @@ pub struct Swept {
     pub keys_aged: u64,
     /// Younger ones, removed to stay within the bound on bytes.
     pub keys_evicted: u64,
+    /// The stamp of the last of those.
+    pub keys_evicted_ms: u64,
+    /// Documents removed from idempotency records that stay.
+    pub bodies_dropped: u64,
     pub sessions: u64,
     /// Change records that were too old or had no reader, that exceeded the size limit, and that did so despite a hold.
     pub changes_aged: u64,
@@ -98,17 +95,15 @@ pub fn sweep_due<V: View + ?Sized>(
         }
         None => None,
     };
-    let sweep = wire::Sweep {
+    let mut sweep = wire::Sweep {
         expire_max: expired.into_iter().chain(left).min().unwrap_or(limits.expire_max),
-        keys_before_ms: before(now_ms, limits.keys_retention),
-        keys_bytes_max: limits.keys_bytes_max,
         sessions_before_ms: before(now_ms, limits.sessions_retention),
         collections: collection.into_iter().collect(),
+        ..Default::default()
     };
-    let due = expired.is_some()
+    let due = limits.keys.plan(view, header, now_ms, &mut sweep)?
+        || expired.is_some()
         || collection.is_some()
-        || header.idempotency_bytes > sweep.keys_bytes_max
-        || oldest_key_ms(view)?.is_some_and(|stamp_ms| stamp_ms < sweep.keys_before_ms)
         || has_silent_session(view, sweep.sessions_before_ms)?;
     Ok(due.then_some(sweep))
 }
@@ -163,20 +158,8 @@ pub fn collections_held<V: View + ?Sized>(view: &V) -> Result<Vec<u32>, StoreErr
     Ok(held)
 }
 
-fn before(now_ms: u64, retention: Duration) -> u64 {
+pub(super) fn before(now_ms: u64, retention: Duration) -> u64 {
     now_ms.saturating_sub(u64::try_from(retention.as_millis()).unwrap_or(u64::MAX))
-}
-
-fn oldest_key_ms<V: View + ?Sized>(view: &V) -> Result<Option<u64>, StoreError> {
-    let Some(oldest) = view.scan(keys::prefixed(&[keys::IDEMPOTENCY_AGE]), false).next() else {
-        return Ok(None);
-    };
-    age_of(&oldest?.0).map(Some)
-}
-
-fn age_of(key: &[u8]) -> Result<u64, StoreError> {
-    keys::parse_idempotency_age(key)
-        .ok_or_else(|| damaged("idempotency age index", &"an entry has no timestamp"))
 }
 
 fn has_silent_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool, StoreError> {
@@ -194,7 +177,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for &collection in &sweep.collections {
             self.sweep_collection(collection, sweep.expire_max)?;
         }
-        self.sweep_keys(sweep.keys_before_ms, sweep.keys_bytes_max)?;
+        self.sweep_keys(sweep)?;
         self.sweep_sessions(sweep.sessions_before_ms)
     }
 
@@ -235,27 +218,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for (key, body_bytes, held) in self.overlay.first(range, most, outline)? {
             self.remove(key, &held, body_bytes);
             self.swept.documents += 1;
-        }
-        Ok(())
-    }
-
-    fn sweep_keys(&mut self, before_ms: u64, bytes_max: u64) -> Result<(), StoreError> {
-        // A few at a time, since most sweeps drop few; each time behind the last, not over what was dropped.
-        let (mut from, to) = keys::prefixed(&[keys::IDEMPOTENCY_AGE]);
-        for _ in 0..KEYS_MAX / KEYS_READ {
-            let oldest = self.overlay.first((from, to.clone()), KEYS_READ, |age, key| Ok((age, key)))?;
-            let Some((last, _)) = oldest.last() else { return Ok(()) };
-            from = Bound::Excluded(last.clone());
-            for (age, key) in oldest {
-                if age_of(&age)? < before_ms {
-                    self.swept.keys_aged += 1;
-                } else if self.header.idempotency_bytes > bytes_max {
-                    self.swept.keys_evicted += 1;
-                } else {
-                    return Ok(());
-                }
-                self.forget(age, key)?;
-            }
         }
         Ok(())
     }

@@ -16,6 +16,8 @@ pub(super) const DOCUMENT: u8 = b'd';
 pub(super) const EXPIRY: u8 = b'x';
 pub(super) const IDEMPOTENCY: u8 = b'i';
 pub(super) const IDEMPOTENCY_AGE: u8 = b'j';
+pub(super) const IDEMPOTENCY_BODY: u8 = b'B';
+pub(super) const IDEMPOTENCY_CALLER: u8 = b'C';
 pub(super) const SESSION: u8 = b's';
 pub(super) const SESSION_PAGE: u8 = b'p';
 pub(super) const SESSION_REPLY: u8 = b'o';
@@ -42,7 +44,15 @@ pub(super) const BEFORE_ID: usize = 1 + 4 + 8 + 2;
 
 /// Whether the record under `key` remembers a request that was answered.
 pub fn is_memory_of_requests(key: &[u8]) -> bool {
-    let kinds = [IDEMPOTENCY, IDEMPOTENCY_AGE, SESSION, SESSION_PAGE, SESSION_REPLY];
+    let kinds = [
+        IDEMPOTENCY,
+        IDEMPOTENCY_AGE,
+        IDEMPOTENCY_BODY,
+        IDEMPOTENCY_CALLER,
+        SESSION,
+        SESSION_PAGE,
+        SESSION_REPLY,
+    ];
     key.first().is_some_and(|kind| kinds.contains(kind))
 }
 
@@ -171,6 +181,16 @@ pub(super) fn idempotency_age(stamp_ms: u64, index: u64, unit: u32) -> Bytes {
     bytes.put_u64(index);
     bytes.put_u32(unit);
     bytes.freeze()
+}
+
+/// The same key under another prefix: entries of the age index and of the index of bodies differ only in that.
+pub(super) fn with_prefix(prefix: u8, key: &[u8]) -> Bytes {
+    [&[prefix], key.get(1..).unwrap_or_default()].concat().into()
+}
+
+/// The bytes that a caller's idempotency records take.
+pub(super) fn idempotency_caller(caller: u64) -> Bytes {
+    [&[IDEMPOTENCY_CALLER][..], &caller.to_be_bytes()].concat().into()
 }
 
 /// Stamp of an entry of the age index.

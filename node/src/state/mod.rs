@@ -11,6 +11,8 @@
 //! | `x` | deadline, document key | nothing |
 //! | `i` | idempotency key, position | stamp, fingerprint, reply with its note |
 //! | `j` | stamp, log index, unit | key under `i` |
+//! | `B` | stamp, log index, unit | nothing: the record has a document |
+//! | `C` | caller | bytes of its records under `i`, without documents |
 //! | `s` | session | last stamp, watermark, its pages |
 //! | `p` | session, page | outcomes of 64 sequences |
 //! | `o` | session, sequence | an outcome too large for its page |
@@ -35,7 +37,7 @@ mod add;
 mod apply;
 pub mod changes;
 pub mod copy;
-mod dedup;
+pub mod dedup;
 mod expire;
 pub mod index;
 pub mod install;
@@ -115,6 +117,9 @@ pub struct Header {
     /// Bytes of those records with their keys and index entries.
     #[prost(uint64, tag = "5")]
     pub idempotency_bytes: u64,
+    /// The part of them that is documents which may be dropped.
+    #[prost(uint64, tag = "100")]
+    pub idempotency_body_bytes: u64,
     #[prost(uint64, tag = "6")]
     pub sessions: u64,
     /// The shard has ever held an index, a subscription or a transaction record. Without any, loading skips their scans.

@@ -46,7 +46,7 @@ impl Header {
 enum Owner {
     /// The one with this hash.
     Hash(u64),
-    /// Idempotency records name no id.
+    /// The keys of idempotency records name no id. Their values may.
     All,
     /// The one with the source's first hash.
     First,

@@ -241,7 +241,12 @@ impl<'a> Tries<'a> {
             Retry::After(pause) if code == FaultCode::Busy => {
                 self.refusals += 1;
                 // Only these retries need budget. Those of a failover add no load to a working node.
-                if !self.tainted && (self.refusals >= REFUSALS_MAX || !self.forwarder.retries.allows()) {
+                // A long pause is the caller's to wait out.
+                if !self.tainted
+                    && (pause > RETRY_AFTER
+                        || self.refusals >= REFUSALS_MAX
+                        || !self.forwarder.retries.allows())
+                {
                     let mut error = self.error(Why::Overloaded, &fault.detail);
                     error.retry_after = Some(pause.max(RETRY_AFTER));
                     return Err(error);

@@ -106,6 +106,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         sort_key: options.sort_key.unwrap_or_default(),
         default_ttl_ms: ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?,
         require_preconditions: options.require_preconditions.unwrap_or_default(),
+        incarnation: 0,
     };
     let _guard = check_preconditions(call, name).await?;
     if let Some(changes) = &options.changes {

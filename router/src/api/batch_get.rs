@@ -7,18 +7,17 @@ use axum::response::Response;
 use borough_proto::document::put_presented;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{BatchKey, Record};
-use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::wire::{self, CollectionInfo};
+use borough_proto::write::{check_item, status::Named};
 use borough_proto::{ShardId, problem::FullProblem};
 use bytes::{BufMut as _, BytesMut};
 use http::StatusCode;
 
-use super::call::{Call, check_sort, shard_of};
-use super::settle::{Named, not_found};
+use super::call::{Call, shard_of};
 use crate::auth::Right;
 use crate::http::answer::{Gathered, Items, json, put_etag_json, put_json};
 use crate::http::json::{BatchGetBody, KeyBody, parse};
-use crate::http::path::check_key;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -53,7 +52,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
             .map_err(|refusal| refusal.within(&format!("ids[{position}]")))?;
         // A plain id is the item itself; in an object it is a field.
         let is_id = |refusal: &Refusal| sort.is_none() && refusal.is_of("id");
-        check_item(info, &id, sort.as_deref()).map_err(|refusal| {
+        check_item(info, &id, sort.as_deref()).map_err(Refusal::from).map_err(|refusal| {
             let place = format!("ids[{position}]");
             let refusal = refusal.detail(&place);
             if is_id(&refusal) { refusal.field(&place) } else { refusal.within(&place) }
@@ -137,8 +136,8 @@ pub(super) fn put_item(
             }
         }
         Got::Absent => {
-            let named = Named { collection, id: &key.id, sort: key.sort.as_deref(), create: false };
-            put_problem(out, &not_found(named).into_problem());
+            let named = Named::new(collection, &key.id, key.sort.as_deref());
+            put_problem(out, &named.not_found());
         }
         Got::Refused(problem) => put_problem(out, &problem),
     }
@@ -163,16 +162,4 @@ pub fn check_count(field: &'static str, count: usize) -> Result<(), Refusal> {
     }
     let detail = format!("{field:?} has {count} items; it must have 1 to {BATCH_ITEMS_MAX}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(BATCH_ITEMS_MAX))
-}
-
-/// Checks the key of a batch's item.
-///
-/// # Errors
-/// 400 naming the field and the limit.
-pub fn check_item(info: &CollectionInfo, id: &str, sort: Option<&str>) -> Result<(), Refusal> {
-    check_key(id, "id", ID_BYTES_MAX)?;
-    if let Some(sort) = sort {
-        check_key(sort, "sort", SORT_BYTES_MAX)?;
-    }
-    check_sort(info, sort)
 }

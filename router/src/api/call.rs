@@ -8,16 +8,16 @@ use axum::body::Body;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{headers as names, valid_collection_name};
-use borough_proto::idempotency::CLAIM;
+use borough_proto::idempotency::Key;
 use borough_proto::session::Session;
 use borough_proto::wire::{CollectionInfo, Freshness, Idempotency};
+use borough_proto::write::{self, status::Named};
+pub use borough_proto::write::{check_sort, shard_of};
 use borough_proto::{ShardId, error::Outcome};
 use bytes::Bytes;
 use http::request::Parts;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::Xxh3;
 
-use super::settle::{Named, settle};
 use crate::app::App;
 use crate::auth::{Caller, Ids, Right};
 use crate::http::answer::Trace;
@@ -164,37 +164,29 @@ impl<'a> Call<'a> {
         self.idle(body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline)).await
     }
 
-    /// The caller's `Idempotency-Key` with the fingerprint of what it is used for.
+    /// The caller's `Idempotency-Key`.
     ///
     /// # Errors
     /// 400 for a malformed key.
-    pub fn idempotency(&self, position: u32, parts: &[&[u8]]) -> Result<Option<Idempotency>, Refusal> {
-        let Some(key) = headers::idempotency_key(&self.head.headers)? else { return Ok(None) };
-        let fingerprint = fingerprint(self.head.method.as_str(), parts);
-        Ok(Some(Idempotency { key: self.caller.idempotency_key(key), position, fingerprint, note: None }))
+    pub fn key(&self) -> Result<Option<Key>, Refusal> {
+        let key = headers::idempotency_key(&self.head.headers)?;
+        Ok(key.map(|key| Key::new(self.caller.idempotency_key(key), self.caller.token().unwrap_or(0))))
     }
 
-    /// Claims the caller's `Idempotency-Key`, if there is one, for this request, whatever shards its body names. Answers
-    /// the note of the first claim.
+    /// Claims a key for this request, whatever shards its body names. Returns the note of the first claim.
     ///
     /// # Errors
     /// 422 when the key was claimed for another request; 503 when nobody can tell. Nothing was applied.
-    pub async fn claim(
-        &self,
-        info: &CollectionInfo,
-        parts: &[&[u8]],
-        note: Option<Bytes>,
-    ) -> Result<Option<Bytes>, Refusal> {
-        let Some(key) = self.idempotency(CLAIM, parts)? else { return Ok(note) };
-        let shard = shard_of(&*self.map().await?, &key.key)?;
-        let key = Idempotency { note, ..key };
-        let claimed = self.app.forwarder.claim(shard, info.id, key, self.deadline).await?;
+    pub async fn claim(&self, collection: u32, claim: Option<Idempotency>) -> Result<Option<Bytes>, Refusal> {
+        let Some(key) = claim else { return Ok(None) };
+        let map = self.map().await?;
+        let claimed =
+            self.app.forwarder.claim(shard_of(&map, &key.key)?, collection, key, self.deadline).await?;
         let reply = claimed.body.ops.first().cloned().unwrap_or_default();
-        let named = Named { collection: &info.name, id: "", sort: None, create: false };
-        match settle(&reply, named) {
+        match Named::new("", "", None).status(&reply, &map) {
             Ok(_) => Ok(claimed.body.note),
-            Err(refusal) => {
-                let mut refusal = refusal.outcome(Outcome::NotApplied);
+            Err(refused) => {
+                let mut refusal = Refusal::from(refused).outcome(Outcome::NotApplied);
                 let mut trace = self.trace();
                 trace.note(&claimed);
                 trace.write(refusal.headers_mut());
@@ -204,66 +196,12 @@ impl<'a> Call<'a> {
     }
 }
 
-/// `xxh3_64` over the method and `parts`, each with its length before it so that none runs into the next.
-fn fingerprint(method: &str, parts: &[&[u8]]) -> u64 {
-    let mut hash = Xxh3::new();
-    for part in std::iter::once(&method.as_bytes()).chain(parts) {
-        hash.update(&(part.len() as u64).to_le_bytes());
-        hash.update(part);
-    }
-    hash.digest()
-}
-
 /// The collection of that name.
 ///
 /// # Errors
 /// 404.
 pub fn collection(map: &ClusterMap, name: &str) -> Result<Arc<CollectionInfo>, Refusal> {
-    map.collection(name).cloned().ok_or_else(|| {
-        let hint = if valid_collection_name(name) {
-            format!("create it with `borough collection create {name}` or PUT /admin/v1/collections/{name}")
-        } else {
-            "this is not a valid collection name; `borough collection list` shows the existing ones"
-                .to_owned()
-        };
-        Refusal::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
-            .detail(&hint)
-    })
-}
-
-/// The shard of a document's id.
-///
-/// # Errors
-/// 503 for a map without shards, which [`Call::map`] never gives.
-pub fn shard_of(map: &ClusterMap, id: &str) -> Result<ShardId, Refusal> {
-    let shard = map.shard_of_id(id).map(|shard| ShardId(shard.id));
-    shard.ok_or_else(|| Refusal::new(ProblemType::Unavailable, "the cluster has no shards yet"))
-}
-
-/// Checks that a sort key is given exactly for sorted collections.
-///
-/// # Errors
-/// 400 naming the field.
-pub fn check_sort(info: &CollectionInfo, sort: Option<&str>) -> Result<(), Refusal> {
-    let detail = match (info.sort_key, sort) {
-        (true, None) => format!("collection {:?} is sorted: \"sort\" is missing", info.name),
-        (false, Some(_)) => format!("collection {:?} is not sorted: omit \"sort\"", info.name),
-        (true, Some(_)) | (false, None) => return Ok(()),
-    };
-    Err(Refusal::new(ProblemType::BadRequest, detail).field("sort"))
-}
-
-/// 428 when the collection asks for a precondition and there is none; `field` is where it could be given.
-///
-/// # Errors
-/// 428.
-pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> Result<(), Refusal> {
-    if info.require_preconditions && !given {
-        let detail =
-            format!("writes to collection {:?} need a precondition (If-Match or If-None-Match)", info.name);
-        return Err(Refusal::new(ProblemType::PreconditionRequired, detail).field(field));
-    }
-    Ok(())
+    Ok(Arc::clone(write::collection(map, name)?))
 }
 
 /// What a panic is answered with: nobody knows how far the request was (I9).
@@ -274,30 +212,3 @@ pub fn panicked() -> Refusal {
 
 /// The name of the request-id header.
 pub const REQUEST_ID: http::HeaderName = http::HeaderName::from_static(names::REQUEST_ID);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fingerprints_tell_parts_apart() {
-        let base = fingerprint("PUT", &[b"users", b"1", b"{}"]);
-        assert_eq!(base, fingerprint("PUT", &[b"users", b"1", b"{}"]));
-        for other in [
-            fingerprint("POST", &[b"users", b"1", b"{}"]),
-            fingerprint("PUT", &[b"users1", b"", b"{}"]),
-            fingerprint("PUT", &[b"users", b"1", b"{ }"]),
-            fingerprint("PUT", &[b"users", b"1{}"]),
-        ] {
-            assert_ne!(base, other);
-        }
-    }
-
-    #[test]
-    fn a_sort_key_goes_with_sorted_collections_only() {
-        let sorted = CollectionInfo { sort_key: true, ..Default::default() };
-        let plain = CollectionInfo::default();
-        assert!(check_sort(&sorted, Some("a")).is_ok() && check_sort(&plain, None).is_ok());
-        assert!(check_sort(&sorted, None).is_err() && check_sort(&plain, Some("a")).is_err());
-    }
-}

@@ -7,12 +7,12 @@ use borough_proto::document::present;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::headers::REFRESH;
 use borough_proto::wire::{self, CollectionInfo};
+use borough_proto::write::status::Named;
 use http::{HeaderValue, StatusCode};
 
 use super::call::{Call, shard_of};
 use super::list::OF_PARTITION;
 use super::refresh;
-use super::settle::{Named, not_found};
 use crate::http::answer::{empty, hold, json, put_cache_status, put_etag, put_expires};
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
@@ -47,7 +47,7 @@ pub async fn get(
     let mut trace = call.trace();
     trace.note(&answer);
     let item = answer.body.items.pop().unwrap_or_default();
-    let named = Named { collection: &info.name, id, sort, create: false };
+    let named = Named::new(&info.name, id, sort);
     let due = query.refresh_ahead_ms.and_then(|ms| refresh::due(info.id, item.document.as_ref()?, ms));
     let mut shown = show(&call.app.answers, item.document, &query, &conditions, named);
     if let (Some(fingerprint), Ok(response)) = (due, &mut shown)
@@ -87,7 +87,7 @@ fn show(
     named: Named<'_>,
 ) -> Result<Response, Refusal> {
     // A 404 takes precedence over preconditions (RFC 9110 §13.2.1).
-    let Some(document) = document else { return Err(not_found(named)) };
+    let Some(document) = document else { return Err(named.not_found().into()) };
     if conditions.read_fails(document.version) {
         let mut refusal =
             Refusal::new(ProblemType::PreconditionFailed, "If-Match does not match the current ETag");

@@ -15,7 +15,6 @@ pub mod preconditions;
 pub mod query;
 pub mod refresh;
 mod router_view;
-pub mod settle;
 mod snapshot;
 pub mod subscriptions;
 pub mod tokens;

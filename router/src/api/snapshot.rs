@@ -3,10 +3,11 @@
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::TransactionOp;
+use borough_proto::write::check_item;
 use borough_proto::{ClusterMap, wire};
 use http::StatusCode;
 
-use super::batch_get::{Got, check_item, put_item};
+use super::batch_get::{Got, put_item};
 use super::call::{Call, collection};
 use super::query::reader;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use borough_proto::document::parse_etag;
 use borough_proto::error::ProblemType;
+pub use borough_proto::etags::Tags;
 use borough_proto::http_api::headers as names;
 use borough_proto::limits::{DEADLINE_MAX, IDEMPOTENCY_KEY_BYTES_MAX};
 use borough_proto::session::Session;
@@ -38,81 +38,11 @@ fn single<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a s
     value.to_str().map(Some).map_err(|_| bad(name, "must contain only printable ASCII"))
 }
 
-/// `If-Match` or `If-None-Match` (RFC 9110 §8.8.3, §13.1).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tags {
-    /// `*`
-    Any,
-    List(Vec<Tag>),
-}
-
-/// One entity tag. A tag that this server never made has no version and matches nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tag {
-    pub weak: bool,
-    pub version: Option<u64>,
-}
-
-impl Tags {
-    /// Reads a list of entity tags; `None` when it is not one.
-    pub fn parse(text: &str) -> Option<Self> {
-        let text = text.trim_matches([' ', '\t']);
-        if text == "*" {
-            return Some(Self::Any);
-        }
-        let mut tags = Vec::new();
-        let mut rest = text;
-        loop {
-            rest = rest.trim_start_matches([' ', '\t', ',']);
-            if rest.is_empty() {
-                break;
-            }
-            let (weak, opaque) = rest.strip_prefix("W/").map_or((false, rest), |strong| (true, strong));
-            let inner = opaque.strip_prefix('"')?;
-            let (inside, after) = inner.split_once('"')?;
-            if !inside.bytes().all(|byte| byte.is_ascii_graphic() || !byte.is_ascii()) {
-                return None;
-            }
-            let tag = opaque.get(..inside.len() + 2)?;
-            tags.push(Tag { weak, version: parse_etag(tag) });
-            rest = after.trim_start_matches([' ', '\t']);
-            if !rest.is_empty() && !rest.starts_with(',') {
-                return None;
-            }
-        }
-        if tags.is_empty() { None } else { Some(Self::List(tags)) }
-    }
-
-    fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Refusal> {
-        let Some(text) = joined(headers, name) else { return Ok(None) };
-        let tags = Self::parse(&text);
-        tags.map(Some).ok_or_else(|| {
-            bad(name.as_str(), "must be `*` or a list of ETags with their quotes, such as \"1f\"")
-        })
-    }
-
-    /// Versions for `If-Match`: compared strongly, so weak tags match nothing. Never empty: 0 is no document's version.
-    fn strong(tags: &[Tag]) -> Vec<u64> {
-        let mut versions: Vec<u64> =
-            tags.iter().filter(|tag| !tag.weak).filter_map(|tag| tag.version).collect();
-        if versions.is_empty() {
-            versions.push(0);
-        }
-        versions
-    }
-
-    /// Versions for `If-None-Match`: compared weakly.
-    fn weak(tags: &[Tag]) -> Vec<u64> {
-        tags.iter().filter_map(|tag| tag.version).collect()
-    }
-
-    /// What a batch's `ifMatch` asks for: `*` or entity tags.
-    pub fn if_match(self) -> Precondition {
-        match self {
-            Self::Any => Precondition { if_present: true, ..Precondition::default() },
-            Self::List(tags) => Precondition { if_match: Self::strong(&tags), ..Precondition::default() },
-        }
-    }
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Refusal> {
+    let Some(text) = joined(headers, name) else { return Ok(None) };
+    let tags = Tags::parse(&text);
+    tags.map(Some)
+        .ok_or_else(|| bad(name.as_str(), "must be `*` or a list of ETags with their quotes, such as \"1f\""))
 }
 
 /// The conditions of a request.
@@ -126,10 +56,7 @@ impl Conditions {
     /// # Errors
     /// 400 when one is malformed.
     pub fn read(headers: &HeaderMap) -> Result<Self, Refusal> {
-        Ok(Self {
-            if_match: Tags::header(headers, &IF_MATCH)?,
-            if_none_match: Tags::header(headers, &IF_NONE_MATCH)?,
-        })
+        Ok(Self { if_match: tags(headers, &IF_MATCH)?, if_none_match: tags(headers, &IF_NONE_MATCH)? })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -171,7 +98,7 @@ impl Conditions {
 /// Adds the likely cause to a 412 whose request has a weak tag in `If-Match`.
 pub fn explain_weak_tag(headers: &HeaderMap, refusal: Refusal) -> Refusal {
     if refusal.status() == 412
-        && let Ok(Some(Tags::List(tags))) = Tags::header(headers, &IF_MATCH)
+        && let Ok(Some(Tags::List(tags))) = tags(headers, &IF_MATCH)
         && tags.iter().any(|tag| tag.weak)
     {
         return refusal.detail(
@@ -325,6 +252,8 @@ pub fn valid_request_id(value: &HeaderValue) -> bool {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+
+    use borough_proto::etags::Tag;
 
     use super::*;
 

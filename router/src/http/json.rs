@@ -1,16 +1,13 @@
 //! JSON envelopes of requests. An envelope is an object, and so is each of its items.
-//!
-//! serde's derived structs take an array of their fields too; the API doesn't.
 
 use std::fmt;
-use std::marker::PhantomData;
 
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{
-    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, TransactionOp,
-};
+pub use borough_proto::http_api::Object;
+use borough_proto::http_api::{BatchKey, TransactionOp};
 use borough_proto::place::{join, place};
+use borough_proto::write::batch::BatchOp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 
@@ -50,30 +47,6 @@ fn refuse(error: &serde_path_to_error::Error<serde_json::Error>) -> Refusal {
     match field {
         Some(field) => refusal.field(&field),
         None => refusal,
-    }
-}
-
-/// A `T` that is written as a JSON object.
-#[derive(Debug)]
-pub struct Object<T>(pub T);
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(ObjectVisitor(PhantomData))
-    }
-}
-
-struct ObjectVisitor<T>(PhantomData<T>);
-
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
-    type Value = Object<T>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(map)).map(Object)
     }
 }
 
@@ -127,18 +100,7 @@ impl<'de> Visitor<'de> for KeyVisitor {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchWriteBody {
-    pub writes: Vec<WriteBody>,
-}
-
-/// One write of a `:batchWrite`: an object with one member that says what is done.
-#[derive(Debug, serde::Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum WriteBody {
-    Put(Object<BatchPut>),
-    Patch(Object<BatchPatch>),
-    Delete(Object<BatchDelete>),
-    Restore(Object<BatchRestore>),
-    Add(Object<BatchAdd>),
+    pub writes: Vec<BatchOp>,
 }
 
 /// Body of `:transact`.
@@ -174,7 +136,7 @@ mod tests {
         }
         let put = r#"{"writes":[{"put":{"id":"a","document":{"n":1.50}}}]}"#;
         let mut put = parse::<BatchWriteBody>(put.as_bytes()).unwrap();
-        let Some(WriteBody::Put(Object(put))) = put.writes.pop() else { panic!("no put") };
+        let Some(BatchOp::Put(Object(put))) = put.writes.pop() else { panic!("no put") };
         assert_eq!(put.document.get(), "{\"n\":1.50}", "kept as it was sent");
         for body in [r#"[[]]"#, r#"{"ops":[["users"]]}"#, r#"{"ops":{}}"#] {
             assert_eq!(status::<TransactBody>(body), Some(400), "{body}");

@@ -9,6 +9,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::Control;
+use borough_proto::write::check_key;
 use http::Method;
 
 use super::refusal::Refusal;
@@ -363,26 +364,6 @@ fn key<'a>(segment: &'a str, field: &'static str, bytes_max: usize) -> Result<Co
     let text = decode(segment, field)?;
     check_key(&text, field, bytes_max)?;
     Ok(text)
-}
-
-/// Whether `text` can be an id or a sort key.
-///
-/// # Errors
-/// 400 naming the field and the limit.
-pub fn check_key(text: &str, field: &'static str, bytes_max: usize) -> Result<(), Refusal> {
-    if text.is_empty() {
-        return Err(Refusal::new(
-            ProblemType::BadId,
-            format!("{field:?} is empty; it must have 1 to {bytes_max} bytes"),
-        )
-        .field(field)
-        .limit(bytes_max));
-    }
-    if text.len() > bytes_max {
-        let detail = format!("{field:?} has {} bytes of UTF-8; the limit is {bytes_max}", text.len());
-        return Err(Refusal::new(ProblemType::BadId, detail).field(field).limit(bytes_max));
-    }
-    Ok(())
 }
 
 fn decode<'a>(segment: &'a str, field: &'static str) -> Result<Cow<'a, str>, Refusal> {

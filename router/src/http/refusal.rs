@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::document::DocumentError;
+use borough_proto::document::{DocumentError, etag};
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::exchange::ForwardError;
 use borough_proto::http_api::{TtlError, headers as names};
 use borough_proto::index::Invalid;
-use borough_proto::place::join;
 use borough_proto::problem::{FullProblem, ProblemKind};
-use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
+use borough_proto::write::status::Refused;
+use http::header::{ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 /// When to try again after a refusal that names no time.
@@ -35,8 +35,7 @@ impl Refusal {
 
     /// Adds a sentence to the detail.
     pub fn detail(mut self, more: &str) -> Self {
-        self.0.problem.detail.push_str("; ");
-        self.0.problem.detail.push_str(more);
+        self.0.problem = self.0.problem.and(more);
         self
     }
 
@@ -52,8 +51,7 @@ impl Refusal {
 
     /// Takes the field for a place of what lies at `outer`; what names no field is at fault as a whole.
     pub fn within(mut self, outer: &str) -> Self {
-        let inner = self.0.problem.field.take().unwrap_or_default();
-        self.0.problem.field = Some(join(outer, &inner));
+        self.0.problem = self.0.problem.within(outer);
         self
     }
 
@@ -69,9 +67,9 @@ impl Refusal {
     }
 
     /// Locates the problem inside one operation of a transaction.
-    pub fn within_op(self, op: usize) -> Self {
-        let place = format!("ops[{op}]");
-        self.within(&place).detail(&place).op(op)
+    pub fn within_op(mut self, op: usize) -> Self {
+        self.0.problem = self.0.problem.within_op(op);
+        self
     }
 
     pub fn outcome(mut self, outcome: Outcome) -> Self {
@@ -137,7 +135,7 @@ impl From<FullProblem> for Refusal {
 
 impl From<Invalid> for Refusal {
     fn from(invalid: Invalid) -> Self {
-        FullProblem::invalid(ProblemType::BadRequest, invalid).into()
+        FullProblem::from(invalid).into()
     }
 }
 
@@ -164,29 +162,24 @@ impl From<ForwardError> for Refusal {
 
 impl From<DocumentError> for Refusal {
     fn from(error: DocumentError) -> Self {
-        let detail = error.to_string();
-        match error {
-            DocumentError::TooLarge { .. } => {
-                Self::new(ProblemType::TooLarge, detail).limit(borough_proto::limits::DOCUMENT_BYTES_MAX)
-            }
-            DocumentError::Malformed { field, limit, .. } => {
-                let mut refusal = Self::new(ProblemType::MalformedJson, detail);
-                refusal.0.problem.field = field;
-                refusal.0.problem.limit = limit.and_then(|limit| u64::try_from(limit).ok());
-                refusal
-            }
-            DocumentError::NotAnObject { .. } => Self::new(ProblemType::MalformedJson, detail),
-            DocumentError::BadKeyField { field, .. } | DocumentError::KeyMismatch { field, .. } => {
-                Self::new(ProblemType::BadId, detail).field(field)
-            }
-        }
+        FullProblem::from(error).into()
     }
 }
 
 impl From<TtlError> for Refusal {
     fn from(error: TtlError) -> Self {
-        let mut refusal = Self::new(ProblemType::BadParameter, error.to_string());
-        refusal.0.problem.limit = error.limit;
+        FullProblem::from(error).into()
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(refused: Refused) -> Self {
+        let mut refusal = Self::from(refused.problem);
+        if refused.version != 0
+            && let Ok(etag) = HeaderValue::try_from(etag(refused.version))
+        {
+            refusal.headers_mut().insert(ETAG, etag);
+        }
         refusal
     }
 }

@@ -11,6 +11,7 @@ const ALL: &[(&str, &str)] = &[
     ("Borough-Session", "Session token. Send it with later reads to see at least this state."),
     ("Borough-Expires", "When the document expires (RFC 3339)."),
     ("Borough-Refresh", "With `refreshAhead`: `1` if this reader should renew the document."),
+    ("Borough-Body", "`dropped`: this repeats an earlier write, whose response body is no longer stored."),
     ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
     ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
     (
@@ -90,8 +91,9 @@ fn describe(operation: &mut Operation) {
         match id.as_str() {
             "getDocument" | "getItem" => add(response, &["Cache-Status", "Borough-Refresh"]),
             "createDocument" => add(response, &["Location", "Content-Location"]),
-            "putDocument" | "patchDocument" | "putItem" | "patchItem" | "addToDocument" | "addToItem" => {
-                add(response, &["Content-Location"])
+            "putDocument" | "putItem" => add(response, &["Content-Location"]),
+            "patchDocument" | "patchItem" | "addToDocument" | "addToItem" => {
+                add(response, &["Content-Location", "Borough-Body"])
             }
             _ => {}
         }

@@ -14,6 +14,9 @@ pub struct Collection {
     pub sort_key: bool,
     pub default_ttl_ms: Option<u64>,
     pub require_preconditions: bool,
+    /// Ties idempotency keys to the collection that they were used on.
+    #[serde(default)]
+    incarnation: u64,
     changes: Option<Images>,
     pub indexes: Vec<Index>,
 }
@@ -37,7 +40,8 @@ enum Images {
 impl Collection {
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
         // No `..`: a new option must not be left out of backups.
-        let wire::CollectionInfo { id, name, sort_key, default_ttl_ms, require_preconditions } = info.clone();
+        let wire::CollectionInfo { id, name, sort_key, default_ttl_ms, require_preconditions, incarnation } =
+            info.clone();
         let images = map.changes.as_ref().and_then(|settings| settings.get_collections(id));
         let changes = images.map(|images| match images {
             wire::Images::None => Images::None,
@@ -47,12 +51,19 @@ impl Collection {
         let indexes = (map.indexes.iter().filter(|index| index.collection == id).map(http_api::Index::from))
             .map(|index| Index { definition: index.definition(), ready: index.is_ready(), name: index.name })
             .collect();
-        Self { id, name, sort_key, default_ttl_ms, require_preconditions, changes, indexes }
+        Self { id, name, sort_key, default_ttl_ms, require_preconditions, incarnation, changes, indexes }
     }
 
     pub(crate) fn info(&self) -> wire::CollectionInfo {
-        let Self { id, sort_key, default_ttl_ms, require_preconditions, .. } = *self;
-        wire::CollectionInfo { id, name: self.name.clone(), sort_key, default_ttl_ms, require_preconditions }
+        let Self { id, sort_key, default_ttl_ms, require_preconditions, incarnation, .. } = *self;
+        wire::CollectionInfo {
+            id,
+            name: self.name.clone(),
+            sort_key,
+            default_ttl_ms,
+            require_preconditions,
+            incarnation,
+        }
     }
 
     pub(crate) fn changes(&self) -> Option<wire::Images> {

@@ -1,31 +1,21 @@
 //! Batches: each shard gets its part at once, and what fails in one leaves the others alone.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{AddRequest, BatchDelete, BatchKey, BatchPatch, BatchPut, parse_ttl};
-use borough_proto::idempotency::CLAIM;
-use borough_proto::{ShardId, add, wire};
-use bytes::Bytes;
+use borough_proto::http_api::BatchKey;
+use borough_proto::problem::FullProblem;
+use borough_proto::write::batch::Batch;
+use borough_proto::{ShardId, wire};
 use futures::future::join_all;
 use serde_json::value::RawValue;
 
-use super::ops::{self, Refused};
-use super::{Direct, Way};
-use crate::document::{Etag, Json};
+use super::{Direct, Way, ops};
 use crate::error::{Error, Result};
-use crate::transport::{Action, AnyWrite, BatchItem, BatchReply, Call, Condition, Key, WriteRule};
+use crate::transport::{BatchItem, BatchOp, BatchReply, Call, envelope};
 
 /// Keys of one read: even the largest documents then fit into one message.
 const READ_KEYS_MAX: usize = 32;
-
-/// A write of a batch, taken apart.
-struct Item {
-    key: Key,
-    action: Action,
-    rule: WriteRule,
-}
 
 impl Direct {
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
@@ -61,7 +51,7 @@ impl Direct {
                         Some(document) => found(item, document, &way)?,
                         None => fail(
                             item,
-                            Refused::new(ProblemType::DocumentNotFound, "there is no such document"),
+                            FullProblem::new(ProblemType::DocumentNotFound, "there is no such document"),
                         ),
                     },
                     Err(error) => fail(item, of_error(error)),
@@ -75,73 +65,34 @@ impl Direct {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<AnyWrite>,
+        writes: Vec<BatchOp>,
     ) -> Result<BatchReply> {
         let mut way = self.way(call).await?;
-        let mut items = Vec::with_capacity(writes.len());
-        let mut shards: BTreeMap<ShardId, (Vec<_>, Vec<wire::Unit>)> = BTreeMap::new();
-        let mut content = String::new();
-        for (position, write) in writes.into_iter().enumerate() {
-            let Item { key, action, rule } = take_apart(collection, write)
-                .ok_or_else(|| Error::NeedsRouter { operation: call.operation.clone() })?;
-            let mut item = blank(key.id.clone(), key.sort.clone());
-            if call.idempotency_key.is_some() {
-                content.push_str(&format!("{key:?} {action:?} {rule:?}\n"));
+        let info = match way.any_collection(collection).await {
+            Ok(info) => info,
+            Err(error) => {
+                let failed = |write: &BatchOp| {
+                    let (_, id, sort) = write.outline();
+                    let mut item = blank(id.to_owned(), sort.map(str::to_owned));
+                    fail(&mut item, of_error(&error));
+                    item
+                };
+                return Ok(BatchReply { items: writes.iter().map(failed).collect() });
             }
-            match way.unit(&key, &action, &rule, position).await {
-                Ok(unit) => {
-                    let (positions, units) = shards.entry(way.shard(&key.id)?).or_default();
-                    positions.push((position, unit.ops.first().map(add::fields).unwrap_or_default()));
-                    units.push(unit);
-                }
-                Err(error) => fail(&mut item, of_error(&error)),
-            }
-            items.push(item);
-        }
-        if let Some(claim) = ops::idempotency(call, CLAIM, "BATCH", collection, content.as_bytes())
-            && !shards.is_empty()
-        {
-            way.claim(collection, claim).await?;
-        }
+        };
+        let key = call.key();
+        let body = key.as_ref().map(|_| envelope(call, "writes", &writes)).transpose()?;
+        let mut batch = Batch::new(&way.map, &info, writes, key.as_ref().zip(body.as_deref()));
+        way.claim(info.id, batch.claim.take()).await?;
         let way = &way;
-        let parts = shards
+        let parts = std::mem::take(&mut batch.parts)
             .into_iter()
             .map(|(shard, (positions, units))| async move { (positions, way.write(shard, units).await) });
         for (positions, answer) in join_all(parts).await {
-            let mut units = answer.map(|answer| answer.body.units.into_iter());
-            for (position, added) in positions {
-                let Some(item) = items.get_mut(position) else { continue };
-                match &mut units {
-                    Ok(units) => match units.next().and_then(|unit| unit.ops.into_iter().next()) {
-                        Some(reply) => {
-                            wrote(item, reply, &added, way).unwrap_or_else(|refused| fail(item, refused))
-                        }
-                        None => fail(item, of_error(&way.misanswered())),
-                    },
-                    Err(error) => fail(item, of_error(error)),
-                }
-            }
+            let replies = answer.map(|answer| answer.body.units).map_err(|error| of_error(&error));
+            batch.fill(&way.forwarder.watch().map(), positions, replies);
         }
-        Ok(BatchReply { items })
-    }
-}
-
-impl Way<'_> {
-    async fn unit(
-        &mut self,
-        key: &Key,
-        action: &Action,
-        rule: &WriteRule,
-        position: usize,
-    ) -> Result<wire::Unit> {
-        key.check(&self.call.operation)?;
-        let collection = self.collection(&key.collection, key.sort.is_some()).await?;
-        let op = ops::op(&collection, &key.id, key.sort.as_deref(), action, rule)
-            .map_err(|refused| refused.of(self.call))?;
-        let position = u32::try_from(position).unwrap_or(u32::MAX);
-        let content = format!("{key:?} {action:?} {rule:?}");
-        let idempotency = ops::idempotency(self.call, position, "BATCH", &content, &[]);
-        Ok(wire::Unit { ops: vec![op], idempotency, ..Default::default() })
+        Ok(BatchReply { items: batch.items.into_iter().map(BatchItem::from).collect() })
     }
 }
 
@@ -150,51 +101,6 @@ fn document_key(collection: u32, key: BatchKey) -> wire::DocumentKey {
         BatchKey::Id(id) => wire::DocumentKey { collection, id, sort: None },
         BatchKey::Sorted { id, sort } => wire::DocumentKey { collection, id, sort: Some(sort) },
     }
-}
-
-pub(super) fn text(json: Json) -> Bytes {
-    Bytes::from(String::from(Box::<str>::from(json)))
-}
-
-/// The typed API sends only what [`parse_ttl`] reads; what it doesn't is refused as a time to live of nothing.
-pub(super) fn ttl(text: Option<String>) -> Option<Duration> {
-    text.map(|text| Duration::from_millis(parse_ttl(&text).unwrap_or(0)))
-}
-
-pub(super) fn condition(if_match: Option<String>, if_absent: bool) -> Condition {
-    match (if_match, if_absent) {
-        (Some(tag), _) => Condition::Match(Etag::from(tag)),
-        (None, true) => Condition::Absent,
-        (None, false) => Condition::None,
-    }
-}
-
-/// `None` for a write that only routers serve.
-fn take_apart(collection: &str, write: AnyWrite) -> Option<Item> {
-    let key = |id, sort| Key { collection: collection.to_owned(), id, sort };
-    Some(match write {
-        AnyWrite::Restore(_) => return None,
-        AnyWrite::Add(write) => Item {
-            key: key(write.id, write.sort),
-            action: Action::Add(AddRequest::new(write.add, write.at_least, write.at_most)),
-            rule: WriteRule { condition: condition(write.if_match, false), ttl: ttl(write.ttl) },
-        },
-        AnyWrite::Put(BatchPut { id, sort, document, if_match, if_absent, ttl: after }) => Item {
-            key: key(id, sort),
-            action: Action::Put(text(document)),
-            rule: WriteRule { condition: condition(if_match, if_absent), ttl: ttl(after) },
-        },
-        AnyWrite::Patch(BatchPatch { id, sort, merge, if_match, ttl: after }) => Item {
-            key: key(id, sort),
-            action: Action::Patch(text(merge)),
-            rule: WriteRule { condition: condition(if_match, false), ttl: ttl(after) },
-        },
-        AnyWrite::Delete(BatchDelete { id, sort, if_match }) => Item {
-            key: key(id, sort),
-            action: Action::Delete,
-            rule: WriteRule { condition: condition(if_match, false), ttl: None },
-        },
-    })
 }
 
 pub(super) fn blank(id: String, sort: Option<String>) -> BatchItem {
@@ -210,35 +116,17 @@ pub(super) fn found(item: &mut BatchItem, document: wire::Document, way: &Way<'_
     Ok(())
 }
 
-pub(super) fn wrote(
-    item: &mut BatchItem,
-    reply: wire::OpReply,
-    added: &[wire::AddField],
-    way: &Way<'_>,
-) -> Result<(), Refused> {
-    let deleted = reply.status() == wire::OpStatus::Deleted;
-    let written = way.written(reply, &item.id, item.sort.as_deref(), added)?;
-    item.status = match (written.created, deleted) {
-        (true, _) => 201,
-        (false, true) => 204,
-        (false, false) => 200,
-    };
-    item.etag = Some(written.etag.as_str().to_owned());
-    Ok(())
-}
-
-fn fail(item: &mut BatchItem, refused: Refused) {
-    item.status = refused.problem.status;
-    item.etag = refused.current.map(|etag| etag.as_str().to_owned());
-    item.problem = Some(refused.problem);
+fn fail(item: &mut BatchItem, problem: FullProblem) {
+    item.status = problem.status;
+    item.problem = Some(problem);
 }
 
 /// One part's error, for each of its items.
-fn of_error(error: &Error) -> Refused {
+fn of_error(error: &Error) -> FullProblem {
     match error.refusal() {
-        Some(refusal) => {
-            Refused { problem: refusal.problem.clone().into(), current: refusal.current.clone() }
+        Some(refusal) => refusal.problem.clone().into(),
+        None => {
+            ops::with_outcome(FullProblem::new(ProblemType::Internal, error.to_string()), error.outcome())
         }
-        None => Refused::new(ProblemType::Internal, error.to_string()).with_outcome(error.outcome()),
     }
 }

@@ -18,20 +18,20 @@ use borough_proto::exchange::admission::sheds;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
-use borough_proto::idempotency::{CLAIM, position_of};
 use borough_proto::problem::FullProblem;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
+use borough_proto::write::create::{self, Create};
+use borough_proto::write::{self, status::Named};
 use borough_proto::{ClusterMap, ShardId, add, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::{Action, Call, Condition, Key, RawWritten, WriteRule};
+use super::{Action, Call, Key, RawWritten, WriteRule};
 use crate::builder::BuildError;
-use crate::document::{Etag, RawDoc};
+use crate::document::RawDoc;
 use crate::error::{Error, Result};
-use crate::request::encode;
 
 /// How long a call waits for the map to name a collection that was perhaps made just now.
 const NEW_COLLECTION: Duration = Duration::from_secs(1);
@@ -145,8 +145,12 @@ impl Direct {
         action: &Action,
         rule: &WriteRule,
     ) -> Result<RawWritten> {
-        let position = position_of(&[&key.collection, &key.id, key.sort.as_deref().unwrap_or_default()]);
-        self.way_to(call, Some(&key.id)).await?.put(position, key, action, rule).await
+        let mut way = self.way_to(call, Some(&key.id)).await?;
+        let info = way.collection(&key.collection, key.sort.is_some()).await?;
+        let unit =
+            ops::write(key, action, rule).and_then(|write| write.into_unit(&info, call.key().as_ref()));
+        let named = Named::new(&key.collection, &key.id, key.sort.as_deref());
+        way.write_document(unit.map_err(|problem| call.refused(problem))?, named).await
     }
 
     pub async fn create(
@@ -156,84 +160,40 @@ impl Direct {
         body: &Bytes,
         ttl: Option<Duration>,
     ) -> Result<RawWritten> {
-        let given = ops::id_to_create(body).map_err(|refused| refused.of(call))?;
-        let made = given.is_none().then(|| uuid::Uuid::now_v7().to_string());
-        let note = made.clone().map(Bytes::from);
-        let mut key =
-            Key { collection: collection.to_owned(), id: given.or(made).unwrap_or_default(), sort: None };
-        key.check(&call.operation)?;
-        let rule = WriteRule { condition: Condition::Absent, ttl };
+        let refused = |problem: FullProblem| call.refused(problem);
         let mut way = self.way(call).await?;
-        if let Some(claim) =
-            ops::idempotency(call, CLAIM, "CREATE", &format!("{collection:?} {rule:?}"), body)
-        {
-            let noted = way.claim(collection, wire::Idempotency { note, ..claim }).await?;
-            if let Some(first) = noted {
-                // The id that the first attempt made.
-                key.id = String::from_utf8(first.into()).map_err(|_| way.misanswered())?;
-            }
-        }
-        let written = way.put(0, &key, &Action::Put(body.clone()), &rule).await;
-        let written = written.map_err(Error::of_if_absent)?;
-        Ok(RawWritten { id: Some(key.id), ..written })
+        let info = way.any_collection(collection).await?;
+        let create = Create::new(&info, body, None, || uuid::Uuid::now_v7().to_string()).map_err(refused)?;
+        let planned = ops::ttl_ms(ttl).and_then(|ttl_ms| create.unit(ttl_ms, call.key().as_ref()));
+        let (mut unit, claim) = planned.map_err(refused)?;
+        let id = match way.claim(info.id, claim).await? {
+            Some(note) => create::resume(&mut unit, note).map_err(refused)?,
+            None => create.id().to_owned(),
+        };
+        let written = way.write_document(unit, Named::new(collection, &id, None)).await;
+        Ok(RawWritten { id: Some(id), ..written.map_err(Error::of_if_absent)? })
     }
 }
 
 impl Way<'_> {
-    async fn put(
-        &mut self,
-        position: u32,
-        key: &Key,
-        action: &Action,
-        rule: &WriteRule,
-    ) -> Result<RawWritten> {
-        let collection = self.collection(&key.collection, key.sort.is_some()).await?;
-        let op = ops::op(&collection, &key.id, key.sort.as_deref(), action, rule)
-            .map_err(|refused| refused.of(self.call))?;
-        let added = add::fields(&op);
-        let encoded;
-        let (method, body) = match action {
-            Action::Add(request) => {
-                encoded = encode(&self.call.operation, request)?;
-                ("ADD", &*encoded)
-            }
-            Action::Put(body) => ("PUT", &**body),
-            Action::Patch(body) => ("PATCH", &**body),
-            Action::Delete => ("DELETE", &[][..]),
-        };
-        let idempotency = ops::idempotency(self.call, position, method, &format!("{key:?} {rule:?}"), body);
-        let unit = wire::Unit { ops: vec![op], idempotency, ..Default::default() };
-        let reply = self.write_one(&key.id, unit).await?;
-        let reply = reply.ops.into_iter().next().ok_or_else(|| self.misanswered())?;
-        self.written(reply, &key.id, key.sort.as_deref(), &added).map_err(|refused| refused.of(self.call))
+    async fn write_document(&self, unit: wire::Unit, named: Named<'_>) -> Result<RawWritten> {
+        let added = unit.ops.first().map(add::fields).unwrap_or_default();
+        let reply = self.write_one(unit).await?.ops.pop().unwrap_or_default();
+        let mut named = named;
+        named.added = &added;
+        named.status(&reply, &self.forwarder.watch().map()).map_err(|refused| self.call.refused(refused))?;
+        Ok(ops::written(&reply, named.id, named.sort))
     }
 
-    /// [`ops::written`] for a write that an index, a counter's bound or a lock may have refused.
-    fn written(
-        &self,
-        reply: wire::OpReply,
-        id: &str,
-        sort: Option<&str>,
-        added: &[wire::AddField],
-    ) -> Result<RawWritten, ops::Refused> {
-        if !reply.succeeded()
-            && let Some(problem) = FullProblem::of_reply(&reply, &self.forwarder.watch().map(), added)
-        {
-            return Err(problem.into());
+    /// Claims the caller's key for a request whose body decides the shards. Returns the note of the first claim.
+    async fn claim(&self, collection: u32, claim: Option<wire::Idempotency>) -> Result<Option<Bytes>> {
+        let Some(key) = claim else { return Ok(None) };
+        let claimed = self.forwarder.claim(self.shard(&key.key)?, collection, key, self.until).await;
+        let mut reply = self.seen(claimed)?.body;
+        match Named::new("", "", None).status(&reply.ops.pop().unwrap_or_default(), &self.map) {
+            Ok(_) => Ok(reply.note),
+            Err(refused) => Err(self.call.refused(ops::with_outcome(refused.problem, Outcome::NotApplied))),
         }
-        ops::written(reply, id, sort)
-    }
-
-    /// Claims the caller's key for a request whose body decides the shards; the note of the first claim.
-    async fn claim(&mut self, collection: &str, key: wire::Idempotency) -> Result<Option<Bytes>> {
-        let info = self.any_collection(collection).await?;
-        let shard = self.shard(&key.key)?;
-        let claimed = self.forwarder.claim(shard, info.id, key, self.until).await;
-        let wire::UnitReply { ops, note, .. } = self.seen(claimed)?.body;
-        let reply = ops.into_iter().next().ok_or_else(|| self.misanswered())?;
-        ops::written(reply, "", None)
-            .map_err(|refused| refused.with_outcome(Outcome::NotApplied).of(self.call))?;
-        Ok(note)
     }
 
     /// The collection of that name. One that the map does not know may be new: the map is asked for once more, and
@@ -247,33 +207,18 @@ impl Way<'_> {
                 self.map = watch.map();
             }
         }
-        let operation = &self.call.operation;
-        let Some(info) = self.map.collection(name) else {
-            let detail = format!("there is no collection {name:?}");
-            return Err(Error::refused(operation, ProblemType::CollectionNotFound, detail));
-        };
-        Ok(Arc::clone(info))
+        write::collection(&self.map, name).cloned().map_err(|problem| self.call.refused(problem))
     }
 
     /// The collection, which must be sorted exactly if the call has a sort key.
     async fn collection(&mut self, name: &str, sorted: bool) -> Result<Arc<wire::CollectionInfo>> {
         let info = self.any_collection(name).await?;
-        let operation = &self.call.operation;
-        if info.sort_key != sorted {
-            let detail = if info.sort_key { "is sorted and needs a sort key" } else { "is not sorted" };
-            return Err(Error::refused(
-                operation,
-                ProblemType::BadRequest,
-                format!("the collection {name:?} {detail}"),
-            ));
-        }
+        write::check_sort(&info, sorted.then_some("")).map_err(|problem| self.call.refused(problem))?;
         Ok(info)
     }
 
     fn shard(&self, id: &str) -> Result<ShardId> {
-        self.map.shard_of_id(id).map(|shard| ShardId(shard.id)).ok_or_else(|| {
-            Error::refused(&self.call.operation, ProblemType::Unavailable, "the cluster map has no shards")
-        })
+        write::shard_of(&self.map, id).map_err(|problem| self.call.refused(problem))
     }
 
     /// How fresh a read of `shard` has to be: `None` is linearizable.
@@ -321,8 +266,9 @@ impl Way<'_> {
         Ok(answer)
     }
 
-    async fn write_one(&self, id: &str, unit: wire::Unit) -> Result<wire::UnitReply> {
-        let answer = self.write(self.shard(id)?, vec![unit]).await?;
+    async fn write_one(&self, unit: wire::Unit) -> Result<wire::UnitReply> {
+        let shard = self.shard(unit.ops.first().map_or("", |op| &op.id))?;
+        let answer = self.write(shard, vec![unit]).await?;
         answer.body.units.into_iter().next().ok_or_else(|| self.misanswered())
     }
 
@@ -336,21 +282,16 @@ impl Way<'_> {
     }
 
     fn failed(&self, error: ForwardError) -> Error {
-        let refused = ops::Refused::new(error.kind(), error.detail).with_outcome(error.outcome);
-        let mut refused = refused.refusal(self.call);
-        refused.retry_after = error.retry_after.or(refused.retry_after);
-        Error::from_refusal(refused)
+        let problem = ops::with_outcome(FullProblem::new(error.kind(), error.detail), error.outcome);
+        let mut refusal = self.call.refusal(problem.into());
+        refusal.retry_after = error.retry_after.or(refusal.retry_after);
+        Error::from_refusal(refusal)
     }
 
     /// A node answered something else than was asked.
     fn misanswered(&self) -> Error {
-        let refused =
-            ops::Refused::new(ProblemType::Internal, "the node's response does not match the request");
-        refused.with_outcome(Outcome::Unknown).of(self.call)
+        let problem =
+            FullProblem::new(ProblemType::Internal, "the node's response does not match the request");
+        self.call.refused(ops::with_outcome(problem, Outcome::Unknown))
     }
-}
-
-/// The version as a tag; 0 stands for none.
-fn tag(version: u64) -> Option<Etag> {
-    (version != 0).then(|| Etag::from_version(version))
 }

@@ -10,7 +10,6 @@ use borough_proto::problem::FullProblem;
 use borough_proto::{ShardId, wire};
 use tokio::time::Instant;
 
-use super::ops::Refused;
 use super::{Direct, NEW_COLLECTION, Way};
 use crate::error::{Error, Result};
 use crate::transport::{Call, ListQuery};
@@ -30,7 +29,7 @@ impl Direct {
         let info = way.any_collection(&query.collection).await?;
         let mut plan = way.plan(&info, query.partition.as_deref(), &criteria).await?;
         if let Some(token) = &query.page_token {
-            plan.resume(token).map_err(|problem| Refused::from(problem).of(call))?;
+            plan.resume(token).map_err(|problem| call.refused(problem))?;
         }
         let found = way.reader().query(plan, page_size).await.map_err(|error| way.failed(error))?;
         let items =
@@ -49,7 +48,7 @@ impl Direct {
 
 fn parse<'a>(call: &Call, filter: &'a str, order_by: &'a str) -> Result<Criteria<'a>> {
     Criteria::parse(filter, order_by, &[])
-        .map_err(|invalid| Refused::from(FullProblem::invalid(ProblemType::BadParameter, invalid)).of(call))
+        .map_err(|invalid| call.refused(FullProblem::invalid(ProblemType::BadParameter, invalid)))
 }
 
 pub(super) struct Reading<'a>(&'a Way<'a>);
@@ -87,7 +86,7 @@ impl Way<'_> {
             watch.refresh();
             let until = if problem.status == 503 { self.until } else { briefly };
             if !watch.reached(self.map.epoch() + 1, until).await {
-                return Err(Refused::from(problem).of(self.call));
+                return Err(self.call.refused(problem));
             }
             self.map = watch.map();
         }

@@ -84,6 +84,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::Transport { .. }
         | Error::Decode { .. }
         | Error::Encode { .. }
+        | Error::BodyDropped { .. }
         | Error::NeedsRouter { .. } => Next::Stop,
     }
 }

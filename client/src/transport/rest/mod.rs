@@ -7,7 +7,6 @@ mod exchange;
 mod records;
 mod reply;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use borough_proto::document::{KeyField, inspect_unbounded};
@@ -24,7 +23,7 @@ pub(crate) use connection::{Answer, Pool};
 pub(crate) use endpoints::{Endpoint, Endpoints};
 pub(crate) use exchange::Rest;
 
-use super::{Action, AnyWrite, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule};
+use super::{Action, BatchOp, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule, envelope};
 use crate::document::{Etag, RawDoc, parse_time};
 use crate::error::{Error, Result};
 
@@ -112,7 +111,9 @@ impl Rest {
             Action::Put(_) | Action::Patch(_) | Action::Add(_) => etag_of(call, &answer, Outcome::Applied)?,
         };
         let (created, expires) = (answer.status == 201, expires_of(&answer));
-        let document = matches!(action, Action::Patch(_) | Action::Add(_)).then_some(answer.body);
+        let has_document =
+            matches!(action, Action::Patch(_) | Action::Add(_)) && answer.header(headers::BODY).is_none();
+        let document = has_document.then_some(answer.body);
         Ok(RawWritten { id: None, created, etag, expires, document })
     }
 
@@ -170,9 +171,9 @@ impl Rest {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<AnyWrite>,
+        writes: Vec<BatchOp>,
     ) -> Result<BatchReply> {
-        let body = body(&call.operation, &BTreeMap::from([("writes", writes)]))?;
+        let body = envelope(call, "writes", &writes)?;
         let out = Outgoing::write(Method::POST, format!("/v1/{collection}:batchWrite")).body(JSON, body);
         decoded(call, &self.exchange(call, &out).await?, Outcome::Unknown)
     }
@@ -192,7 +193,7 @@ impl Rest {
         } else {
             (Outgoing::write(Method::POST, target), Outcome::Applied)
         };
-        let out = out.json(body(&call.operation, &BTreeMap::from([("ops", ops)]))?);
+        let out = out.json(envelope(call, "ops", &ops)?);
         decoded(call, &self.exchange(call, &out).await?, outcome)
     }
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{Method, Rest, body, decoded, read};
 use crate::error::{Error, Result};
-use crate::transport::{AnyWrite, BatchReply, Call, check_collection, check_items, check_reply};
+use crate::transport::{BatchOp, BatchReply, Call, check_collection, check_items, check_reply};
 
 #[derive(Deserialize)]
 pub(crate) struct RecordItem {
@@ -44,7 +44,7 @@ impl Rest {
         &self,
         call: &Call,
         collection: &str,
-        writes: Vec<AnyWrite>,
+        writes: Vec<BatchOp>,
     ) -> Result<BatchReply> {
         let count = writes.len();
         check_collection(&call.operation, collection)?;

@@ -61,6 +61,7 @@ fn commands() -> Vec<wire::Command> {
         position: 3,
         fingerprint: 7,
         note: Some(Bytes::from_static(b"n")),
+        ..Default::default()
     };
     let session = |sequence, acknowledged| Some(wire::Session { id: 77, sequence, acknowledged });
     let command = |stamp_ms, units| wire::Command { stamp_ms, units, ..Default::default() };
@@ -74,6 +75,8 @@ fn commands() -> Vec<wire::Command> {
         keys_bytes_max: 10,
         sessions_before_ms: 60,
         collections: vec![2],
+        keys_keep_from_ms: Some(70),
+        bodies_bytes_min: 5,
     };
     vec![
         wire::Command {

@@ -113,7 +113,12 @@ async fn under_load(
 #[ignore = "needs prometheus and promtool"]
 async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
-    let env = env(&[SHORT_QUEUE, ("BOROUGH_RAFT__DOWN_AFTER", "20s"), ("BOROUGH_PLACEMENT__SETTLE", "1s")]);
+    let env = env(&[
+        SHORT_QUEUE,
+        ("BOROUGH_RAFT__DOWN_AFTER", "20s"),
+        ("BOROUGH_PLACEMENT__SETTLE", "1s"),
+        ("BOROUGH_LIMITS__IDEMPOTENCY_BYTES_MAX", "65536"),
+    ]);
     let mut cluster =
         Cluster::start(Options { nodes: 5, shards: 5, env, preload, ..Options::default() }).await?;
     cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
@@ -133,6 +138,10 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     prometheus.expect(&["DiskFull", "DiskFillsUp"]).await?;
     shim.set(Word::DiskFull, 0)?;
     prometheus.wait_for("absent(ALERTS)").await?;
+    for number in 0..200 {
+        cluster.http().put("/v1/users/keyed", &json!({})).key(&format!("{number:0256}")).send().await?;
+    }
+    prometheus.expect(&["NoRoomForKeys"]).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
     check_eq!(prometheus.untested, BTreeSet::new());
     Ok(())

@@ -17,7 +17,7 @@ use crate::state::apply::bytes_u64;
 use crate::state::changes::{Rules, holds};
 use crate::state::record::Record;
 use crate::state::subscriptions::Queues;
-use crate::state::{Apply, Header, View, keys};
+use crate::state::{Apply, Header, View, dedup, keys};
 use crate::store::StoreError;
 
 /// A page ends with the record that passes this. Skipped records count for a part of their size.
@@ -196,6 +196,13 @@ impl Page<'_> {
     }
 
     fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), StoreError> {
+        if key.first() == Some(&keys::IDEMPOTENCY)
+            && let Some(value) = &value
+            && dedup::hash_of(value).is_some_and(|hash| !self.reader.wanted.contains(hash))
+        {
+            self.bytes += (key.len() + value.len()) / SKIPPED_PER_PAGE_BYTE;
+            return Ok(());
+        }
         let value = value.map(|value| self.queues.for_copy(&key, value)).transpose()?;
         self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.copy.records.push(wire::StoredRecord { key, value });

@@ -263,6 +263,7 @@ fn unit_strategy() -> impl Strategy<Value = wire::Unit> {
             position,
             fingerprint: u64::from(usual),
             note: note.map(|note| Bytes::from_static(note.as_bytes())),
+            ..Default::default()
         });
     (proptest::collection::vec(op_strategy(), 0..4), prop::option::weighted(0.3, idempotency))
         .prop_map(|(ops, idempotency)| wire::Unit { ops, idempotency, ..Default::default() })
@@ -276,7 +277,7 @@ fn sweep_strategy() -> impl Strategy<Value = wire::Sweep> {
             keys_before_ms,
             keys_bytes_max,
             sessions_before_ms,
-            collections: Vec::new(),
+            ..Default::default()
         },
     )
 }

@@ -152,7 +152,7 @@ proptest! {
             stamp_ms,
             session: Some(wire::Session { id, sequence, acknowledged }),
             units: ops.into_iter().map(|op| unit(vec![op])).collect(),
-            sweep: Some(wire::Sweep { expire_max, keys_before_ms, keys_bytes_max, sessions_before_ms, collections: Vec::new() }), ..Default::default() };
+            sweep: Some(wire::Sweep { expire_max, keys_before_ms, keys_bytes_max, sessions_before_ms, ..Default::default() }), ..Default::default() };
         let _ = validate(&hostile);
         shard.apply(hostile.clone());
         shard.apply(hostile);

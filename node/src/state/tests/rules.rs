@@ -5,10 +5,12 @@ use std::time::Duration;
 use borough_proto::idempotency;
 
 use super::*;
+use crate::state::dedup::retention::KeyLimits;
 use crate::state::{SESSION_SPAN_MAX, SweepLimits, begin, keys, sweep_due, validate};
 
 fn with_key(ops: Vec<wire::Op>, key: &str, fingerprint: u64) -> wire::Unit {
-    let idempotency = wire::Idempotency { key: key.to_owned(), position: 0, fingerprint, note: None };
+    let idempotency =
+        wire::Idempotency { key: key.to_owned(), position: 0, fingerprint, ..Default::default() };
     wire::Unit { ops, idempotency: Some(idempotency), ..Default::default() }
 }
 
@@ -27,6 +29,8 @@ const KEEP_KEYS: wire::Sweep = wire::Sweep {
     keys_bytes_max: u64::MAX,
     sessions_before_ms: 0,
     collections: Vec::new(),
+    keys_keep_from_ms: None,
+    bodies_bytes_min: 0,
 };
 
 #[test]
@@ -193,7 +197,8 @@ fn a_claim_changes_no_document_and_keeps_the_first_note() {
     let before = shard.header();
     let claim = |fingerprint, note: &'static str| {
         let note = Some(Bytes::from_static(note.as_bytes()));
-        let key = wire::Idempotency { key: "k".to_owned(), position: 0, fingerprint, note };
+        let key =
+            wire::Idempotency { key: "k".to_owned(), position: 0, fingerprint, note, ..Default::default() };
         // Of a collection that has such a document, and of one that has none.
         [1, 2].map(|collection| command(1, vec![idempotency::claim(collection, key.clone())]))
     };
@@ -316,8 +321,7 @@ fn what_a_session_has_acknowledged_is_given_back() {
 fn a_sweep_is_due_when_it_would_remove_something() {
     let limits = SweepLimits {
         expire_max: 10,
-        keys_bytes_max: 500,
-        keys_retention: Duration::from_millis(100),
+        keys: KeyLimits { bytes_max: 500, retention: Duration::from_millis(100), age_min: None },
         sessions_retention: Duration::from_millis(50),
     };
     let mut shard = Shard::default();

@@ -1,0 +1,128 @@
+//! The node's side of idempotency keys: their budget on disk, whom it refuses, and what it reports.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use borough_proto::diagnostics::IdempotencyKeys;
+use borough_proto::limits::IDEMPOTENCY_RETENTION;
+use borough_proto::wire::{self, Fault, FaultCode};
+use borough_proto::{ClusterMap, CollectionId, format};
+
+use crate::clock::now_ms;
+use crate::node::Node;
+use crate::shard::Shard;
+use crate::state::Header;
+use crate::state::dedup::retention::{KeyLimits, exceeds_share};
+use crate::transactions::unreadable;
+
+/// Keys may take this fraction of the space that documents leave. Engines need up to three times that on disk.
+const DISK_PARTS: u64 = 4;
+/// A shard's room, however full the disk is.
+const SHARD_BYTES_MIN: u64 = 16 << 20;
+/// Room comes back only as keys reach their minimum age, so a quick retry would be refused again.
+const RETRY_AFTER_MS: u32 = 5000;
+
+/// The room for the idempotency records of all replicas on a node.
+#[derive(Debug, Clone, Copy)]
+pub struct Budget {
+    /// `limits.idempotency-bytes-max`.
+    explicit: Option<u64>,
+    bytes_max: u64,
+    used: u64,
+    shards: u64,
+}
+
+impl Budget {
+    pub fn of(node: &Node) -> Self {
+        let (map, shards, limits) = (node.map.get(), node.shards.load(), &node.config.limits);
+        // The copies that a split or merge makes must not push out their originals.
+        let serving = shards.iter().filter(|(id, _)| map.is_in_service(**id));
+        let (shards, used) = serving.fold((0, 0), |(count, used), (_, shard)| {
+            (count + 1, used + shard.machine.header().idempotency_bytes)
+        });
+        let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(limits.disk_free_bytes_min);
+        Self {
+            explicit: limits.idempotency_bytes_max,
+            bytes_max: spare.saturating_add(used) / DISK_PARTS,
+            used,
+            shards,
+        }
+    }
+
+    /// A shard has an even share, and whatever the others leave unused.
+    pub fn limits(&self, header: &Header) -> KeyLimits {
+        let others = self.used.saturating_sub(header.idempotency_bytes);
+        let room = self
+            .bytes_max
+            .saturating_sub(others)
+            .max(self.bytes_max / self.shards.max(1))
+            .max(SHARD_BYTES_MIN);
+        match self.explicit {
+            Some(bytes_max) => KeyLimits::evicting(bytes_max),
+            None if header.format < format::V3 => KeyLimits::evicting(room),
+            None => KeyLimits::protecting(room),
+        }
+    }
+}
+
+/// Completes the keys of a caller's command, and refuses it if one of them has no room.
+///
+/// # Errors
+/// `Busy`, or the failure to read the shard.
+pub fn admit(map: &ClusterMap, shard: &Shard, command: &mut wire::Command) -> Result<(), Fault> {
+    let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
+    for unit in &mut command.units {
+        let Some(key) = &mut unit.idempotency else { continue };
+        // Older routers do not say so themselves.
+        key.omit_documents |= several;
+        key.incarnations = incarnations(map, &unit.ops);
+        let Some(share) = *shard.machine.key_share.lock() else { continue };
+        if exceeds_share(&shard.group.state.space().space, unit, share).map_err(|error| unreadable(&error))? {
+            metrics::counter!("borough_idempotency_refused_total").increment(1);
+            let detail = "the last hour's idempotency keys fill their share of the disk, and this caller holds more \
+                          than its fair share; send fewer writes with keys, or add disk space or nodes";
+            return Err(Fault { retry_after_ms: RETRY_AFTER_MS, ..Fault::new(FaultCode::Busy, detail) });
+        }
+    }
+    Ok(())
+}
+
+/// One number for the collections that `ops` name. It is 0 while all of them are from before format 3.
+fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
+    let collections = ops.iter().filter_map(|op| map.collection_by_id(CollectionId(op.collection)));
+    collections.fold(0, |sum, info| sum.wrapping_add(info.incarnation))
+}
+
+/// The state of the keys in the shards that the node leads.
+pub fn report(node: &Node) -> IdempotencyKeys {
+    let (budget, led) = (Budget::of(node), node.led_shards());
+    let evicted_ms = led.iter().map(|shard| shard.machine.keys_evicted_ms.load(Relaxed)).max().unwrap_or(0);
+    let mut report = IdempotencyKeys::default();
+    report.window_seconds = (now_ms().saturating_sub(evicted_ms) / 1000).min(IDEMPOTENCY_RETENTION.as_secs());
+    report.refusing = led.iter().any(|shard| shard.machine.key_share.lock().is_some());
+    report.bytes = budget.used;
+    report.bytes_max = match budget.explicit {
+        Some(bytes_max) => bytes_max.saturating_mul(budget.shards),
+        None => budget.bytes_max.max(SHARD_BYTES_MIN * budget.shards),
+    };
+    report.explicit_limit = budget.explicit.is_some();
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_has_its_even_share_and_what_the_others_leave() {
+        const GIB: u64 = 1 << 30;
+        let limits = |explicit, bytes_max, used, own, format| {
+            let header = Header { idempotency_bytes: own, format, ..Header::default() };
+            Budget { explicit, bytes_max, used, shards: 8 }.limits(&header)
+        };
+        assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB, 3), KeyLimits::protecting(6 * GIB));
+        assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0, 3), KeyLimits::protecting(GIB));
+        assert_eq!(limits(None, 0, GIB, 0, 3), KeyLimits::protecting(SHARD_BYTES_MIN));
+        assert_eq!(limits(None, 8 * GIB, 0, 0, 0), KeyLimits::evicting(8 * GIB));
+        assert_eq!(limits(Some(1 << 16), 8 * GIB, 0, 0, 3), KeyLimits::evicting(1 << 16));
+    }
+}

@@ -1,0 +1,224 @@
+//! Turns write requests into a shard's operations, and the shard's replies into statuses.
+//!
+//! Routers and direct clients both use it, so they accept the same requests, give the same answers and share
+//! idempotency keys. It does no I/O and checks no rights.
+
+pub mod batch;
+pub mod create;
+pub mod status;
+#[cfg(test)]
+mod tests;
+pub mod transaction;
+
+use bytes::Bytes;
+use serde_json::value::RawValue;
+
+use crate::document::{flags, inspect};
+use crate::error::ProblemType;
+use crate::etags::Tags;
+use crate::http_api::{AddRequest, parse_ttl, valid_collection_name};
+use crate::idempotency::{Key, position_of};
+use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use crate::problem::FullProblem;
+use crate::wire::{self, CollectionInfo, op::Action};
+use crate::{ClusterMap, ShardId, add};
+
+/// What a request does to one document.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum Change {
+    Put(Bytes),
+    Patch(Bytes),
+    /// With the JSON text that it was read from.
+    Add(AddRequest, Bytes),
+    Delete,
+    /// Only tests the precondition.
+    Check,
+}
+
+impl Change {
+    /// An add that has no text of its own.
+    pub fn add(request: AddRequest) -> Self {
+        // Maps of strings and raw values always serialise.
+        let text = serde_json::to_vec(&request).unwrap_or_default();
+        Self::Add(request, text.into())
+    }
+}
+
+/// A validated write of one document.
+#[derive(Debug, Clone)]
+pub struct Write {
+    pub id: String,
+    pub sort: Option<String>,
+    pub precondition: Option<wire::Precondition>,
+    /// As requested, without the collection's default.
+    pub ttl_ms: Option<u64>,
+    action: Action,
+    /// The request's text, for fingerprints.
+    text: Bytes,
+}
+
+impl Write {
+    /// # Errors
+    /// 400 or 413 for a document, patch or add that is not valid.
+    pub fn new(id: String, sort: Option<String>, change: Change) -> Result<Self, FullProblem> {
+        let (action, text) = match change {
+            Change::Put(document) => {
+                let flags = flags(&inspect(&document)?, &id, sort.as_deref())?;
+                (Action::Put(wire::Put { document: document.clone(), flags }), document)
+            }
+            Change::Patch(patch) => {
+                inspect(&patch)?;
+                (Action::Merge(wire::Merge { patch: patch.clone() }), patch)
+            }
+            Change::Add(request, text) => (Action::Add(add::from_request(&request)?), text),
+            Change::Delete => (Action::Delete(wire::Delete {}), Bytes::new()),
+            Change::Check => (Action::Check(wire::Check::default()), Bytes::new()),
+        };
+        Ok(Self { id, sort, precondition: None, ttl_ms: None, action, text })
+    }
+
+    /// The unit of a request whose path names the document.
+    ///
+    /// # Errors
+    /// 428.
+    pub fn into_unit(self, info: &CollectionInfo, key: Option<&Key>) -> Result<wire::Unit, FullProblem> {
+        let idempotency = key.map(|key| {
+            let method = match self.action {
+                Action::Put(_) => "PUT",
+                Action::Merge(_) => "PATCH",
+                Action::Delete(_) => "DELETE",
+                Action::Add(_) | Action::Check(_) | Action::Reindex(_) => "POST",
+            };
+            let (id, sort, ttl) = (&self.id, self.sort_text(), self.ttl_ms.unwrap_or(0).to_le_bytes());
+            let parts = [info.name.as_bytes(), id.as_bytes(), sort.as_bytes(), &ttl, &self.text];
+            key.used(position_of(&[&info.name, id, sort]), method, &parts)
+        });
+        Ok(wire::Unit { ops: vec![self.into_op(info)?], idempotency, ..Default::default() })
+    }
+
+    fn sort_text(&self) -> &str {
+        self.sort.as_deref().unwrap_or_default()
+    }
+
+    fn into_op(self, info: &CollectionInfo) -> Result<wire::Op, FullProblem> {
+        require_precondition(info, self.precondition.is_some(), "ifMatch")?;
+        let Self { id, sort, precondition, ttl_ms, action, .. } = self;
+        let ttl_ms = ttl_ms.or(info.default_ttl_ms.filter(|_| matches!(action, Action::Put(_))));
+        let action = Some(action);
+        Ok(wire::Op { collection: info.id, id, sort, action, precondition, ttl_ms, expires_ms: None })
+    }
+}
+
+/// The collection of that name.
+///
+/// # Errors
+/// 404.
+pub fn collection<'m>(
+    map: &'m ClusterMap,
+    name: &str,
+) -> Result<&'m std::sync::Arc<CollectionInfo>, FullProblem> {
+    map.collection(name).ok_or_else(|| {
+        let hint = if valid_collection_name(name) {
+            format!("create it with `borough collection create {name}` or PUT /admin/v1/collections/{name}")
+        } else {
+            "this is not a valid collection name; `borough collection list` shows the existing ones"
+                .to_owned()
+        };
+        FullProblem::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
+            .and(&hint)
+    })
+}
+
+/// The shard of a document's id.
+///
+/// # Errors
+/// 503 for a map without shards.
+pub fn shard_of(map: &ClusterMap, id: &str) -> Result<ShardId, FullProblem> {
+    let shard = map.shard_of_id(id).map(|shard| ShardId(shard.id));
+    shard.ok_or_else(|| FullProblem::new(ProblemType::Unavailable, "the cluster has no shards yet"))
+}
+
+/// Checks the length of an id or a sort key.
+///
+/// # Errors
+/// 400 naming `field`.
+pub fn check_key(text: &str, field: &str, bytes_max: usize) -> Result<(), FullProblem> {
+    let detail = match text.len() {
+        0 => format!("{field:?} is empty; it must have 1 to {bytes_max} bytes"),
+        bytes if bytes > bytes_max => {
+            format!("{field:?} has {bytes} bytes of UTF-8; the limit is {bytes_max}")
+        }
+        _ => return Ok(()),
+    };
+    Err(FullProblem::new(ProblemType::BadId, detail).at(field).over(bytes_max))
+}
+
+/// Checks that a sort key is given exactly for sorted collections.
+///
+/// # Errors
+/// 400 naming the field.
+pub fn check_sort(info: &CollectionInfo, sort: Option<&str>) -> Result<(), FullProblem> {
+    let detail = match (info.sort_key, sort) {
+        (true, None) => format!("collection {:?} is sorted: \"sort\" is missing", info.name),
+        (false, Some(_)) => format!("collection {:?} is not sorted: omit \"sort\"", info.name),
+        (true, Some(_)) | (false, None) => return Ok(()),
+    };
+    Err(FullProblem::new(ProblemType::BadRequest, detail).at("sort"))
+}
+
+/// Checks a key that a request's body names.
+///
+/// # Errors
+/// 400 naming the field.
+pub fn check_item(info: &CollectionInfo, id: &str, sort: Option<&str>) -> Result<(), FullProblem> {
+    check_key(id, "id", ID_BYTES_MAX)?;
+    sort.map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
+    check_sort(info, sort)
+}
+
+/// `field` is where a precondition could be given.
+///
+/// # Errors
+/// 428 when the collection asks for a precondition and there is none.
+pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> Result<(), FullProblem> {
+    if info.require_preconditions && !given {
+        let detail =
+            format!("writes to collection {:?} need a precondition (If-Match or If-None-Match)", info.name);
+        return Err(FullProblem::new(ProblemType::PreconditionRequired, detail).at(field));
+    }
+    Ok(())
+}
+
+/// What `ifMatch` and `ifAbsent` ask for.
+///
+/// # Errors
+/// 400 naming the field.
+pub fn precondition(
+    if_match: Option<&str>,
+    if_absent: bool,
+) -> Result<Option<wire::Precondition>, FullProblem> {
+    let bad = |detail: String, field| FullProblem::new(ProblemType::BadRequest, detail).at(field);
+    match (if_match, if_absent) {
+        (None, false) => Ok(None),
+        (None, true) => Ok(Some(wire::Precondition { if_absent, ..Default::default() })),
+        (Some(_), true) => Err(bad("\"ifMatch\" and \"ifAbsent\" cannot be combined".to_owned(), "ifAbsent")),
+        (Some(text), false) => match Tags::parse(text) {
+            Some(tags) => Ok(Some(tags.if_match())),
+            None => Err(bad(format!("ifMatch must be \"*\" or a quoted ETag, not {text:?}"), "ifMatch")),
+        },
+    }
+}
+
+/// A `ttl` member in milliseconds.
+///
+/// # Errors
+/// 400 naming the field.
+pub fn ttl(text: Option<&str>) -> Result<Option<u64>, FullProblem> {
+    text.map(parse_ttl).transpose().map_err(|error| FullProblem::from(error).at("ttl"))
+}
+
+/// The text of a JSON value, without a copy.
+fn raw_bytes(value: Box<RawValue>) -> Bytes {
+    Bytes::from(String::from(Box::<str>::from(value)))
+}

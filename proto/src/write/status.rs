@@ -1,0 +1,144 @@
+//! What a shard did with one operation, as a status code or a problem.
+
+use crate::ClusterMap;
+use crate::error::{Outcome, ProblemType};
+use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::problem::FullProblem;
+use crate::wire::{AddField, OpReply, OpStatus};
+
+/// In [`OpReply::field`] of `KEY_REUSED`: the request is the same, but its collection is not.
+pub const COLLECTION_RECREATED: u32 = 1;
+
+/// An operation that was not applied.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Refused {
+    pub problem: FullProblem,
+    /// The version of the document that failed the precondition, or 0.
+    pub version: u64,
+}
+
+impl From<FullProblem> for Refused {
+    fn from(problem: FullProblem) -> Self {
+        Self { problem, version: 0 }
+    }
+}
+
+/// An operation as its caller knows it.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Named<'a> {
+    pub collection: &'a str,
+    pub id: &'a str,
+    pub sort: Option<&'a str>,
+    /// The operation's [`crate::add::fields`].
+    pub added: &'a [AddField],
+    /// `POST`: the document must be new, and 409 says that it is not.
+    pub create: bool,
+}
+
+impl<'a> Named<'a> {
+    pub fn new(collection: &'a str, id: &'a str, sort: Option<&'a str>) -> Self {
+        Self { collection, id, sort, added: &[], create: false }
+    }
+
+    fn name(&self) -> String {
+        match self.sort {
+            Some(sort) => format!("{}/{}/{sort}", self.collection, self.id),
+            None => format!("{}/{}", self.collection, self.id),
+        }
+    }
+
+    /// 404 for this document.
+    pub fn not_found(&self) -> FullProblem {
+        FullProblem::new(ProblemType::DocumentNotFound, format!("there is no document {}", self.name()))
+    }
+
+    /// The status code of the operation, if it was applied.
+    ///
+    /// # Errors
+    /// Why it was not.
+    pub fn status(&self, reply: &OpReply, map: &ClusterMap) -> Result<u16, Refused> {
+        use ProblemType as Kind;
+        let conflict = |kind: Kind, detail: String| {
+            Err(Refused { problem: FullProblem::new(kind, detail), version: reply.version })
+        };
+        let unknown = || {
+            let detail = "a node returned an unknown status; it may run a newer version";
+            let mut problem = FullProblem::new(Kind::Internal, detail);
+            problem.outcome = Outcome::Unknown;
+            problem
+        };
+        let problem = match reply.status() {
+            OpStatus::Created => return Ok(201),
+            OpStatus::Replaced | OpStatus::Merged | OpStatus::Checked => return Ok(200),
+            OpStatus::Deleted => return Ok(204),
+            OpStatus::NotFound => self.not_found(),
+            OpStatus::Exists => {
+                let kind = if self.create { Kind::AlreadyExists } else { Kind::PreconditionFailed };
+                return conflict(kind, format!("{} already exists", self.name()));
+            }
+            OpStatus::PreconditionFailed => {
+                let detail = format!("the precondition does not match the current state of {}", self.name());
+                return conflict(Kind::PreconditionFailed, detail);
+            }
+            OpStatus::KeyReused => {
+                let detail = if reply.field == COLLECTION_RECREATED {
+                    "the Idempotency-Key was used before the collection was deleted and created again; \
+                     send a new key to write to the new collection"
+                } else {
+                    "the Idempotency-Key was already used for a different request"
+                };
+                FullProblem::new(Kind::IdempotencyKeyReused, detail).at("idempotency-key")
+            }
+            OpStatus::TooLarge => {
+                let detail = format!(
+                    "{} would have more than {DOCUMENT_BYTES_MAX} bytes after the merge",
+                    self.name()
+                );
+                FullProblem::new(Kind::TooLarge, detail).over(DOCUMENT_BYTES_MAX)
+            }
+            // A patch is known to be an object, and in sorted collections `id` is the caller's own data.
+            OpStatus::InvalidMerge if self.sort.is_none() => {
+                FullProblem::new(Kind::BadId, format!("the patch would change the id of {}", self.name()))
+                    .at("id")
+            }
+            OpStatus::InvalidMerge => FullProblem::new(
+                Kind::InvalidMerge,
+                format!("the patch of {} cannot be applied", self.name()),
+            ),
+            OpStatus::Aborted => {
+                FullProblem::new(Kind::PreconditionFailed, "another operation of the transaction failed")
+            }
+            OpStatus::Blocked
+            | OpStatus::Taken
+            | OpStatus::BadValue
+            | OpStatus::OutOfBounds
+            | OpStatus::NotANumber => FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown),
+            OpStatus::Unspecified => unknown(),
+        };
+        Err(problem.into())
+    }
+}
+
+/// The result of one write of a batch or a transaction.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Item {
+    pub id: String,
+    pub sort: Option<String>,
+    /// The status code and the document's version, which is 0 if there is none.
+    pub result: Result<(u16, u64), Refused>,
+    pub(super) added: Vec<AddField>,
+}
+
+impl Item {
+    pub(super) fn named<'a>(&'a self, collection: &'a str) -> Named<'a> {
+        Named { added: &self.added, ..Named::new(collection, &self.id, self.sort.as_deref()) }
+    }
+}
+
+/// Whether `reply` repeats a patch or an add whose stored document was dropped.
+pub fn is_body_dropped(reply: &OpReply) -> bool {
+    reply.status() == OpStatus::Merged && reply.document.is_empty()
+}

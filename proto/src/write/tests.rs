@@ -1,0 +1,112 @@
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::batch::Batch;
+use super::create::Create;
+use super::transaction::{Transaction, resolve_ids};
+use super::*;
+use crate::idempotency::CLAIM;
+use crate::wire::OpStatus;
+
+fn map() -> ClusterMap {
+    let users = CollectionInfo { id: 1, name: "users".to_owned(), ..Default::default() };
+    let posts = CollectionInfo { id: 2, name: "posts".to_owned(), sort_key: true, ..Default::default() };
+    let shards = vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }];
+    ClusterMap::try_from(wire::ClusterMap { collections: vec![users, posts], shards, ..Default::default() })
+        .unwrap()
+}
+
+fn transaction(ops: &str, partition: Option<&str>, key: Option<&Key>) -> Result<Transaction, FullProblem> {
+    let mut parsed: Vec<_> = serde_json::from_str(ops).unwrap();
+    resolve_ids(&mut parsed, partition)?;
+    Transaction::new(&map(), parsed, partition, key.map(|key| (key, ops.as_bytes())))
+}
+
+/// Release 0.2 stored these fingerprints. A retry that got others would be refused after an upgrade or a restore.
+#[test]
+fn fingerprints_cover_the_released_bytes() {
+    fn released(parts: &[&[u8]]) -> u64 {
+        xxh3_64(
+            &parts
+                .iter()
+                .flat_map(|part| [&(part.len() as u64).to_le_bytes()[..], part].concat())
+                .collect::<Vec<_>>(),
+        )
+    }
+    let of = |used: Option<wire::Idempotency>| used.map(|used| (used.position, used.fingerprint)).unwrap();
+    let (map, key, ttl) = (map(), Key::new("k".to_owned(), 0), 5000_u64.to_le_bytes());
+    let (users, posts) = (collection(&map, "users").unwrap(), collection(&map, "posts").unwrap());
+    let (document, add) = (Bytes::from("{ }"), r#"{"add":{"n":1}}"#);
+    for (change, method, text) in [
+        (Change::Put(document.clone()), "PUT", "{ }"),
+        (Change::Patch(document.clone()), "PATCH", "{ }"),
+        (Change::add(serde_json::from_str(add).unwrap()), "POST", add),
+        (Change::Delete, "DELETE", ""),
+    ] {
+        let write = Write::new("a".to_owned(), Some("s".to_owned()), change).unwrap();
+        let unit = Write { ttl_ms: Some(5000), ..write }.into_unit(posts, Some(&key)).unwrap();
+        let expected = released(&[method.as_bytes(), b"posts", b"a", b"s", &ttl, text.as_bytes()]);
+        assert_eq!(of(unit.idempotency), (position_of(&["posts", "a", "s"]), expected), "{method}");
+    }
+
+    let create = Create::new(users, &document, None, || "new".to_owned()).unwrap();
+    let (unit, claim) = create.unit(Some(5000), Some(&key)).unwrap();
+    let expected = released(&[b"POST", b"users", &ttl, b"{ }"]);
+    assert_eq!(claim.as_ref().unwrap().note.as_deref(), Some(&b"new"[..]));
+    assert_eq!((of(unit.idempotency), of(claim)), ((0, expected), (CLAIM, expected)));
+
+    let writes = r#"[{"delete":{"id":""}},{"add":{"id":"a","add":{"n":1},"ttl":"5s"}}]"#;
+    let mut batch = Batch::new(&map, users, serde_json::from_str(writes).unwrap(), Some((&key, b"body")));
+    let expected = released(&[b"POST", b"batchWrite", b"add", b"users", b"a", b"", &ttl, add.as_bytes()]);
+    assert_eq!(of(batch.parts.pop_first().unwrap().1.1.remove(0).idempotency), (1, expected));
+    assert_eq!(of(batch.claim), (CLAIM, released(&[b"POST", b"batchWrite", b"users", b"body"])));
+
+    let ops = r#"[{"collection":"users","id":"a","delete":true}]"#;
+    let (sent, expected) = (
+        transaction(ops, None, Some(&key)).unwrap(),
+        released(&[b"POST", b"transact", b"a", ops.as_bytes()]),
+    );
+    assert!(sent.claim.as_ref().unwrap().only_deletes);
+    assert_eq!((of(sent.unit.idempotency), of(sent.claim)), ((0, expected), (CLAIM, expected)));
+}
+
+#[test]
+fn the_operation_that_failed_is_named_not_those_it_aborted() {
+    let reply = |status: OpStatus| wire::OpReply { status: status.into(), version: 5, ..Default::default() };
+    let delete = r#"{"collection":"posts","sort":"s","delete":true}"#;
+    let sent = || transaction(&format!("[{delete},{delete},{delete}]"), Some("a"), None).unwrap();
+    for (status, code, detail) in [
+        (OpStatus::PreconditionFailed, 412, "the precondition"),
+        (OpStatus::Exists, 412, "posts/a/s already exists;"),
+        (OpStatus::NotFound, 412, "there is no document posts/a/s;"),
+        (OpStatus::KeyReused, 422, "the Idempotency-Key"),
+        (OpStatus::InvalidMerge, 422, "the patch"),
+    ] {
+        let replies = [reply(OpStatus::Aborted), reply(status), reply(OpStatus::Aborted)];
+        let problem = sent().conclude(&map(), &replies).unwrap_err().problem;
+        assert_eq!((problem.status, problem.op), (code, Some(1)), "{status:?}");
+        assert!(problem.detail.starts_with(detail), "{}", problem.detail);
+    }
+    assert_eq!(sent().conclude(&map(), &[OpStatus::Deleted; 3].map(reply)).unwrap().len(), 3);
+}
+
+#[test]
+fn an_operation_does_exactly_one_thing() {
+    let op = |json: &str| transaction(&format!("[{json}]"), Some("a"), None);
+    assert!(op(r#"{"collection":"users","delete":true}"#).is_ok());
+    assert!(op(r#"{"collection":"users","put":{},"ttl":"5s"}"#).is_ok());
+    for json in [
+        r#"{"collection":"users"}"#,
+        r#"{"collection":"users","delete":true,"check":true}"#,
+        r#"{"collection":"users","put":{},"patch":{}}"#,
+        r#"{"collection":"users","check":true}"#,
+        r#"{"collection":"users","delete":true,"ttl":"5s"}"#,
+        r#"{"collection":"users","put":{"id":"b"}}"#,
+        r#"{"collection":"users","put":{},"sort":"s"}"#,
+        r#"{"collection":"posts","put":{}}"#,
+        r#"{"collection":"users","put":{},"ifMatch":"5"}"#,
+        r#"{"collection":"users","put":{},"ifMatch":"\"5\"","ifAbsent":true}"#,
+    ] {
+        assert_eq!(op(json).unwrap_err().status, 400, "{json}");
+    }
+    assert_eq!(op(r#"{"collection":"other","put":{}}"#).unwrap_err().status, 404);
+}

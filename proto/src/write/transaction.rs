@@ -1,0 +1,151 @@
+//! Transactions that write. The leader of the first operation's shard coordinates the others.
+
+use super::status::{Item, Refused};
+use super::{Change, Write, check_key, check_sort, collection, precondition, raw_bytes, ttl};
+use crate::error::ProblemType;
+use crate::http_api::{AddRequest, TransactionOp};
+use crate::idempotency::{CLAIM, Key, only_delete, position_of};
+use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use crate::problem::FullProblem;
+use crate::wire::{self, OpStatus};
+use crate::{ClusterMap, add};
+
+/// Gives each operation a valid `id`: its own, or the `partition` that the path names.
+///
+/// # Errors
+/// 400 naming the operation.
+pub fn resolve_ids(ops: &mut [TransactionOp], partition: Option<&str>) -> Result<(), FullProblem> {
+    let malformed = |detail| Err(FullProblem::new(ProblemType::MalformedJson, detail).at("id"));
+    for (position, op) in ops.iter_mut().enumerate() {
+        let checked = match (partition, &op.id) {
+            (Some(id), None) => {
+                op.id = Some(id.to_owned());
+                Ok(())
+            }
+            (None, Some(id)) => check_key(id, "id", ID_BYTES_MAX),
+            (Some(_), Some(_)) => malformed("the path names the id; use /v1:transact for several ids"),
+            (None, None) => malformed("missing field `id`"),
+        };
+        checked.map_err(|problem| problem.within_op(position))?;
+    }
+    if partition.is_none()
+        && let Some((position, earlier)) = TransactionOp::repeated(ops)
+    {
+        let detail = format!("ops[{earlier}] names the same document; the limit is 1 operation per document");
+        return Err(FullProblem::new(ProblemType::BadRequest, detail).over(1).within_op(position));
+    }
+    Ok(())
+}
+
+/// A transaction on its way. Send the claim, if there is one, then the unit, and [`conclude`](Self::conclude).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Transaction {
+    /// With their collections' names.
+    sent: Vec<(String, Item)>,
+    pub unit: wire::Unit,
+    pub claim: Option<wire::Idempotency>,
+}
+
+impl Transaction {
+    /// `ops` have passed [`resolve_ids`]. `key` comes with the request's body.
+    ///
+    /// # Errors
+    /// The problem of the first operation that is not valid.
+    pub fn new(
+        map: &ClusterMap,
+        ops: Vec<TransactionOp>,
+        partition: Option<&str>,
+        key: Option<(&Key, &[u8])>,
+    ) -> Result<Self, FullProblem> {
+        let (mut sent, mut unit) = (Vec::with_capacity(ops.len()), wire::Unit::default());
+        for (position, op) in ops.into_iter().enumerate() {
+            let collection = op.collection.clone();
+            let op = plan(map, op).map_err(|problem| problem.within_op(position))?;
+            let (id, sort) = (op.id.clone(), op.sort.clone());
+            sent.push((collection, Item { id, sort, result: Ok((0, 0)), added: add::fields(&op) }));
+            unit.ops.push(op);
+        }
+        unit.idempotency = key.map(|(key, body)| {
+            let first = unit.ops.first().map_or("", |op| &op.id);
+            let position = partition.map_or(0, |id| position_of(&[id]));
+            let used = key.used(position, "POST", &[b"transact", first.as_bytes(), body]);
+            wire::Idempotency { omit_documents: true, ..used }
+        });
+        let claim = unit.idempotency.clone().filter(|_| partition.is_none()).map(|used| wire::Idempotency {
+            position: CLAIM,
+            only_deletes: only_delete(unit.ops.iter()),
+            ..used
+        });
+        Ok(Self { sent, unit, claim })
+    }
+
+    /// The results of all operations.
+    ///
+    /// # Errors
+    /// The problem of the operation that failed, not of those that were aborted because of it.
+    pub fn conclude(self, map: &ClusterMap, replies: &[wire::OpReply]) -> Result<Vec<Item>, Refused> {
+        let has_cause = replies.iter().any(|reply| !reply.succeeded() && reply.status() != OpStatus::Aborted);
+        let mut items = Vec::with_capacity(replies.len());
+        for (position, (reply, (collection, mut item))) in replies.iter().zip(self.sent).enumerate() {
+            if has_cause && reply.status() == OpStatus::Aborted {
+                continue;
+            }
+            let status =
+                item.named(&collection).status(reply, map).map_err(|Refused { problem, version }| {
+                    let action = if item.added.is_empty() { "patch" } else { "add" };
+                    let mut problem = match reply.status() {
+                        // A document that is missing fails the transaction as a precondition does.
+                        OpStatus::NotFound => {
+                            FullProblem::new(ProblemType::PreconditionFailed, &problem.detail)
+                        }
+                        OpStatus::InvalidMerge => problem.within(&format!("ops[{position}].{action}")),
+                        _ => problem,
+                    };
+                    problem.op = u32::try_from(position).ok();
+                    Refused {
+                        problem: problem.and(&format!("nothing was applied because of ops[{position}]")),
+                        version,
+                    }
+                })?;
+            item.result = Ok((status, reply.version));
+            items.push(item);
+        }
+        Ok(items)
+    }
+}
+
+fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
+    let info = collection(map, &op.collection)?;
+    check_sort(info, op.sort.as_deref())?;
+    op.sort.as_ref().map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
+    let bad = |detail: &str| FullProblem::new(ProblemType::BadRequest, detail);
+    let (precondition, ttl_ms) =
+        (precondition(op.if_match.as_deref(), op.if_absent)?, ttl(op.ttl.as_deref())?);
+    let counts = op.add.is_some() || !op.at_least.is_empty() || !op.at_most.is_empty();
+    let (change, member) = match (op.put, op.patch, counts, op.delete, op.check) {
+        (Some(put), None, false, false, false) => (Change::Put(raw_bytes(put)), Some("put")),
+        (None, Some(patch), false, false, false) => (Change::Patch(raw_bytes(patch)), Some("patch")),
+        (None, None, true, false, false) => {
+            let request = AddRequest::new(op.add.unwrap_or_default(), op.at_least, op.at_most);
+            // The fingerprint covers the whole body, so the add needs no text.
+            (Change::Add(request, Default::default()), None)
+        }
+        (None, None, false, true, false) => (Change::Delete, None),
+        (None, None, false, false, true) if precondition.is_none() => {
+            return Err(bad("\"check\" needs \"ifMatch\" or \"ifAbsent\"").at("check"));
+        }
+        (None, None, false, false, true) => (Change::Check, None),
+        _ => {
+            return Err(bad(
+                "exactly one of \"put\", \"patch\", \"add\", \"delete\", \"check\" and \"get\" must be set",
+            ));
+        }
+    };
+    if ttl_ms.is_some() && matches!(change, Change::Delete | Change::Check) {
+        return Err(bad("only \"put\", \"patch\" and \"add\" take a \"ttl\"").at("ttl"));
+    }
+    let write = Write::new(op.id.unwrap_or_default(), op.sort, change)
+        .map_err(|problem| member.into_iter().fold(problem, FullProblem::within))?;
+    Write { precondition, ttl_ms, ..write }.into_op(info)
+}
