@@ -94,6 +94,9 @@ enum Command {
     },
     /// Compare the client crate through the router and direct to the nodes (GET and PUT, closed loop).
     Direct {
+        /// Compare PUTs through the router with and without idempotency keys instead.
+        #[arg(long)]
+        idempotency_keys: bool,
         /// Duration of each measurement, in seconds.
         #[arg(long, default_value_t = 5.0)]
         seconds: f64,
@@ -225,7 +228,7 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 steady(&cluster, load).await?;
             }
-            Command::Direct { seconds, rounds, callers, keys, value_bytes } => {
+            Command::Direct { idempotency_keys, seconds, rounds, callers, keys, value_bytes } => {
                 let load = direct::Load {
                     time: Duration::from_secs_f64(*seconds),
                     rounds: *rounds,
@@ -233,7 +236,7 @@ fn run(cli: &Cli) -> Result<()> {
                     keys: *keys,
                     value_bytes: *value_bytes,
                 };
-                direct::run(&cluster, load).await?;
+                direct::run(&cluster, load, *idempotency_keys).await?;
             }
             Command::Large { documents, value_bytes, cache_bytes, zipf, seconds, connections } => {
                 let load = Options {

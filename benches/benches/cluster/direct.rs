@@ -1,5 +1,5 @@
-//! The client crate through the router beside the same crate straight to the nodes. Neither gives its writes idempotency
-//! keys: clients of a router do so by themselves, and each key is one more record in the engine.
+//! The client crate through the router and without idempotency keys, beside the same crate straight to the nodes or
+//! with keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,15 +42,19 @@ enum Kind {
 ///
 /// # Errors
 /// When a call fails.
-pub async fn run(cluster: &LocalCluster, load: Load) -> Result<()> {
+pub async fn run(cluster: &LocalCluster, load: Load, keyed: bool) -> Result<()> {
     let router = Client::builder().router(cluster.router_url()).idempotency_keys(false).build()?;
     let nodes = cluster.nodes.values().map(|node| node.addr.clone());
-    let direct = Client::builder().direct(nodes).build()?;
-    let ways = [("router", router), ("direct", direct)];
+    let (other, client, kinds) = if keyed {
+        ("keyed", Client::builder().router(cluster.router_url()), &[Kind::Put][..])
+    } else {
+        ("direct", Client::builder().direct(nodes), &[Kind::Get, Kind::Put][..])
+    };
+    let ways = [("router", router), (other, client.build()?)];
     for (_, client) in &ways {
         put_all(client, load).await?;
     }
-    for kind in [Kind::Get, Kind::Put] {
+    for &kind in kinds {
         let mut rates = [Vec::new(), Vec::new()];
         for round in 1..=load.rounds {
             for ((way, client), rates) in ways.iter().zip(&mut rates) {
@@ -70,7 +74,7 @@ pub async fn run(cluster: &LocalCluster, load: Load) -> Result<()> {
         }
         let [router, direct] = rates.map(median);
         println!(
-            "{kind:?}: medians {router:.0} and {direct:.0}/s, direct is {:.2} times the router",
+            "{kind:?}: medians {router:.0} and {direct:.0}/s, {other} is {:.2} times the router",
             direct / router
         );
     }
