@@ -16,6 +16,7 @@ mod manual;
 mod monitoring;
 mod real_input;
 mod rest_contract;
+mod retries;
 mod security;
 mod sink;
 mod size;
