@@ -1,8 +1,8 @@
-//! Chooses what to copy forward, so that a few live records do not pin old segments for ever.
+//! Log cleaning: copies live records forward so that a few of them cannot keep old segments forever.
 //!
-//! The log is kept to about twice its live data and a few segments. When it has more, the oldest segment
-//! is the victim: its live records ride along with the next batches, at most [`CHUNK`] bytes each, so that
-//! nobody's write waits long for them. Work per rotation is bounded to little more than one segment.
+//! The log is kept to about twice its live data plus a few segments. Beyond that, the oldest segment becomes
+//! the victim. Its live records are added to the next batches, at most [`CHUNK`] bytes per batch, so that
+//! they delay no write for long. Little more than one segment is copied per rotation.
 
 use std::sync::Arc;
 
@@ -37,9 +37,9 @@ pub(super) struct Plan {
 #[derive(Debug)]
 struct Victim {
     sequence: u64,
-    /// Replicas yet to be looked at.
+    /// Replicas that still have to be scanned.
     replicas: Vec<ReplicaId>,
-    /// First index of the last of them yet to be looked at.
+    /// The next index to scan in the last of `replicas`.
     cursor: u64,
 }
 
@@ -58,7 +58,7 @@ impl Cleaner {
         self.moved_bytes = 0;
     }
 
-    /// Picks a victim when there are too many segments and this rotation's share is not used up.
+    /// Picks a victim if there are too many segments and this rotation's copy budget is not used up.
     pub fn choose(&mut self, ledger: &Ledger, segment_bytes: u64) {
         let allowed = SLACK + 2 * ledger.live_bytes() / segment_bytes;
         let share = self.moved_bytes <= segment_bytes / 4;
@@ -68,8 +68,8 @@ impl Cleaner {
         }
     }
 
-    /// Reads the next records to copy. A replica whose records cannot be read correctly is given up by an
-    /// operation put into `ops` (I10).
+    /// Reads the next records to copy. If a replica has a corrupt record, pushes an operation onto `ops` that
+    /// marks the replica as damaged (I10).
     pub fn plan(
         &mut self,
         ledger: &Ledger,
@@ -111,8 +111,8 @@ impl Cleaner {
     }
 }
 
-/// Records of `group` from index `from` on that lie in the segment, at least one and up to `bytes_max`, and
-/// the index at which to go on.
+/// Finds the records of `group` in the segment, starting at index `from`: at least one, and up to
+/// `bytes_max`. Also returns the index to continue from, if any remain.
 fn live_in(group: &Group, sequence: u64, from: u64, bytes_max: u64) -> (Vec<(u64, Loc)>, Option<u64>) {
     let view = group.view.lock();
     let start = from.max(view.placed.first);

@@ -1,14 +1,14 @@
-//! The one place where bincode is spoken: payloads of state frames.
+//! Encodes the payloads of state frames. This is the only module of the log that uses bincode.
 //!
-//! Decoding is limited and rejects trailing bytes, so hostile input gives an error (I10). The frame around
-//! a payload carries its length and checksum, the segment header the version.
+//! Decoding has a size limit and rejects trailing bytes, so malformed input gives an error (I10). The
+//! enclosing frame holds the payload's length and checksum, and the segment header holds the version.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
 
 use super::record::{GroupState, Position, SNAPSHOT_BYTES_MAX};
 
-/// Room for a snapshot blob and the positions and texts beside it.
+/// Enough for a snapshot blob plus the positions and strings stored with it.
 const BYTES_MAX: usize = SNAPSHOT_BYTES_MAX + (8 << 10);
 
 type Format = Configuration<LittleEndian, Fixint, Limit<BYTES_MAX>>;
@@ -21,11 +21,11 @@ fn format() -> Format {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct StateRecord {
     pub state: GroupState,
-    /// Records `first..end` are live, wherever they lie.
+    /// Records `first..end` are live. They may be in any segment.
     pub first: u64,
     pub end: u64,
-    /// Set once a record of this replica was found damaged: the replica stays refused until it is removed,
-    /// even when the segment that showed the damage is long gone.
+    /// Set once a record of this replica is found to be corrupt. The replica is then refused until it is
+    /// removed, even after the corrupt segment has been freed.
     pub damage: Option<DamageRecord>,
 }
 
@@ -48,13 +48,13 @@ pub(super) struct GenerationRecord {
 pub(super) fn encode<T: Encode>(value: &T) -> Vec<u8> {
     match bincode::encode_to_vec(value, format()) {
         Ok(bytes) => bytes,
-        // All fields are bounded where they enter, so this is our own bug.
+        // Every field is size-checked on submission, so this is a bug.
         Err(error) => panic!("encode a log state record: {error}"),
     }
 }
 
 /// # Errors
-/// A text that says what is wrong with the bytes.
+/// A description of what is wrong with the bytes.
 pub(super) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, String> {
     let (value, used) =
         bincode::decode_from_slice(bytes, format()).map_err(|e| format!("undecodable state: {e}"))?;

@@ -1,4 +1,4 @@
-//! What can go wrong in the log, and what the caller may do about it.
+//! The log's errors, and what the caller can do about each.
 
 use std::fmt;
 use std::io;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use borough_proto::ReplicaId;
 
-/// Bytes on disk that are not what was written, and could not be a torn tail (I10).
+/// Corruption: bytes on disk that differ from what was written and cannot be a torn tail (I10).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// The one replica it concerns; `None` when it cannot be attributed and the whole log is in doubt.
+    /// The affected replica. `None` if that is unknown, in which case the whole log is suspect.
     pub replica: Option<ReplicaId>,
     pub path: PathBuf,
     /// Offset in the file, in bytes.
@@ -39,7 +39,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Errors of the log. Cloneable, because one failed flush answers many submitters.
+/// Errors of the log. They are cloneable because one failed flush fails many submissions.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WalError {
     #[error("{operation} {}: {source}", path.display())]
@@ -49,14 +49,14 @@ pub enum WalError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// Damage before the tail. With a replica: that one must be removed and rebuilt from its peers under a
-    /// new id. Without: all replicas of this log must be.
+    /// Corruption before the tail. If it names a replica, that replica must be removed and rebuilt from its
+    /// peers under a new id. Otherwise every replica in this log must be.
     #[error("log damaged before its tail: {0}")]
     Damaged(Damage),
     /// The replica was removed from this log.
     #[error("replica {0} was removed from the log")]
     Removed(ReplicaId),
-    /// Nothing is written any more.
+    /// The log accepts no more writes.
     #[error("the log is closed")]
     Closed,
     /// A flush failed or hung; whether what was queued is durable is unknown. Never retried.

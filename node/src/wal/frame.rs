@@ -7,7 +7,7 @@
 //! | **frame** | `crc u32, len u32, payload_crc u32, kind u8, 0 u8 × 3, replica u64, index u64, term u64`, then `len` bytes of payload |
 //!
 //! Both header checksums cover the rest of their header and start from the segment's seed. A payload's
-//! checksum is unseeded: it is covered by its header's.
+//! checksum needs no seed, because the frame header's checksum covers it.
 
 use borough_proto::ReplicaId;
 
@@ -15,25 +15,25 @@ pub(super) const BATCH_HEADER: usize = 32;
 pub(super) const FRAME_HEADER: usize = 40;
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"BoRb");
 
-/// What a frame says. The numbers are on disk: never reuse one.
+/// The type of a frame. The numbers are stored on disk, so never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// A new record behind the last one.
+    /// A new record that follows the last one.
     Append = 1,
     /// A live record, copied forward from a segment that is to be freed.
     Moved = 2,
     Vote = 3,
-    /// `index`, `term` are committed.
+    /// The entry at `index` and `term` is committed.
     Committed = 4,
-    /// Records from `index` on are gone.
+    /// Removes the records from `index` on.
     Truncate = 5,
-    /// Records up to and including `index` are gone.
+    /// Removes the records up to and including `index`.
     Purge = 6,
     Generation = 7,
     /// The replica's whole state at this point.
     State = 8,
-    /// The replica is gone.
+    /// Removes the replica.
     Remove = 9,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct BatchHeader {
     /// Bytes of frames.
     pub len: u32,
     pub frames: u32,
-    /// Where this header stands in its segment.
+    /// The offset of this header in its segment.
     pub offset: u64,
     /// Sequence number of the oldest segment still needed.
     pub oldest: u64,
@@ -90,17 +90,17 @@ pub(super) fn crc(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The start value of a segment's checksums.
+/// The initial value of a segment's checksums.
 pub(super) fn seed(salt: u64, sequence: u64) -> u32 {
     crc(crc(0, &salt.to_le_bytes()), &sequence.to_le_bytes())
 }
 
-/// Frame bytes of a payload of `len` bytes.
+/// The size of a frame with a payload of `len` bytes.
 pub(super) fn frame_bytes(len: usize) -> u64 {
     (FRAME_HEADER + len) as u64
 }
 
-/// Overwrites the four bytes at `at`; `at` is a place this module has just written.
+/// Overwrites the four bytes at `at`, which this module has just written.
 fn patch(out: &mut [u8], at: usize, value: u32) {
     if let Some(place) = out.get_mut(at..at + 4) {
         place.copy_from_slice(&value.to_le_bytes());
@@ -139,7 +139,7 @@ pub(super) fn put_frame(
     patch(out, at, header_crc);
 }
 
-/// `None` when these bytes are no frame header of a segment with this seed.
+/// Returns `None` unless the bytes are a valid frame header for a segment with this seed.
 pub(super) fn parse_frame(bytes: &[u8], seed: u32) -> Option<FrameHeader> {
     let header = bytes.get(..FRAME_HEADER)?;
     if crc(seed, header.get(4..)?) != u32_at(header, 0)? {
@@ -160,7 +160,7 @@ pub(super) fn begin_batch(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; BATCH_HEADER]);
 }
 
-/// Fills in the header at `at` of `out`, whose frames reach to the end of `out`.
+/// Fills in the batch header at offset `at` of `out`. The batch's frames extend to the end of `out`.
 pub(super) fn finish_batch(out: &mut [u8], at: usize, seed: u32, frames: u32, offset: u64, oldest: u64) {
     let len = u32::try_from(out.len() - at - BATCH_HEADER).unwrap_or(u32::MAX);
     assert!(len < u32::MAX, "log batch of {} bytes", out.len());
@@ -176,7 +176,7 @@ pub(super) fn finish_batch(out: &mut [u8], at: usize, seed: u32, frames: u32, of
     patch(out, at + 4, header_crc);
 }
 
-/// `None` when these bytes are no batch header at this offset of a segment with this seed.
+/// Returns `None` unless the bytes are a valid batch header for this offset and seed.
 pub(super) fn parse_batch(bytes: &[u8], seed: u32, offset: u64) -> Option<BatchHeader> {
     let header = bytes.get(..BATCH_HEADER)?;
     if u32_at(header, 0)? != BATCH_MAGIC || crc(seed, header.get(8..)?) != u32_at(header, 4)? {
@@ -191,7 +191,7 @@ pub(super) fn parse_batch(bytes: &[u8], seed: u32, offset: u64) -> Option<BatchH
     (parsed.offset == offset).then_some(parsed)
 }
 
-/// Whether a batch header was begun here: tells a cut tail from space that was never written.
+/// Whether the bytes start like a batch header. Distinguishes a torn tail from space that was never written.
 pub(super) fn looks_like_batch(bytes: &[u8]) -> bool {
     u32_at(bytes, 0) == Some(BATCH_MAGIC)
 }

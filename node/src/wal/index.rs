@@ -1,11 +1,11 @@
-//! What is known in memory about one replica's log.
+//! The in-memory index of one replica's log.
 //!
-//! A [`View`] has two sides. The *submitted* side is what callers see: it changes when they submit. The
-//! *durable* side ([`Placed`]) is what a replay of the flushed frames would give: only the writer thread
-//! changes it, after the flush. Space is accounted on the durable side alone, so a segment is never freed
-//! on account of a truncation or purge that a crash could undo (I2).
+//! A [`View`] has two sides. Callers see the *submitted* side, which changes as soon as they submit. The
+//! *durable* side ([`Placed`]) is what replaying the flushed frames would produce. Only the writer thread
+//! changes it, after the flush. Space accounting uses only the durable side, so a segment is never freed
+//! because of a truncation or purge that a crash could undo (I2).
 //!
-//! Records that are not yet durable are always held in memory, recent others while the cache has room.
+//! Records that are not yet durable are always in memory. Recent durable ones stay while the cache has room.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,11 +17,11 @@ use super::codec::{DamageRecord, StateRecord};
 use super::record::{GroupState, Position, Record};
 use super::{Damage, ReplicaId, WalError};
 
-/// Cost of a cached record beside its payload, in bytes.
+/// Memory used by a cached record in addition to its payload, in bytes.
 const CACHED_OVERHEAD: u64 = 64;
 
-/// One replica. Submitting holds `order` until the submission is queued, so that views and queue agree on
-/// the order; the writer thread takes only `view`, so a full queue cannot deadlock.
+/// One replica. A submitter holds `order` until its submission is queued, so the view and the queue see the
+/// same order. The writer thread locks only `view`, so a full queue cannot cause a deadlock.
 #[derive(Debug)]
 pub(super) struct Group {
     pub replica: ReplicaId,
@@ -35,7 +35,7 @@ impl Group {
     }
 }
 
-/// Where a record's frame lies.
+/// The location of a record's frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Loc {
     pub segment: u64,
@@ -55,7 +55,7 @@ pub(super) enum Gone {
 struct Cached {
     term: u64,
     payload: Bytes,
-    /// Position in the order of this replica's records as submitted, which, unlike an index, never comes twice.
+    /// The record's number in this replica's submission order. Unlike an index, it is never reused.
     stamp: u64,
 }
 
@@ -63,10 +63,10 @@ struct Cached {
 #[derive(Debug, Default)]
 pub(super) struct Placed {
     pub state: GroupState,
-    /// Index of the first of `locs`.
+    /// The log index of the first record in `locs`.
     pub first: u64,
     pub locs: VecDeque<Loc>,
-    /// Bytes of their frames.
+    /// Total size of the frames in `locs`, in bytes.
     pub bytes: u64,
     pub damage: Option<Damage>,
 }
@@ -86,13 +86,14 @@ pub(super) struct View {
     stamp: u64,
     durable_stamp: u64,
     unflushed_bytes: u64,
-    /// Frame bytes ever appended, those found at the start among them; never less.
+    /// Frame bytes found at startup plus all appended since. Never decreases.
     appended_bytes: u64,
     pub placed: Placed,
 }
 
 impl View {
-    /// As recovered: both sides equal, nothing cached. `terms` are the records' terms.
+    /// Builds the view after recovery, with both sides equal and an empty cache. `terms` yields each record's
+    /// term.
     pub fn recovered(placed: Placed, terms: impl Iterator<Item = u64>) -> Self {
         let end = placed.first + placed.locs.len() as u64;
         let mut view = Self { state: placed.state.clone(), first: placed.first, end, ..Self::default() };
@@ -136,14 +137,14 @@ impl View {
         self.placed.bytes + self.unflushed_bytes
     }
 
-    /// Frame bytes of the records behind `index`.
+    /// Frame bytes of the records after `index`.
     pub fn bytes_behind(&self, index: u64) -> u64 {
         let first = usize::try_from(index.saturating_add(1).saturating_sub(self.placed.first));
         let placed = self.placed.locs.iter().skip(first.unwrap_or(usize::MAX));
         placed.map(|loc| u64::from(loc.len)).sum::<u64>() + self.unflushed_bytes
     }
 
-    /// Frame bytes appended since the log was opened, and those that it held then; only grows.
+    /// Frame bytes found at startup plus all appended since. Never decreases.
     pub fn appended_bytes(&self) -> u64 {
         self.appended_bytes
     }
@@ -154,10 +155,10 @@ impl View {
         !removed && (!self.is_empty() || self.state != GroupState::default() || self.placed.damage.is_some())
     }
 
-    /// Takes records as submitted; returns the stamp of the last.
+    /// Adds records to the submitted side and returns the stamp of the last one.
     ///
     /// # Panics
-    /// When there is a gap: our own bug.
+    /// If the indexes leave a gap, which is a bug.
     pub fn append(&mut self, replica: ReplicaId, records: &[Record]) -> u64 {
         for record in records {
             let expected = match self.state.purged {
@@ -187,7 +188,7 @@ impl View {
         self.appended_bytes += bytes;
     }
 
-    /// Removes records from `first_removed` on; tells whether there were any.
+    /// Removes the records from `first_removed` on. Returns whether there were any.
     pub fn truncate(&mut self, first_removed: u64) -> bool {
         if self.is_empty() || first_removed >= self.end {
             return false;
@@ -205,7 +206,7 @@ impl View {
         true
     }
 
-    /// Removes records up to and including the position's index; tells whether that is news.
+    /// Removes the records up to and including `through`. Returns whether the purged position advanced.
     pub fn purge(&mut self, through: Position) -> bool {
         if self.state.purged.is_some_and(|(_, purged)| purged >= through.1) {
             return false;
@@ -228,7 +229,7 @@ impl View {
         true
     }
 
-    /// Forgets all records; the replica is gone.
+    /// Drops all records of a removed or damaged replica.
     pub fn leave(&mut self, gone: Gone) {
         self.gone = Some(gone);
         self.state = GroupState::default();
@@ -246,8 +247,8 @@ impl View {
         range.start.max(self.first)..range.end.min(self.end)
     }
 
-    /// Splits what to read, at least one record and then up to `bytes_max`: locations of those on disk (the
-    /// first is at `range.start`), and those in memory behind them.
+    /// Plans a read of at least one record, and of more up to `bytes_max`. Returns the locations to read from
+    /// disk, starting at `range.start`, and the cached records that follow them.
     pub fn plan_read(&self, range: Range<u64>, bytes_max: u64) -> (Vec<Loc>, Vec<Record>) {
         let cached = self.cache_first();
         let (mut locs, mut records, mut bytes) = (Vec::new(), Vec::new(), 0u64);
@@ -291,7 +292,7 @@ impl View {
         }
     }
 
-    /// Records up to `stamp`, of `bytes` frame bytes, are durable.
+    /// Marks the records up to `stamp` as durable. `bytes` is the size of the newly flushed frames.
     pub fn flushed(&mut self, stamp: u64, bytes: u64) {
         self.durable_stamp = stamp;
         self.unflushed_bytes = self.unflushed_bytes.saturating_sub(bytes);
@@ -309,14 +310,14 @@ impl Placed {
         self.bytes += u64::from(loc.len);
     }
 
-    /// A record was copied forward.
+    /// Points a record at its copy, and returns its old location.
     pub fn relocate(&mut self, index: u64, to: Loc) -> Option<Loc> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         let place = self.locs.get_mut(at)?;
         Some(std::mem::replace(place, to))
     }
 
-    /// Removes records from `first_removed` on, telling `released` of each.
+    /// Removes the records from `first_removed` on, calling `released` for each.
     pub fn truncate(&mut self, first_removed: u64, mut released: impl FnMut(Loc)) {
         while self.first + self.locs.len() as u64 > first_removed {
             let Some(loc) = self.locs.pop_back() else { break };
@@ -325,7 +326,7 @@ impl Placed {
         }
     }
 
-    /// Removes records up to and including the position's index, telling `released` of each.
+    /// Removes the records up to and including `through`, calling `released` for each.
     pub fn purge(&mut self, through: Position, mut released: impl FnMut(Loc)) {
         if self.state.purged.is_some_and(|(_, purged)| purged >= through.1) {
             return;
@@ -339,14 +340,14 @@ impl Placed {
         }
     }
 
-    /// Forgets everything, telling `released` of each record.
+    /// Removes all records and state, calling `released` for each record.
     pub fn clear(&mut self, released: impl FnMut(Loc)) {
         std::mem::take(&mut self.locs).into_iter().for_each(released);
         self.bytes = 0;
         self.state = GroupState::default();
     }
 
-    /// Whether there is anything to remember.
+    /// Whether the replica has any records, state or damage to keep.
     pub fn is_live(&self) -> bool {
         !self.locs.is_empty() || self.damage.is_some() || self.state != GroupState::default()
     }
@@ -363,7 +364,7 @@ impl Placed {
 
 impl From<&Damage> for DamageRecord {
     fn from(damage: &Damage) -> Self {
-        // Bounded: this goes into a record of bounded size.
+        // Truncated, because a state record has a size limit.
         let short = |text: String| text.chars().take(512).collect();
         let name = damage.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self { path: short(name), offset: damage.offset, detail: short(damage.detail.clone()) }

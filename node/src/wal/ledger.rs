@@ -1,8 +1,8 @@
-//! Which segments the log consists of, and what live records lie in each.
+//! Tracks the log's segments and counts the live records in each.
 //!
-//! The writer's own account of the durable side: a segment with nothing live can be freed, once all
-//! before it can. Freeing oldest first is what keeps a truncation or removal in force: the frames it applies
-//! to are always gone before the frame that says so.
+//! The writer keeps this from the durable side. A segment without live records can be freed once all older
+//! segments can. Freeing oldest first keeps truncations and removals in effect: the frames that they cancel
+//! always disappear before the frame that cancels them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::segment::Segment;
 #[derive(Debug)]
 struct Entry {
     segment: Arc<Segment>,
-    /// Live records of each replica that has any.
+    /// The number of live records of each replica that has any.
     live: HashMap<ReplicaId, u64>,
     file_bytes: u64,
 }
@@ -31,14 +31,14 @@ impl Ledger {
         self.entries.insert(segment.sequence, Entry { segment, live: HashMap::new(), file_bytes });
     }
 
-    /// The segment is used up to `end`.
+    /// Notes that the segment is written up to offset `end`.
     pub fn grown(&mut self, sequence: u64, end: u64) {
         if let Some(entry) = self.entries.get_mut(&sequence) {
             entry.file_bytes = entry.file_bytes.max(end);
         }
     }
 
-    /// `records` of `bytes` in all were placed in the segment.
+    /// Counts `records` new live records in the segment, with a total size of `bytes`.
     pub fn add(&mut self, sequence: u64, replica: ReplicaId, records: u64, bytes: u64) {
         if let Some(entry) = self.entries.get_mut(&sequence).filter(|_| records > 0) {
             *entry.live.entry(replica).or_default() += records;
@@ -46,7 +46,7 @@ impl Ledger {
         }
     }
 
-    /// The record there is dead.
+    /// Notes that the record at `loc` is no longer live.
     pub fn release(&mut self, replica: ReplicaId, loc: Loc) {
         let Some(entry) = self.entries.get_mut(&loc.segment) else { return };
         self.live_bytes = self.live_bytes.saturating_sub(loc.len.into());
@@ -64,7 +64,7 @@ impl Ledger {
         needed.or(self.entries.last_key_value()).map_or(0, |(&sequence, _)| sequence)
     }
 
-    /// Segments needed.
+    /// The number of segments that are still needed.
     pub fn needed(&self) -> usize {
         self.entries.range(self.oldest()..).count()
     }
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     pub fn file_bytes(&self) -> u64 {
-        // A header that was made up may claim any capacity.
+        // A corrupt header can claim any capacity.
         self.entries.values().fold(0, |sum, entry| sum.saturating_add(entry.file_bytes))
     }
 
@@ -91,7 +91,7 @@ impl Ledger {
         self.entries.get(&sequence).map(|entry| entry.live.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Takes out one segment older than `sequence`.
+    /// Removes the oldest segment if it is older than `sequence`.
     pub fn pop_below(&mut self, sequence: u64) -> Option<Arc<Segment>> {
         let entry = self.entries.first_entry().filter(|entry| *entry.key() < sequence)?;
         Some(entry.remove().segment)

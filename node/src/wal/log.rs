@@ -29,21 +29,21 @@ pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 /// Makes a file's bytes durable.
 pub(super) type SyncFile = Arc<dyn Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync>;
 
-/// How long the writer lets work gather before it writes; see [`Driver::Task`].
+/// Returns how long the writer waits for more submissions before it writes; see [`Driver::Task`].
 pub type WriterPause = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// What runs the writer.
 #[derive(Clone, Default)]
 pub enum Driver {
-    /// Threads of its own, with a watchdog over its flushes.
+    /// Dedicated threads, with a watchdog that times the flushes.
     #[default]
     Threads,
-    /// A task of the runtime in which the log is opened: each turn blocks it, after a pause. For simulations, where
-    /// nothing may run beside the runtime.
+    /// A task on the runtime that opens the log. Each turn pauses and then blocks the runtime. Used by
+    /// simulations, where nothing may run outside the runtime.
     Task(WriterPause),
 }
 
-/// Settings of a log; see [`LogConfig`], which gives them in a node.
+/// The log's settings. A node derives them from [`LogConfig`].
 #[derive(Clone)]
 pub struct Options {
     /// Size of a segment file, in bytes.
@@ -52,8 +52,8 @@ pub struct Options {
     pub cache_bytes: u64,
     /// A flush that takes longer is fatal.
     pub flush_deadline: Duration,
-    /// Must not return in production: the default aborts the process. When it returns, as in tests,
-    /// everything submitted is answered [`WalError::Failed`].
+    /// Must not return in production, and the default aborts the process. If it returns, as in tests, all
+    /// submissions fail with [`WalError::Failed`].
     pub on_fatal: OnFatal,
     pub driver: Driver,
     pub(super) sync: SyncFile,
@@ -77,7 +77,7 @@ impl From<&LogConfig> for Options {
 
 #[cfg(test)]
 impl Options {
-    /// Makes bytes durable by `sync`, so that a test can hold or fail it.
+    /// Replaces `fdatasync` with `sync`, so that a test can block or fail it.
     pub fn with_sync(
         self,
         sync: impl Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync + 'static,
@@ -86,7 +86,7 @@ impl Options {
     }
 }
 
-/// What the log did and holds.
+/// The log's counters and sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// `fdatasync` calls since the log was opened.
@@ -113,7 +113,7 @@ pub(super) struct Counters {
     pub disk_bytes: AtomicU64,
 }
 
-/// What handles and threads share.
+/// State shared by the handles and the threads.
 pub(super) struct Shared {
     pub dir: PathBuf,
     pub options: Options,
@@ -127,7 +127,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Runs the fatal hook, once. Should it return, nothing is accepted any more.
+    /// Runs the fatal hook, at most once. Even if the hook returns, the log accepts no more submissions.
     pub fn fail(&self, why: &str) {
         let first = !self.failed.swap(true, Ordering::SeqCst);
         self.queue.close();
@@ -137,7 +137,8 @@ impl Shared {
         }
     }
 
-    /// No flush may be reported as good after the watchdog gave up on it.
+    /// Whether the log has failed. A flush must not be reported as successful after the watchdog timed it
+    /// out.
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::SeqCst)
     }
@@ -150,14 +151,14 @@ struct Inner {
     stepped: Stepped,
 }
 
-/// A writer that takes its turns on a task, until it has ended.
+/// A writer driven by a task. `None` once it has ended.
 type Stepped = Arc<Mutex<Option<Writer>>>;
 
 #[derive(Default)]
 struct Threads {
     writer: Option<JoinHandle<()>>,
     others: Vec<JoinHandle<()>>,
-    /// Disconnected to stop the others.
+    /// Dropping this stops the threads in `others`.
     stop: Option<Sender<()>>,
 }
 
@@ -166,7 +167,7 @@ impl Inner {
         self.shared.queue.close();
         let mut threads = self.threads.lock();
         let current = std::thread::current().id();
-        // The last handle may be dropped by a completion, that is on the writer thread itself.
+        // A completion callback may drop the last handle, in which case this runs on the writer thread.
         let join = |thread: JoinHandle<()>| {
             if thread.thread().id() != current && thread.join().is_err() {
                 tracing::error!(dir = %self.shared.dir.display(), "a log thread panicked");
@@ -175,7 +176,8 @@ impl Inner {
         threads.writer.take().into_iter().for_each(join);
         threads.stop = None;
         threads.others.drain(..).for_each(join);
-        // Locked only when a completion of its own turn drops the last handle: the task then finds the queue closed.
+        // The lock is held only if a callback in the writer's own turn dropped the last handle. The task then
+        // finds the queue closed and ends by itself.
         let stepped = self.stepped.try_lock().and_then(|mut writer| writer.take());
         if let Some(writer) = stepped {
             writer.run();
@@ -183,7 +185,7 @@ impl Inner {
     }
 }
 
-/// Gives the writer its turns until it has ended.
+/// Runs the writer's turns until it ends.
 async fn step(shared: Arc<Shared>, writer: Stepped, pause: WriterPause) {
     let mut busy = false;
     loop {
@@ -218,7 +220,7 @@ impl Drop for Inner {
     }
 }
 
-/// The node's log. Cheap to clone; closed when the last handle (of a replica too) is dropped.
+/// The node's log. Cheap to clone. It closes when the last handle, including replica handles, is dropped.
 #[derive(Clone)]
 pub struct Wal {
     inner: Arc<Inner>,
@@ -231,16 +233,16 @@ impl std::fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Recovers the log in `dir`, or makes one. Blocks. The caller owns `dir` (lock file).
+    /// Recovers the log in `dir`, or creates one. Blocks. The caller must hold the directory's lock file.
     ///
     /// # Errors
-    /// [`WalError::Damaged`] naming file and offset, with nothing changed on disk, when damage before the
-    /// tail cannot be attributed to single replicas; [`WalError::Io`].
+    /// [`WalError::Damaged`], with the file and offset, if corruption before the tail cannot be attributed to
+    /// individual replicas. Nothing on disk is changed in that case. Otherwise [`WalError::Io`].
     pub fn open(dir: &Path, config: &LogConfig) -> Result<(Self, Recovered), WalError> {
         Self::open_with(dir, Options::from(config))
     }
 
-    /// [`Self::open`] with settings of one's own.
+    /// Like [`Self::open`], with explicit options.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -288,7 +290,7 @@ impl Wal {
         Ok((Self { inner }, state.recovered))
     }
 
-    /// The handle of a replica, which is new when the log does not know it. All handles share one state.
+    /// Returns a handle to a replica's log, creating an empty one if needed. All its handles share one state.
     ///
     /// # Errors
     /// [`WalError::Damaged`] when the replica's records are damaged: remove it, rebuild it under a new id.
@@ -305,7 +307,7 @@ impl Wal {
         }
     }
 
-    /// Replicas that have state or records, damaged ones included; in ascending order.
+    /// The replicas that have state or records, including damaged ones, in ascending order.
     pub fn groups(&self) -> Vec<ReplicaId> {
         let groups: Vec<_> = self.inner.shared.groups.lock().values().cloned().collect();
         let mut live: Vec<_> =
@@ -314,7 +316,8 @@ impl Wal {
         live
     }
 
-    /// Removes a replica, damaged or not, durably before `done`. Its records pin no segment any more.
+    /// Removes a replica, even a damaged one, and calls `done` once that is durable. Its records then no
+    /// longer keep any segment in use.
     pub fn remove_group(&self, replica: ReplicaId, done: Done) {
         let group = self.inner.shared.groups.lock().get(&replica).cloned();
         let Some(group) = group else { return done(Ok(())) };
@@ -345,7 +348,7 @@ impl Wal {
         }
     }
 
-    /// Writes and flushes what is queued, then ends the threads. Blocks. Later submissions are refused.
+    /// Writes and flushes what is queued, then stops the threads. Blocks. Later submissions are refused.
     pub fn close(&self) {
         self.inner.close();
     }
@@ -353,8 +356,8 @@ impl Wal {
 
 /// One replica's log. Cheap to clone.
 ///
-/// Submissions take effect in memory at once and are durable when `done` is called with `Ok` (I1, I3). A
-/// full queue makes them wait for the write under way. After an error nothing is known to be durable.
+/// Submissions take effect in memory at once, and are durable when `done` is called with `Ok` (I1, I3). If
+/// the queue is full, they block until the current write ends. After an error, durability is unknown.
 #[derive(Clone)]
 pub struct GroupLog {
     inner: Arc<Inner>,
@@ -382,11 +385,11 @@ impl GroupLog {
         self.group.view.lock().state.vote
     }
 
-    /// Appends records; [`Self::read`] gives them on return.
+    /// Appends records. [`Self::read`] sees them as soon as this returns.
     ///
     /// # Panics
-    /// When their indexes leave a gap behind the last record, or behind the purged position when there is
-    /// none. The first record of a log that was never purged may have any index.
+    /// If their indexes leave a gap after the last record or, in an empty log, after the purged position. The
+    /// first record of a log that was never purged may have any index.
     pub fn append(&self, records: Vec<Record>, done: Done) {
         let replica = self.group.replica;
         self.submit(done, |view| {
@@ -420,8 +423,8 @@ impl GroupLog {
         });
     }
 
-    /// Notes the committed position. It is written along with this replica's next submission, so after a
-    /// crash an older one may be found.
+    /// Records the committed position. It is written with this replica's next submission, so a crash may
+    /// leave an older value.
     pub fn save_committed(&self, committed: Position) {
         let mut view = self.group.view.lock();
         if view.gone.is_none() && view.state.committed != Some(committed) {
@@ -430,7 +433,7 @@ impl GroupLog {
         }
     }
 
-    /// Keeps records up to and including `index` and removes later ones; all of them for `None`.
+    /// Removes the records after `index`, or all records if it is `None`.
     pub fn truncate_after(&self, index: Option<u64>, done: Done) {
         let first_removed = index.map_or(0, |index| index.saturating_add(1));
         self.submit(done, |view| {
@@ -438,8 +441,8 @@ impl GroupLog {
         });
     }
 
-    /// Removes records up to and including `through`, which may lie beyond the last: then the next record
-    /// is the one behind `through`. The caller has made the engine durable up to there (I2).
+    /// Removes the records up to and including `through`. That may be past the last record, in which case the
+    /// next append follows `through`. The caller must have made the engine durable up to it (I2).
     pub fn purge(&self, through: Position, done: Done) {
         self.submit(done, |view| if view.purge(through) { Change::Purge(through) } else { Change::Nothing });
     }
@@ -454,24 +457,24 @@ impl GroupLog {
         self.group.view.lock().last()
     }
 
-    /// Frame bytes of records not yet purged: what purging could give back.
+    /// Frame bytes of the records not yet purged, which is the most that purging could free.
     pub fn live_bytes(&self) -> u64 {
         self.group.view.lock().live_bytes()
     }
 
-    /// Frame bytes of the records behind `index`, those not yet durable among them. Takes time with their number.
+    /// Frame bytes of the records after `index`, including unflushed ones. Linear in their number.
     pub fn bytes_behind(&self, index: u64) -> u64 {
         self.group.view.lock().bytes_behind(index)
     }
 
-    /// Frame bytes appended since the log was opened, and those that it held then: only grows, so that two readings tell what
-    /// came between them, whatever was purged.
+    /// Frame bytes found at startup plus all appended since. Purging does not lower it, so the difference
+    /// between two readings is what was appended between them.
     pub fn appended_bytes(&self) -> u64 {
         self.group.view.lock().appended_bytes()
     }
 
-    /// The records of `range` that exist, in order: at least one if there is any, then as many as fit into
-    /// `bytes_max` bytes of frames. May read from disk: call it where that is allowed.
+    /// Reads the existing records of `range` in order: at least one if there are any, then as many as fit in
+    /// `bytes_max` bytes of frames. May block on the disk, so call it only where blocking is allowed.
     ///
     /// # Errors
     /// [`WalError::Damaged`] with the replica when a record does not match its checksum (I10);
@@ -489,7 +492,7 @@ impl GroupLog {
             }
             let first = range.start;
             let (locs, cached) = view.plan_read(range, bytes_max);
-            // Under the view's lock: a segment is let go only after no view points into it.
+            // Done under the view's lock, because a segment is freed only once no view points into it.
             let segments = self.segments_of(&locs);
             (first, locs, cached, segments)
         };
@@ -524,7 +527,7 @@ impl GroupLog {
         self.submit_if(false, done, change);
     }
 
-    /// Changes the view and queues the change, in one order for both.
+    /// Applies the change to the view and queues it, so that both see changes in the same order.
     fn submit_if(&self, even_gone: bool, done: Done, change: impl FnOnce(&mut View) -> Change) {
         let order = self.group.order.lock();
         let (change, committed) = {

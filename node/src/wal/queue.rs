@@ -1,8 +1,9 @@
 //! The bounded queue between submitters and the writer thread.
 //!
-//! A submitter pushes under a short mutex and wakes the writer only when that one is parked; the writer
-//! takes everything at once by swapping. It is bounded in submissions and in bytes; a full queue makes
-//! submitters wait until the writer has swapped (I8). The writer takes no lock that a waiting submitter holds.
+//! A submitter pushes under a briefly held mutex, and wakes the writer only if it is parked. The writer takes
+//! everything at once by swapping the queue. Both the number of submissions and their bytes are bounded, and
+//! a full queue blocks submitters until the next swap (I8). The writer never takes a lock that a blocked
+//! submitter holds.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,15 +18,15 @@ use super::index::Group;
 use super::record::{Position, VoteRecord};
 use super::{Damage, Done, Record};
 
-/// Submissions held at once.
+/// The most submissions that the queue holds.
 const OPS_MAX: usize = 64 << 10;
-/// Bytes of frames held at once; one larger submission is let in alone.
+/// The most frame bytes that the queue holds. A larger submission is admitted if it is the only one.
 const BYTES_MAX: u64 = 64 << 20;
 
 /// What a submission changes.
 #[derive(Debug)]
 pub(super) enum Change {
-    /// Only the order matters: done after everything before it.
+    /// Writes nothing, and completes after all earlier submissions.
     Nothing,
     /// The stamp is that of the last record, see [`super::index`].
     Append {
@@ -50,9 +51,9 @@ pub(super) enum Change {
 pub(super) struct Op {
     pub group: Arc<Group>,
     pub change: Change,
-    /// Rides along with the change.
+    /// A new committed position to write with the change.
     pub committed: Option<Position>,
-    /// Encoded payload of changes that are encoded where they are submitted.
+    /// The payload, for changes that the submitter encodes.
     pub payload: Vec<u8>,
     /// Bytes of its frames.
     pub bytes: u64,
@@ -102,13 +103,13 @@ struct State {
 pub(super) struct Queue {
     state: Mutex<State>,
     work: Condvar,
-    /// The same for a writer that is a task.
+    /// Replaces `work` when the writer runs as a task.
     wake: Notify,
     room: Condvar,
 }
 
 impl Queue {
-    /// Gives the submission back when the queue is closed.
+    /// Queues the submission, or returns it if the queue is closed.
     pub fn push(&self, op: Op) -> Option<Op> {
         let mut state = self.state.lock();
         while !state.closed
@@ -132,8 +133,8 @@ impl Queue {
         None
     }
 
-    /// Moves everything to the end of `out`. With `wait`, returns only with something or when closed.
-    /// Returns whether the queue is closed.
+    /// Moves all submissions to the end of `out`. With `wait`, blocks until there is one or the queue is
+    /// closed. Returns whether the queue is closed.
     pub fn take(&self, out: &mut VecDeque<Op>, wait: bool) -> bool {
         let mut state = self.state.lock();
         while wait && state.ops.is_empty() && !state.closed {
@@ -153,7 +154,7 @@ impl Queue {
         state.closed
     }
 
-    /// Waits until there is something, or the queue is closed.
+    /// Waits until the queue has a submission or is closed.
     pub async fn filled(&self) {
         loop {
             {
@@ -163,12 +164,12 @@ impl Queue {
                 }
                 state.parked = true;
             }
-            // A submission in between has left its permit.
+            // A push since the check has stored a permit, so the wakeup is not lost.
             self.wake.notified().await;
         }
     }
 
-    /// Waits for so long at most, and whether nothing came.
+    /// Waits up to `time` for a submission. Returns whether the queue is still empty.
     pub fn rests(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         if state.ops.is_empty() && !state.closed {

@@ -1,4 +1,4 @@
-//! What callers put into the log and get back: records, a replica's durable state, completions.
+//! The types that callers exchange with the log: records, a replica's durable state and completion callbacks.
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -11,9 +11,10 @@ pub const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
 /// A place in a replica's log: `(term, index)`.
 pub type Position = (u64, u64);
 
-/// Called once, from the writer thread after the `fdatasync` that covers the submission, or on the caller's
-/// thread when it is refused at once. It must be quick, must not panic (that is fatal to the log) and must not
-/// submit to the log: with a full queue the writer would wait for itself.
+/// A completion callback. It is called once: on the writer thread after the `fdatasync` that covers the
+/// submission, or on the caller's thread if the submission is refused at once. It must be quick and must not
+/// panic, which is fatal to the log. It must not submit to the log either, because the writer would deadlock
+/// on a full queue.
 pub type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
 /// One entry of a replica's log.
@@ -33,16 +34,16 @@ pub struct VoteRecord {
     pub committed: bool,
 }
 
-/// What a replica must remember beside its entries.
+/// A replica's durable state other than its entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupState {
     pub vote: Option<VoteRecord>,
-    /// Entries up to and including this one are gone.
+    /// Entries up to and including this one have been purged.
     pub purged: Option<Position>,
-    /// A lower bound: it is written along with other records, not flushed for itself.
+    /// A lower bound, because it is written with other records and never flushed on its own.
     pub committed: Option<Position>,
     /// Generation of the engine space that holds the replica's data.
     pub generation: u64,
-    /// The Raft layer's own; at most [`SNAPSHOT_BYTES_MAX`].
+    /// Opaque data of the Raft layer, at most [`SNAPSHOT_BYTES_MAX`].
     pub snapshot: Vec<u8>,
 }

@@ -1,5 +1,5 @@
-//! Reads a log back: cuts a torn tail, refuses damage before it (I10). See the module's documentation for
-//! how the two are told apart. Nothing on disk is changed before all of it is understood.
+//! Recovery: truncates a torn tail and refuses corruption before it (I10). The parent module explains how
+//! they are distinguished. Nothing on disk changes until the whole log has been read.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,9 +15,10 @@ use super::segment::{Blocks, HEADER, Segment, SegmentHeader, segment_path, seque
 use super::spare::{self, Spare};
 use super::{Damage, WalError};
 
-/// Segments before the last one of which its file may have been one: files are reused soon after they are freed.
+/// How many earlier sequence numbers are tried to recognize old data in a recycled file. Files are reused
+/// soon after they are freed.
 const EARLIER_USES_MAX: usize = 4096;
-/// Bytes looked through at once for a batch header.
+/// The chunk size when searching for a batch header.
 const SEARCH_BYTES: usize = 1 << 20;
 
 /// What was found when the log was opened.
@@ -29,11 +30,11 @@ pub struct Recovered {
     pub records: u64,
     /// Segments read.
     pub segments: u64,
-    /// A batch was in flight when the log was left: the segment, and the offset where it was cut.
+    /// The segment and offset of the truncation, if a batch was in flight when the log last stopped.
     pub truncated_tail: Option<(PathBuf, u64)>,
 }
 
-/// Where the recovered log goes on.
+/// Where writing continues after recovery.
 #[derive(Debug)]
 pub(super) struct LogEnd {
     pub salt: u64,
@@ -83,8 +84,9 @@ pub(super) fn recover(dir: &Path, options: &Options) -> Result<Recovery, WalErro
         }
     };
     if let Some(last) = log.segments.last() {
-        // A killed process leaves what it wrote in the page cache: it must be durable before it is built on. One that ended
-        // because a flush failed leaves pages that count as clean, which no later flush writes: only a new write does.
+        // A killed process leaves its writes in the page cache, and they must be durable before anything
+        // builds on them. After a failed flush the kernel marks the pages clean, so another flush would skip
+        // them unless they are written again.
         last.rewrite(last_batch, log.end)?;
         last.file.sync_all().map_err(WalError::io("flush log segment", &last.path))?;
         sync_dir(dir)?;
@@ -121,13 +123,13 @@ fn list(dir: &Path) -> Result<Listing, WalError> {
 struct Tail {
     salt: u64,
     oldest: u64,
-    /// Where the last batch begins; all before it was durable when it was written.
+    /// The offset of the last batch. Everything before it was durable when it was written.
     last_batch: u64,
     end: u64,
     torn: bool,
 }
 
-/// Opens the segments that the log consists of, which must all be there.
+/// Opens the log's segments, all of which must exist.
 fn open_segments(dir: &Path, last: u64) -> Result<(Tail, Vec<(Segment, SegmentHeader)>), WalError> {
     let (segment, header) = Segment::open(dir, last)?;
     let tail = find_tail(&segment, &header)?;
@@ -161,9 +163,9 @@ fn find_tail(segment: &Segment, header: &SegmentHeader) -> Result<Tail, WalError
             Some(batch) if !batches.load(&batch)? => "the batch extends past the end of the file",
             Some(batch) => {
                 let whole = batches.frames(&batch).all(|frame| frame.is_ok_and(|frame| frame.good));
-                // A bad frame before a good batch is damage; the replay will say whose.
+                // A bad frame before a valid batch is corruption. Replay finds out whose it is.
                 if whole || batches.has_batch_behind(batches.end_of(&batch))? {
-                    // A seal is not flushed: what is before it may not be durable either.
+                    // A seal is not flushed, and the batch before it may not be durable either.
                     if batch.frames > 0 {
                         tail.last_batch = at;
                     }
@@ -182,7 +184,7 @@ fn find_tail(segment: &Segment, header: &SegmentHeader) -> Result<Tail, WalError
             let detail = format!("the file has {} of its {} bytes", batches.bytes, header.capacity);
             return Err(WalError::Damaged(Damage::new(&segment.path, at, detail)));
         }
-        // The first batch was durable before the segment had its name.
+        // The first batch was durable before the segment was renamed into place.
         if at == HEADER as u64 || batches.has_batch_behind(search)? {
             return Err(WalError::Damaged(Damage::new(&segment.path, at, fault)));
         }
@@ -256,7 +258,8 @@ impl<'a> Batches<'a> {
         Ok(self.raw_header_at(at)?.and_then(|raw| frame::parse_batch(&raw, self.segment.seed, at)))
     }
 
-    /// Whether a batch was begun at `at`: there is a header, and it is not what an earlier use of the file left there.
+    /// Whether a write of a batch started at `at`: there is a header that is not left over from an earlier
+    /// use of the file.
     fn begun_at(&self, at: u64, salt: u64) -> Result<bool, WalError> {
         let Some(raw) = self.raw_header_at(at)?.filter(|raw| frame::looks_like_batch(raw)) else {
             return Ok(false);
@@ -279,7 +282,7 @@ impl<'a> Batches<'a> {
         Ok(true)
     }
 
-    /// The frames loaded; the offset of the fault where there is no frame, and then no more.
+    /// Iterates over the loaded frames. At an invalid frame, yields its offset as an error and ends.
     fn frames(&self, batch: &BatchHeader) -> impl Iterator<Item = Result<Frame<'_>, u64>> {
         let start = batch.offset + BATCH_HEADER as u64;
         let (mut at, mut left, mut failed) = (0, batch.frames, false);
@@ -306,7 +309,8 @@ impl<'a> Batches<'a> {
         Some(Frame { header, payload, loc, good })
     }
 
-    /// Whether a valid batch header stands at `from` or behind: then all before it was durable.
+    /// Whether there is a valid batch header at or after `from`, which proves that everything before it was
+    /// durable.
     fn has_batch_behind(&self, from: u64) -> Result<bool, WalError> {
         let mut chunk = vec![0; SEARCH_BYTES];
         let mut at = from;

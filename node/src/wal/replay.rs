@@ -1,8 +1,8 @@
-//! Turns frames, in the order of the log, back into the durable side of each replica.
+//! Rebuilds the durable side of each replica from the log's frames, in order.
 //!
-//! Replay starts at the oldest segment needed, whose first batch gives every replica's state and the range of
-//! its records. Those records may lie behind truncations and appends that are younger than they are: `Moved`
-//! frames come late. So records are collected in any order, and only the result must be without holes.
+//! Replay starts at the oldest needed segment, whose first batch has every replica's state and range of
+//! records. Because of `Moved` frames, a record can appear after truncations and appends that are newer than
+//! it. Records are therefore collected in any order, and only the final result must have no gaps.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -25,17 +25,17 @@ struct Found {
 #[derive(Debug, Default)]
 struct Replica {
     state: GroupState,
-    /// Records `first..end` must be found by the end.
+    /// Records `first..end` must all be found by the end of the replay.
     first: u64,
     end: u64,
     records: BTreeMap<u64, Found>,
     /// Stays until the replica is removed.
     damage: Option<Damage>,
-    /// A state frame is damaged; a later one that holds the whole state makes up for it.
+    /// A corrupt state frame. A later frame with the whole state clears this.
     state_fault: Option<Damage>,
 }
 
-/// A frame with a valid header, and where it lies.
+/// A frame with a valid header, and its location.
 pub(super) struct Frame<'a> {
     pub header: FrameHeader,
     pub payload: &'a [u8],
@@ -75,8 +75,9 @@ impl Replay {
         }
     }
 
-    /// A segment begins, with the states of these replicas. Earlier ones may be gone the next time, so whoever is alive must be
-    /// among them; else what is known of it now would be lost without a word (I10).
+    /// Checks that a new segment starts with the state of every live replica; `stated` lists those it has.
+    /// Earlier segments may be freed before the next recovery, which would silently lose a missing state
+    /// (I10).
     pub fn begin_segment(&mut self, stated: &BTreeSet<ReplicaId>, path: &Path) {
         self.replicas.retain(|replica, found| stated.contains(replica) || found.is_live());
         let unstated = self.replicas.iter_mut().filter(|(replica, _)| !stated.contains(replica));
@@ -87,7 +88,7 @@ impl Replay {
         }
     }
 
-    /// The replicas found, and the damage among them.
+    /// Returns the recovered replicas and any damage found in them.
     pub fn finish(self, dir: &Path) -> (Vec<Group>, Vec<Damage>) {
         let (mut groups, mut damages) = (Vec::new(), Vec::new());
         for (replica, found) in self.replicas {
@@ -103,7 +104,7 @@ impl Replay {
 }
 
 impl Replica {
-    /// As the writer sees it when it begins a segment.
+    /// Matches the test that the writer applies when it starts a segment.
     fn is_live(&self) -> bool {
         let damaged = self.damage.is_some() || self.state_fault.is_some();
         damaged || self.first < self.end || self.state != GroupState::default()
@@ -179,11 +180,11 @@ impl Replica {
         Ok(())
     }
 
-    /// The durable side and the records' terms; damage leaves nothing but the damage.
+    /// Returns the durable side and the records' terms. A damaged replica keeps only its damage report.
     fn finish(self, dir: &Path, replica: ReplicaId) -> (Placed, Vec<u64>) {
         let damage = self.find_damage(dir);
         if let Some(damage) = damage {
-            // As it was recorded, which may have been relative to another working directory.
+            // The recorded path may be relative to another working directory.
             let path = damage.path.file_name().map_or_else(|| damage.path.clone(), |name| dir.join(name));
             let damage = Damage { path, ..damage }.of(replica);
             return (Placed { damage: Some(damage), ..Placed::default() }, Vec::new());
@@ -196,7 +197,7 @@ impl Replica {
     }
 
     fn find_damage(&self, dir: &Path) -> Option<Damage> {
-        // Without a state that is damaged what comes after it may not fit either: it is told of the former.
+        // A corrupt state frame can make later frames look wrong too, so report it first.
         if let Some(damage) = self.state_fault.as_ref().or(self.damage.as_ref()) {
             return Some(damage.clone());
         }

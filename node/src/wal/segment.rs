@@ -22,13 +22,13 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub sequence: u64,
-    /// Chosen at random when the log is made, the same in all of its segments.
+    /// Chosen at random when the log is created, and the same in all its segments.
     pub salt: u64,
-    /// Oldest segment needed when this one was begun.
+    /// The oldest segment that was needed when this one was started.
     pub oldest: u64,
     /// Where the segment before this one ends, in bytes; everything below was durable.
     pub previous_end: u64,
-    /// Bytes the file was made with.
+    /// The file's size at creation, in bytes.
     pub capacity: u64,
 }
 
@@ -91,14 +91,14 @@ pub(super) fn sequence_of(path: &Path) -> Option<u64> {
     if stem.len() == 16 { u64::from_str_radix(stem, 16).ok() } else { None }
 }
 
-/// A segment that can be read, and by the writer thread written.
+/// An open segment file. Only the writer thread writes to it.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub sequence: u64,
     pub path: PathBuf,
     pub file: File,
     pub seed: u32,
-    /// Bytes meant to be used; a batch larger than a segment makes the file longer.
+    /// The intended size in bytes. A batch larger than a segment extends the file.
     pub capacity: u64,
 }
 
@@ -138,7 +138,7 @@ impl Segment {
         Ok(self.file.metadata().map_err(WalError::io("inspect segment", &self.path))?.len())
     }
 
-    /// Writes the bytes from `start` to `end` again as they are.
+    /// Writes the bytes from `start` to `end` again, unchanged.
     pub fn rewrite(&self, start: u64, end: u64) -> Result<(), WalError> {
         let mut bytes = vec![0; usize::try_from(end.saturating_sub(start)).unwrap_or(0)];
         self.file
@@ -147,7 +147,7 @@ impl Segment {
             .map_err(WalError::io("rewrite the last batch", &self.path))
     }
 
-    /// Reads adjacent records of `replica`, which start at index `first`; each is checked.
+    /// Reads and verifies adjacent records of `replica`, starting at index `first`.
     pub fn read_records(
         &self,
         replica: ReplicaId,
@@ -193,17 +193,18 @@ impl Segment {
     }
 }
 
-/// How the blocks of a new segment file are made.
+/// How the blocks of a new segment file are allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Blocks {
     /// Written with zeros, which makes `fdatasync` twice as fast as on blocks that were only allocated.
     #[default]
     Written,
-    /// Only allocated, where the file system can: for batches so long that writing everything twice costs more.
+    /// Allocated without writing, if the file system supports it. Used when batches are so large that writing
+    /// every block twice would cost more than it saves.
     Allocated,
 }
 
-/// Makes a file of `bytes` zeros, durable up to its name.
+/// Creates and syncs a file of `bytes` zeros. The directory is not synced.
 pub(super) fn create_zeroed(path: &Path, bytes: u64, blocks: Blocks) -> Result<File, WalError> {
     let write = || {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
@@ -221,7 +222,7 @@ pub(super) fn create_zeroed(path: &Path, bytes: u64, blocks: Blocks) -> Result<F
     write().map_err(WalError::io("allocate segment", path))
 }
 
-/// Gives the file blocks that read as zeros; false where that cannot be done without writing them.
+/// Allocates blocks that read as zeros. Returns `false` if that is impossible without writing them.
 #[cfg(target_os = "linux")]
 fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
     use nix::errno::Errno;

@@ -1,5 +1,5 @@
-//! Files for the next segments: recycled ones first, else made by a thread in the background, so that
-//! rotation need not wait for zeros to be written.
+//! Spare files for the next segments. Recycled files are used first. Otherwise a background thread creates
+//! one, so that rotation need not wait for zeros to be written.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,14 +13,14 @@ use super::WalError;
 use super::log::Shared;
 use super::segment::{Blocks, Segment, create_zeroed};
 
-/// Files held for the next rotations.
+/// The most spare files to keep.
 const SPARES_MAX: usize = 3;
-/// Mean length of a segment's batches, in bytes, from which on the next files' blocks are only allocated.
+/// If a segment's batches average at least this many bytes, new files are allocated without writing zeros.
 const LONG_BATCH: u64 = 64 << 10;
-/// Pause after the disk refused a new file.
+/// The delay before retrying after a file could not be created.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A file that is not in the log, of the configured size and written once.
+/// A preallocated file of the configured size that is not part of the log.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub path: PathBuf,
@@ -31,7 +31,7 @@ pub(super) fn is_spare(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "spare")
 }
 
-/// Recycled files and new ones are numbered apart: a segment is freed once, so no name is given twice.
+/// Recycled and new files have different prefixes. A segment is freed only once, so no name is used twice.
 fn recycled_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("old-{sequence:016x}.spare"))
 }
@@ -40,25 +40,25 @@ fn new_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("new-{number:016x}.spare"))
 }
 
-/// The writer's stock.
+/// The writer's pool of spare files.
 pub(super) struct Spares {
     dir: PathBuf,
     bytes: u64,
     recycled: Vec<Spare>,
-    /// `None`: files are made where they are taken.
+    /// If `None`, files are created on demand by the caller's thread.
     maker: Option<Maker>,
     requested: bool,
     blocks: Blocks,
 }
 
-/// The thread's two ends.
+/// The channels to and from the allocator thread.
 struct Maker {
     request: Sender<(u64, Blocks)>,
     ready: Receiver<Spare>,
 }
 
 impl Spares {
-    /// Starts the thread; it ends when `stop` is disconnected or the stock dropped.
+    /// Starts the allocator thread. It ends when `stop` is disconnected or the pool is dropped.
     pub fn start(
         shared: &Arc<Shared>,
         recycled: Vec<Spare>,
@@ -79,25 +79,27 @@ impl Spares {
         Ok((Self { dir, bytes, recycled, maker, requested: false, blocks: Blocks::default() }, thread))
     }
 
-    /// A stock without a thread.
+    /// Creates a pool without an allocator thread.
     pub fn inline(shared: &Shared, recycled: Vec<Spare>) -> Self {
         let (dir, bytes) = (shared.dir.clone(), shared.options.segment_bytes);
         Self { dir, bytes, recycled, maker: None, requested: false, blocks: Blocks::default() }
     }
 
-    /// A segment was filled with `bytes` in so many batches: the next ones are made for the like of them.
+    /// Chooses how to allocate the next files from the average batch size of the segment that was just
+    /// filled.
     pub fn filled(&mut self, bytes: u64, batches: u64) {
         self.blocks = if bytes / batches.max(1) >= LONG_BATCH { Blocks::Allocated } else { Blocks::Written };
     }
 
-    /// Orders a file for the next rotation unless there is one. `number` is used by no other file.
+    /// Requests a file for the next rotation unless one is available. No other file may use `number`.
     pub fn order(&mut self, number: u64) {
         if let Some(maker) = self.maker.as_ref().filter(|_| self.recycled.is_empty() && !self.requested) {
             self.requested = maker.request.try_send((number, self.blocks)).is_ok();
         }
     }
 
-    /// A file for segment `number`. Waits for one while the disk is full, unless the log is closed meanwhile.
+    /// Returns a file for segment `number`. While the disk is full, blocks until there is space or the log
+    /// closes.
     pub fn take(&mut self, number: u64, shared: &Shared) -> Result<Spare, WalError> {
         if let Some(spare) = self.recycled.pop() {
             return Ok(spare);
@@ -118,13 +120,14 @@ impl Spares {
         }
     }
 
-    /// Takes a freed segment's file, if that may be needed soon in a log of `live_bytes`: what is live takes as much
-    /// again until it is purged. Not durable, and need not be: recovery knows by number what was freed.
+    /// Keeps a freed segment's file if it may be needed soon, and otherwise deletes it. The log is expected
+    /// to write another `live_bytes` before its live records are purged. The change need not be durable,
+    /// because recovery recognizes freed segments by their numbers.
     pub fn recycle(&mut self, segment: Arc<Segment>, live_bytes: u64) {
         let path = segment.path.clone();
         let needed = usize::try_from(live_bytes / self.bytes).unwrap_or(SPARES_MAX).clamp(1, SPARES_MAX);
         let reusable = self.len() < needed && segment.file_bytes().is_ok_and(|bytes| bytes == self.bytes);
-        // A reader that still holds the file must go on seeing what was in it: then it is not reused.
+        // A file that a reader still holds must keep its contents, so it is not reused.
         let result = match Arc::try_unwrap(segment) {
             Ok(segment) if reusable => {
                 let spare = recycled_path(&self.dir, segment.sequence);
@@ -138,7 +141,7 @@ impl Spares {
         }
     }
 
-    /// Removes the recycled files, and tells whether there were any.
+    /// Deletes the recycled files. Returns whether there were any.
     pub fn discard_recycled(&mut self) -> bool {
         let discarded = !self.recycled.is_empty();
         for spare in self.recycled.drain(..) {
@@ -149,13 +152,13 @@ impl Spares {
         discarded
     }
 
-    /// Files held.
+    /// The number of spare files, including a requested one.
     pub fn len(&self) -> usize {
         self.recycled.len() + usize::from(self.requested)
     }
 }
 
-/// Keeps of the files `found` those that can be used, and removes the others.
+/// Keeps the usable files among `found` as spares, and deletes the others.
 pub(super) fn adopt(found: Vec<PathBuf>, bytes: u64) -> Vec<Spare> {
     let mut spares = Vec::new();
     for path in found {
@@ -173,7 +176,7 @@ pub(super) fn adopt(found: Vec<PathBuf>, bytes: u64) -> Vec<Spare> {
     spares
 }
 
-/// Makes one file without the thread.
+/// Creates one spare file on the calling thread.
 pub(super) fn make_spare(dir: &Path, bytes: u64, number: u64, blocks: Blocks) -> Result<Spare, WalError> {
     let path = new_path(dir, number);
     let file = create_zeroed(&path, bytes, blocks)?;

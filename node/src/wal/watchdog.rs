@@ -1,7 +1,7 @@
 //! Ends the process when a flush takes too long.
 //!
-//! A disk that hangs would otherwise leave a leader holding its lease and its clients without an answer
-//! (I1): nothing above the log notices that a completion never comes.
+//! Nothing above the log notices a completion that never arrives. A hung disk would therefore leave a leader
+//! holding its lease while its clients get no reply (I1).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ impl FlushClock {
     }
 }
 
-/// Body of the watchdog's thread; returns when `stop` is disconnected or after it fired.
+/// The watchdog thread's main loop. Returns when `stop` is disconnected, or after calling `fire`.
 pub(super) fn watch(
     clock: &Arc<FlushClock>,
     deadline: Duration,

@@ -1,8 +1,9 @@
 //! The writer thread: one write and one `fdatasync` for everything that is queued (group commit, I1).
 //!
-//! Per batch: copy forward what the cleaner chose, encode the queued submissions in their order (I3), write,
-//! flush, only then change the durable sides of the views and answer. A failed flush is never retried: it
-//! is fatal, because the kernel may have dropped the pages.
+//! For each batch, the writer copies forward the records that the cleaner chose, encodes the queued
+//! submissions in order (I3), writes and flushes. Only then does it update the durable side of the views and
+//! run the callbacks. A failed flush is fatal and never retried, because the kernel may have dropped the
+//! pages.
 
 use std::collections::VecDeque;
 use std::os::unix::fs::FileExt;
@@ -23,10 +24,10 @@ use super::spare::Spares;
 use super::{WalError, codec};
 use crate::defect::{self, Defect};
 
-/// Bytes after which a batch is written though more is queued; one larger submission goes alone.
+/// The size limit of a batch. A larger submission gets a batch of its own.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
-/// Without submissions for so long, what was written last is sealed.
+/// The idle time after which the last batch is sealed.
 const SEAL_AFTER: Duration = Duration::from_millis(2);
 
 pub(super) struct Writer {
@@ -40,9 +41,9 @@ pub(super) struct Writer {
     end: u64,
     /// Where the segment's first batch ends.
     first_end: u64,
-    /// Written into the segment.
+    /// The number of batches written to the active segment.
     batches: u64,
-    /// Oldest segment that the last durable batch needs: files below may be reused.
+    /// The oldest segment that the last durable batch needs. Older files may be reused.
     oldest_durable: u64,
     /// The last batch is followed by an empty one.
     sealed: bool,
@@ -52,10 +53,10 @@ pub(super) struct Writer {
     /// Locations of the batch's records, in order.
     locs: Vec<Loc>,
     buffer: Vec<u8>,
-    /// Groups and stamps of what was written last, in order, with its cost in the cache.
+    /// The group, last stamp and cache cost of each recent append, oldest first.
     recent: VecDeque<(Arc<Group>, u64, u64)>,
     recent_bytes: u64,
-    /// No group was left when one went last.
+    /// Whether the last group has been removed.
     bare: bool,
 }
 
@@ -77,7 +78,7 @@ impl Turn {
 }
 
 impl Writer {
-    /// Begins a new segment behind what was recovered.
+    /// Starts a new segment after the recovered ones.
     pub fn start(shared: Arc<Shared>, mut spares: Spares, log: LogEnd) -> Result<Self, WalError> {
         let mut ledger = Ledger::default();
         for segment in log.segments {
@@ -123,7 +124,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Body of the thread.
+    /// The writer thread's main loop.
     pub fn run(mut self) {
         match catch_unwind(AssertUnwindSafe(|| self.serve())) {
             Ok(Ok(())) => {}
@@ -132,7 +133,7 @@ impl Writer {
         }
     }
 
-    /// Answers everything that is queued with the failure of a turn.
+    /// Stops the writer and fails every pending submission with `error`.
     pub fn end(mut self, error: WalError) {
         if !matches!(error, WalError::Closed) {
             let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
@@ -165,7 +166,7 @@ impl Writer {
     fn step(&mut self, wait: bool) -> Result<Turn, WalError> {
         if self.backlog.is_empty() {
             let idle = !self.has_chores();
-            // Under load the next batch seals this one.
+            // Under load no seal is needed, because the next batch serves as one.
             let rests =
                 idle && if wait { self.shared.queue.rests(SEAL_AFTER) } else { self.shared.queue.is_empty() };
             if rests {
@@ -173,7 +174,8 @@ impl Writer {
             }
             let closed = self.shared.queue.take(&mut self.backlog, idle && wait);
             if wait && !self.backlog.is_empty() {
-                // Who is about to submit has its turn first, where processors are scarce: one flush is for all.
+                // When CPUs are scarce, let threads that are about to submit run first so that they share
+                // this flush.
                 std::thread::yield_now();
                 self.shared.queue.take(&mut self.backlog, false);
             }
@@ -214,7 +216,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a batch with so many bytes of frames fits into the segment, with room for a seal.
+    /// Whether a batch with `frames` bytes of frames fits in the segment, leaving room for a seal.
     fn fits(&self, frames: u64) -> bool {
         self.end + frames + 2 * BATCH_HEADER as u64 <= self.active.capacity
     }
@@ -270,17 +272,18 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes and flushes under the watchdog's eye.
+    /// Writes and flushes while the watchdog times it.
     fn flush_with(&self, write: impl FnOnce(&Self) -> Result<(), WalError>) -> Result<(), WalError> {
         self.shared.clock.begin();
         let result = write(self).and_then(|()| self.shared.sync(&self.active));
         self.shared.clock.end();
         result?;
-        // The watchdog may have given up meanwhile: then nothing may be reported as durable.
+        // If the watchdog fired in the meantime, nothing may be reported as durable.
         if self.shared.has_failed() { Err(WalError::Failed("a flush was too slow".into())) } else { Ok(()) }
     }
 
-    /// Marks everything written as durable, for recovery. Not flushed, and overwritten by the next batch.
+    /// Writes an empty batch, which tells recovery that everything before it is durable. It is not flushed,
+    /// and the next batch overwrites it.
     fn seal(&mut self) -> Result<(), WalError> {
         if self.sealed || self.end + BATCH_HEADER as u64 > self.active.capacity {
             return Ok(());
@@ -320,7 +323,8 @@ impl Writer {
         self.count_files();
     }
 
-    /// Reuses the files that no durable batch needs (I2), as long as there is anything to log.
+    /// Recycles the segments that no durable batch needs (I2). Deletes the recycled files once no group is
+    /// left.
     fn free_segments(&mut self) {
         while let Some(segment) = self.ledger.pop_below(self.oldest_durable) {
             self.shared.segments.write().remove(&segment.sequence);
@@ -342,7 +346,7 @@ impl Writer {
         counters.disk_bytes.store(self.ledger.file_bytes() + spare, Ordering::Relaxed);
     }
 
-    /// The batch is durable: changes the durable sides, then answers.
+    /// Updates the durable sides and then runs the callbacks. The batch must be durable.
     fn apply(&mut self, plan: Plan) {
         let mut locs = std::mem::take(&mut self.locs).into_iter();
         let moved = plan.moves.len() as u64;
@@ -371,7 +375,7 @@ impl Writer {
         let view: &mut View = &mut guard;
         let ledger = &mut self.ledger;
         if let Some(damage) = view.placed.damage.clone() {
-            // Replay ignores what follows the damage, too, except for the removal.
+            // Like replay, ignore everything after the damage except a removal.
             if let Change::Append { records, .. } = &op.change {
                 records.iter().zip(&mut *locs).for_each(drop);
             }
@@ -427,7 +431,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Keeps the cache within its bound, oldest records of the node first.
+    /// Keeps the cache within its limit by evicting the oldest records across all groups.
     fn evict(&mut self) {
         while self.recent_bytes > self.shared.options.cache_bytes {
             let Some((group, stamp, cost)) = self.recent.pop_front() else { break };
@@ -454,14 +458,14 @@ impl Shared {
     }
 }
 
-/// Encodes frames behind a batch header.
+/// Encodes the frames that follow a batch header.
 struct Frames<'a> {
     out: &'a mut Vec<u8>,
     locs: &'a mut Vec<Loc>,
     count: u32,
     seed: u32,
     segment: u64,
-    /// Where `out` will lie in the segment.
+    /// The offset in the segment at which `out` will be written.
     base: u64,
 }
 
@@ -503,8 +507,8 @@ impl Frames<'_> {
     }
 }
 
-/// Makes a spare file the next segment. It gets its name only when its header and first batch, with every
-/// live replica's state, are durable: a crash leaves a whole segment or none.
+/// Turns a spare file into the next segment. The file is renamed only once its header and first batch, with
+/// every live replica's state, are durable. A crash therefore leaves a valid segment or none.
 fn begin_segment(
     shared: &Shared,
     spares: &mut Spares,
@@ -540,7 +544,7 @@ fn begin_segment(
             std::fs::rename(&spare.path, &segment.path)
                 .map_err(WalError::io("name log segment", &segment.path))
         })
-        // The name too, or a crash loses the segment with all that is acknowledged in it (I3).
+        // Sync the directory too, or a crash loses the segment and the acknowledged writes in it (I3).
         .and_then(|()| sync_dir(&shared.dir));
     shared.clock.end();
     result?;
