@@ -1,4 +1,4 @@
-//! Holds a leader's proposals back during a cut. It is not replicated: a new leader's barrier is open.
+//! Blocks a leader's proposals during a backup cut. It is not replicated, so a new leader's barrier is open.
 //!
 //! A proposal that saw the barrier open may still reach the log after it has closed, so the cut checks the log too.
 

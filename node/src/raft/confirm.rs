@@ -1,13 +1,14 @@
-//! Whether this node still leads the groups that it answers reads for: asked of other nodes for many groups at once.
+//! Confirms that this node still leads the groups that it serves reads for, batching many groups per message.
 //!
-//! A read may be answered from what is applied here if, at some moment after it arrived, no later leader existed. A voter
-//! that has not voted for anybody else says so (`Group::holds`); when a quorum has said so, each of them after the read
-//! arrived, then nobody can have been elected before, as any later leader needs the vote of one of them first. This is
-//! Raft's read index (Ongaro's dissertation, 6.4) without its heartbeats: a vote is what a voter's log holds, whichever
-//! way it was asked for, so Raft's own task, here and there, takes no part. It trusts no clock.
+//! A read may be served from the locally applied state if no later leader existed at some moment after the
+//! read arrived. Each voter reports whether its vote is still for this leader (`Group::holds`). If a quorum
+//! says so after the read arrived, no later leader can have been elected by then, because it would need the
+//! vote of one of them. This is Raft's read index (Ongaro's dissertation, 6.4) without heartbeats. Votes are
+//! read directly from the log, so the Raft task is not involved on either node. No clock is trusted.
 //!
-//! What costs is messages. So reads of one group share a *round*, rounds share a message, and there is one message on its
-//! way to a node at a time, always to the same node as long as that one answers. It knows nothing of what is read.
+//! Messages are the main cost. Reads of one group therefore share a *round*, and rounds share a message. At
+//! most one message is in flight to each node, and the same node is asked for as long as it replies. This
+//! module knows nothing about the data being read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use wire::raft_frame::Body;
 
 use super::peers::Peers;
 
-/// How long an answer is waited for. A node that is alive and busy answers in less; of one that is not, others are asked.
+/// The timeout for a reply. A live node replies sooner even when busy. After it, other voters are asked.
 const PATIENCE: Duration = Duration::from_millis(150);
-/// How long a node that did not answer is asked after the others.
+/// How long a node that did not reply is asked last.
 const AVOIDED: Duration = Duration::from_secs(1);
 
-/// A claim to lead.
+/// A replica's claim to lead a group in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
     pub group: GroupId,
@@ -36,7 +37,7 @@ pub struct Leadership {
     pub term: u64,
 }
 
-/// The voters of a group, and where the others of them are.
+/// The voters of a group, and the nodes that host them.
 #[derive(Debug, Clone)]
 pub struct Electorate {
     /// One set of voters, or two during a joint change: a quorum of each is needed.
@@ -53,7 +54,7 @@ impl Electorate {
         })
     }
 
-    /// How many of `others` a quorum takes at least, besides `leader`; all of them while the voters change.
+    /// How many of `others` a quorum needs in addition to `leader`. All of them during a joint change.
     fn asked_at_first(&self, leader: ReplicaId) -> usize {
         match self.configs.as_slice() {
             [voters] => (voters.len() / 2 + 1).saturating_sub(usize::from(voters.contains(&leader))),
@@ -62,11 +63,11 @@ impl Electorate {
     }
 }
 
-/// One question, for all reads of a group that came before it left.
+/// One confirmation, shared by all reads of a group that arrived before it was sent.
 pub struct Round {
     leadership: Leadership,
     electorate: Electorate,
-    /// Whether the leader itself has voted for nobody else, and these are the voters still.
+    /// Checks that the leader's own vote and the set of voters are unchanged.
     own: Box<dyn Fn() -> bool + Send + Sync>,
     state: Mutex<State>,
 }
@@ -74,19 +75,19 @@ pub struct Round {
 #[derive(Default)]
 struct State {
     waiting: Vec<oneshot::Sender<bool>>,
-    /// It has left: reads that come now need the next one.
+    /// Whether the round has been sent. Reads that arrive later need the next round.
     left: bool,
     holding: Vec<ReplicaId>,
-    /// The first so many of the others were asked.
+    /// How many voters from the start of `others` have been asked.
     asked: usize,
-    /// So many of them have not answered.
+    /// How many of those have not replied yet.
     open: usize,
     ended: bool,
 }
 
 impl Round {
-    /// Every voter in `electorate.others` can be asked; `own` tells whether the leader's own vote still is its own, and the voters are
-    /// the same: reads that came since the round was made must know that, too.
+    /// Creates a round that may ask any voter in `electorate.others`. `own` must check that the leader's own
+    /// vote and the set of voters are unchanged, because reads can join after the round was created.
     pub fn new(
         leadership: Leadership,
         electorate: Electorate,
@@ -95,7 +96,7 @@ impl Round {
         Self { leadership, electorate, own: Box::new(own), state: Mutex::default() }
     }
 
-    /// The outcome of this round, unless it has left already.
+    /// Returns a receiver for this round's outcome, or `None` if the round has already been sent.
     pub fn join(&self) -> Option<oneshot::Receiver<bool>> {
         let mut state = self.state.lock();
         if state.left {
@@ -106,14 +107,14 @@ impl Round {
         Some(receiver)
     }
 
-    /// Takes no more reads. False when it has its outcome already.
+    /// Closes the round to further reads. Returns `false` if it already has an outcome.
     fn leave(&self) -> bool {
         let mut state = self.state.lock();
         state.left = true;
         !state.ended
     }
 
-    /// One more of the others to ask, if there is one.
+    /// Picks the next voter to ask, if any is left.
     fn ask_another(&self, state: &mut State) -> Option<(NodeId, ReplicaId)> {
         let next = self.electorate.others.get(state.asked).copied()?;
         state.asked += 1;
@@ -121,7 +122,7 @@ impl Round {
         Some(next)
     }
 
-    /// A voter has answered, or will not. Tells whom to ask next, if that is needed.
+    /// Records a voter's reply or failure. Returns the next voter to ask, if one is needed.
     fn answered(&self, voter: ReplicaId, holds: bool) -> Option<(NodeId, ReplicaId)> {
         let (outcome, waiting) = {
             let mut state = self.state.lock();
@@ -155,24 +156,24 @@ impl Round {
     }
 
     fn tell(&self, quorum: bool, waiting: Vec<oneshot::Sender<bool>>) {
-        // Last, since the leader is one of the quorum.
+        // Checked last, because the leader counts towards the quorum.
         let outcome = quorum && (self.own)();
         for sender in waiting {
-            // A read that was given up waits no more.
+            // The read may have been cancelled.
             let _ = sender.send(outcome);
         }
     }
 }
 
-/// Asks the other nodes.
+/// Sends confirmation requests to other nodes.
 pub struct Confirmer {
     peers: Arc<Peers>,
-    /// In the order of their ids, so that nothing hangs on chance.
+    /// Ordered by node id, for determinism.
     asking: Mutex<BTreeMap<NodeId, Arc<Asking>>>,
     tasks: TaskTracker,
 }
 
-/// What one node is asked.
+/// The confirmation requests for one node.
 struct Asking {
     node: NodeId,
     state: Mutex<Queue>,
@@ -181,14 +182,14 @@ struct Asking {
 #[derive(Default)]
 struct Queue {
     waiting: Vec<(Arc<Round>, ReplicaId)>,
-    /// A task asks.
+    /// Whether a task is sending this queue.
     busy: bool,
-    /// It did not answer: until then others are asked first.
+    /// Set when the node fails to reply. Other nodes are asked first until then.
     avoided_until: Option<Instant>,
 }
 
 impl Confirmer {
-    /// Its tasks are of `tasks`.
+    /// Creates a confirmer that spawns its tasks on `tasks`.
     pub fn new(peers: Arc<Peers>, tasks: TaskTracker) -> Arc<Self> {
         Arc::new(Self { peers, asking: Mutex::default(), tasks })
     }
@@ -199,12 +200,13 @@ impl Confirmer {
         Arc::clone(asking.entry(node).or_insert_with(new))
     }
 
-    /// Puts the voters in the order in which they are asked: those that answer first, and of them for all groups the same one.
+    /// Sorts voters into the order in which to ask them: responsive nodes first, in the same order for all
+    /// groups.
     pub fn prefer(&self, own: NodeId, others: &mut [(NodeId, ReplicaId)]) {
         let now = Instant::now();
         others.sort_by_cached_key(|(node, replica)| {
             let avoided = self.asking(*node).state.lock().avoided_until.is_some_and(|until| now < until);
-            // Round the ring, so that each node asks another one.
+            // Ring order starting after this node, so that each node prefers a different peer.
             (avoided, node.get().wrapping_sub(own.get()), replica.get())
         });
     }
@@ -239,7 +241,7 @@ impl Confirmer {
         self.tasks.spawn(async move { this.serve(&asking).await });
     }
 
-    /// Sends what waits, one message at a time, until nothing does.
+    /// Sends the queued requests, one message at a time, until the queue is empty.
     async fn serve(self: &Arc<Self>, asking: &Asking) {
         loop {
             others_first().await;
@@ -261,7 +263,7 @@ impl Confirmer {
             let answer = self.peers.call(asking.node, frame, Instant::now() + PATIENCE).await;
             let holds = match answer.map(|frame| frame.body) {
                 Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply.holds),
-                // A node of an earlier build refuses.
+                // An older node refuses the request.
                 Ok(_) | Err(_) => None,
             };
             match holds {
@@ -272,7 +274,7 @@ impl Confirmer {
                     }
                 }
                 None => {
-                    // Whoever waits for this node would wait in vain for as long.
+                    // The queued requests would time out too, so fail them now.
                     let behind = {
                         let mut queue = asking.state.lock();
                         queue.avoided_until = Some(Instant::now() + AVOIDED);

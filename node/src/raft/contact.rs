@@ -1,11 +1,12 @@
-//! When a replica asks for an election: a leader has been silent for long enough, and nobody else is about to win one.
+//! Decides when to start an election: the leader has been silent for long enough, and no other candidate is
+//! about to win.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What a replica has heard of leaders and candidates.
+/// A replica's recent contact with leaders and candidates.
 #[derive(Debug)]
 pub struct Contact(Mutex<Times>);
 
@@ -13,22 +14,22 @@ pub struct Contact(Mutex<Times>);
 struct Times {
     /// When the replica was opened.
     opened: Instant,
-    /// When a leader's message was last accepted; at first, when the replica was opened.
+    /// When a leader's message was last accepted. Initially the time at which the replica was opened.
     heard: Instant,
-    /// When this replica last asked for an election, or voted for another.
+    /// When this replica last started an election or granted a vote.
     elected: Instant,
-    /// Votes that are being given or refused.
+    /// The number of vote requests being handled.
     voting: u32,
-    /// Since when this replica was found leading.
+    /// When this replica was first seen to be the leader.
     leading: Option<Instant>,
 }
 
-/// A vote that is being given or refused.
+/// A guard for a vote request that is being handled.
 #[derive(Debug)]
 pub struct Voting<'a>(&'a Contact);
 
-/// When it is a voter's turn to ask, by its place among them. One whose disk is full comes after all others: they would take
-/// writes.
+/// A voter's turn to start an election, from its position among the voters. A voter with a full disk comes
+/// after all others, because they could accept writes.
 pub fn rank(place: usize, voters: usize, disk_full: bool) -> u32 {
     u32::try_from(if disk_full { voters + place } else { place }).unwrap_or(u32::MAX)
 }
@@ -38,12 +39,12 @@ impl Contact {
         Self(Mutex::new(Times { opened: now, heard: now, elected: now, voting: 0, leading: None }))
     }
 
-    /// A leader's message was accepted.
+    /// Records that a leader's message was accepted.
     pub fn heard(&self, now: Instant) {
         self.0.lock().heard = now;
     }
 
-    /// Whether any leader has reached this replica since it was opened, or it leads itself.
+    /// Whether a leader has reached this replica since it was opened, or it has been the leader itself.
     pub fn has_heard(&self) -> bool {
         let times = self.0.lock();
         times.heard > times.opened
@@ -54,14 +55,14 @@ impl Contact {
         self.0.lock().heard
     }
 
-    /// This replica leads.
+    /// Records that this replica is the leader.
     pub fn leads(&self, now: Instant) {
         let mut times = self.0.lock();
         times.heard = now;
         times.leading.get_or_insert(now);
     }
 
-    /// This replica does not lead.
+    /// Records that this replica is not the leader.
     pub fn follows(&self) {
         self.0.lock().leading = None;
     }
@@ -71,15 +72,16 @@ impl Contact {
         self.0.lock().leading.map(|since| now.saturating_duration_since(since))
     }
 
-    /// A candidate asks for this replica's vote, which it takes an fsync to give.
+    /// Records that a vote request is being handled. Granting it takes an fsync.
     pub fn asked(&self) -> Voting<'_> {
         self.0.lock().voting += 1;
         Voting(self)
     }
 
-    /// Whether it is time for an election, which then counts as asked for. `lease` after a leader was heard last the first
-    /// in rank is due, and each other a `pause` later. Who has just voted, or is about to, gives that candidate time to win:
-    /// where votes take longer than the pause, candidates would keep each other from it.
+    /// Whether to start an election now; if so, records it as started. Rank 0 is due `lease` after the last
+    /// message from a leader, and each further rank one `pause` later. A replica that is voting or has just
+    /// voted gives that candidate time to win. Otherwise candidates would keep disrupting each other whenever
+    /// a vote takes longer than `pause`.
     pub fn is_due(&self, now: Instant, lease: Duration, pause: Duration, rank: u32) -> bool {
         let mut times = self.0.lock();
         let due = times.heard + lease + pause.saturating_mul(rank);
@@ -92,7 +94,7 @@ impl Contact {
 }
 
 impl Voting<'_> {
-    /// The vote was given.
+    /// Records that the vote was granted.
     pub fn granted(&self, now: Instant) {
         self.0.0.lock().elected = now;
     }
@@ -145,7 +147,7 @@ mod tests {
         drop(voting);
         assert!(!contact.is_due(at(2099), LEASE, PAUSE, 0));
         assert!(contact.is_due(at(2100), LEASE, PAUSE, 0), "that candidate has not won");
-        // A vote that was refused defers nothing once that is said.
+        // A refused vote delays nothing once the reply is sent.
         drop(contact.asked());
         assert!(contact.is_due(at(2600), LEASE, PAUSE, 0));
     }

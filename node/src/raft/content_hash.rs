@@ -1,7 +1,8 @@
-//! A hash of all that a replica holds, at one point in time: what tells replicas apart that should be equal.
+//! Hashes a replica's contents at one point in time, to detect replicas that have diverged.
 //!
-//! Raft's own part of the space is left out; everything else follows from the log alone (I5). It reads the whole replica,
-//! so whoever calls bounds how often. Writes go on meanwhile: the scan is the one that snapshots use.
+//! Raft's own keys are excluded. Everything else is determined by the log (I5). Hashing reads the whole
+//! replica, so callers must limit how often they do it. It uses the same scan as snapshots and does not block
+//! writes.
 
 use borough_proto::replicas::ContentHash;
 use xxhash_rust::xxh3::Xxh3;
@@ -10,13 +11,13 @@ use super::state_machine::{RAFT_PREFIX, ReplicaState};
 use super::types::parts;
 use crate::store::StoreError;
 
-/// Bytes read between two looks at whether the hash is still wanted.
+/// Bytes read between checks for cancellation.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Why there is no hash.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentHashError {
-    /// Whoever asked has gone, or the node ends.
+    /// The caller has gone away, or the node is shutting down.
     #[error("replica hash was cancelled")]
     Cancelled,
     #[error("failed to hash the replica: {0}")]
@@ -24,11 +25,12 @@ pub enum ContentHashError {
 }
 
 impl ReplicaState {
-    /// Hashes all records. Blocks, for as long as reading them takes; `wanted` is asked after each chunk.
+    /// Hashes all records. Blocks while it reads them, and calls `wanted` after each chunk to check for
+    /// cancellation.
     ///
     /// # Errors
-    /// [`ContentHashError`]; with [`StoreError::ScanOverrun`] writes replaced more than could be remembered meanwhile, and a
-    /// quieter moment may do.
+    /// [`ContentHashError`]. [`StoreError::ScanOverrun`] means that concurrent writes replaced more data than
+    /// the scan could keep, so a retry under less load may succeed.
     pub fn content_hash(&self, wanted: impl Fn() -> bool) -> Result<ContentHash, ContentHashError> {
         let (mut scan, meta) = self.begin_scan();
         let (applied_term, applied_index) = meta.last_log_id.as_ref().map(parts).unwrap_or_default();
@@ -39,7 +41,7 @@ impl ReplicaState {
                 if key.starts_with(RAFT_PREFIX) {
                     continue;
                 }
-                // With their lengths, or a byte could pass from one to the next unnoticed.
+                // Include the lengths, so that moving a byte between key and value changes the hash.
                 for part in [key, value] {
                     hasher.update(&(part.len() as u64).to_le_bytes());
                     hasher.update(part);

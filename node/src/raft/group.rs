@@ -45,14 +45,14 @@ pub struct Group {
     raft: GroupRaft,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
-    /// The question whether this replica leads that was asked last; reads join it until it leaves.
+    /// The latest round of leadership confirmation. Reads join it until it is sent.
     round: Mutex<Option<Arc<Round>>>,
-    /// The latest proof that this replica was current: when it was asked for, and the index it gave.
+    /// The latest freshness bound: a time at which this replica was current, and the index that proves it.
     proven: Mutex<Option<(Instant, u64)>>,
     contact: Contact,
     /// Whether a quorum answers, while this replica leads.
     hearing: Mutex<Hearing<InstantOf<TypeConfig>>>,
-    /// Held while the membership is changed from outside.
+    /// Held by `reconfigure`, so that one membership change runs at a time.
     reconfiguring: tokio::sync::Mutex<()>,
 }
 
@@ -67,12 +67,12 @@ pub enum ProposeError {
     Unknown(String),
 }
 
-/// Why a read cannot be served as it was asked.
+/// Why a read cannot be served with the requested consistency.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("this replica is not the leader")]
     NotLeader { leader: Option<NodeId> },
-    /// No quorum, or no leader, confirmed in time.
+    /// No quorum or leader confirmed the read in time.
     #[error("{0}")]
     NotFresh(String),
 }
@@ -87,7 +87,7 @@ pub struct GroupView {
     pub voters: Vec<ReplicaId>,
     pub learners: Vec<ReplicaId>,
     pub joint: bool,
-    /// These members are committed: of others, the next leader may never have heard.
+    /// Whether this membership is committed. The next leader may not know of an uncommitted one.
     pub committed: bool,
 }
 
@@ -118,7 +118,7 @@ impl Group {
     /// Makes this replica the only voter of a new group.
     ///
     /// # Errors
-    /// A text when the group exists already.
+    /// A message if the group already exists.
     pub async fn initialize(&self, node: NodeId) -> Result<(), String> {
         self.initialize_with([(self.replica, node)]).await
     }
@@ -126,7 +126,7 @@ impl Group {
     /// Makes this replica the first candidate of a new group. No other replica may do the same.
     ///
     /// # Errors
-    /// A text when the group exists already.
+    /// A message if the group already exists.
     pub async fn initialize_with(
         &self,
         voters: impl IntoIterator<Item = (ReplicaId, NodeId)>,
@@ -141,7 +141,7 @@ impl Group {
         self.raft.is_initialized().await.unwrap_or(false)
     }
 
-    /// Appends `proposal` and waits until it is applied here: log index and reply.
+    /// Appends `proposal` and waits until it is applied here. Returns its log index and reply.
     ///
     /// # Errors
     /// [`ProposeError`], which tells whether the command may still take effect.
@@ -157,7 +157,7 @@ impl Group {
         if !urgent && self.barrier.is_closed() {
             Box::pin(self.barrier.opened()).await;
         }
-        // It would wait for its deadline, while another replica leads.
+        // Without a quorum the proposal would wait until its deadline, while another replica may be leading.
         let mut deaf = self.state.deaf.subscribe();
         if *deaf.borrow_and_update() {
             return Err(ProposeError::NotLeader { leader: None });
@@ -202,7 +202,7 @@ impl Group {
         metrics.state == ServerState::Leader && metrics.current_leader == Some(self.replica.get())
     }
 
-    /// Whether all others have the whole log, as far as this replica knows: only a leader knows of others.
+    /// Whether all followers have the whole log. Only a leader knows, so this is true on other replicas.
     pub fn is_followed(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -220,14 +220,14 @@ impl Group {
         self.contact.last_heard()
     }
 
-    /// Why the group stopped, when it did: a storage error is fatal to it.
+    /// The error that stopped the group, if any. Storage errors are fatal to a group.
     pub fn failure(&self) -> Option<String> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// Starts an election when no leader was heard for `lease`, each voter a little after the one before it: that
-    /// keeps candidates apart without waiting for one more randomised timeout. Raft's own timer is off.
-    /// It is a pre-vote: voters that still hear the leader refuse it, and nothing happens.
+    /// Starts an election if no leader has been heard for `lease`. Voters take turns, `rank_pause` apart,
+    /// which avoids split votes without another randomised timeout. Raft's own election timer is disabled.
+    /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
         let rank = {
             let metrics = self.raft.metrics();
@@ -237,7 +237,7 @@ impl Group {
                 return;
             }
             self.contact.follows();
-            // Whoever leads again, or is asked who leads, begins to listen anew.
+            // Reset the quorum check, so that it starts afresh if this replica leads again.
             self.hearing.lock().reset();
             self.state.deaf.send_if_modified(std::mem::take);
             let voters = || metrics.membership_config.membership().voter_ids();
@@ -261,8 +261,9 @@ impl Group {
         self.contact.led_for(Instant::now())
     }
 
-    /// As leader: tells the followers that it is alive. Those that heard it anyway are left out by Raft. When a quorum has
-    /// left `answers_due` heartbeats unanswered, nothing is sent any more, so that the others can elect.
+    /// As leader, sends heartbeats. Raft skips followers that have had a recent message. Once a quorum has
+    /// left `answers_due` heartbeats unanswered, the leader stops sending so that the others can elect a new
+    /// one.
     pub async fn heartbeat(&self, answers_due: u32) {
         let deaf = {
             let metrics = self.raft.metrics();
@@ -297,10 +298,10 @@ impl Group {
         }
     }
 
-    /// Flushes the engine and purges the log behind it, but for about its last `keep_bytes`.
+    /// Flushes the engine and purges the flushed log entries, keeping about the last `keep_bytes`.
     ///
     /// # Errors
-    /// A text when the group is stopped.
+    /// A message if the group has stopped.
     pub async fn compact(&self, keep_bytes: u64) -> Result<(), String> {
         let log = self.state.log();
         let applied = self.state.applied();
@@ -323,7 +324,7 @@ impl Group {
     /// Installs a staged snapshot.
     ///
     /// # Errors
-    /// A text when the group is stopped.
+    /// A message if the group has stopped.
     pub async fn install_snapshot(
         &self,
         vote: Vote,
@@ -336,7 +337,7 @@ impl Group {
         Ok(reply.vote)
     }
 
-    /// Ends the replica's tasks; its data stays.
+    /// Stops the replica's tasks and keeps its data.
     pub async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = %self.group, %error, "raft group did not shut down cleanly");

@@ -1,17 +1,17 @@
-//! Whether a leader still hears a quorum of its group (check quorum).
+//! Detects that a leader has lost contact with its quorum (check quorum).
 //!
-//! A leader that can send but not hear keeps its followers from electing another one, and can acknowledge nothing itself.
-//! So it falls silent when nobody has answered it for an election timeout: then the others elect, if they can. The idea
-//! is of section 6.2 of Ongaro's dissertation on Raft, where such a leader steps down.
+//! A leader that can send but not receive cannot commit anything, yet it keeps its followers from electing
+//! another. It therefore stops sending after an election timeout without replies. The idea is from section
+//! 6.2 of Ongaro's dissertation on Raft, where such a leader steps down.
 
-/// Silences as long as that, in times until a leader counts as deaf, end with one heartbeat: where all were cut off from
-/// each other and nobody else was elected meanwhile, it is heard and answered again.
+/// A silent leader sends one probing heartbeat after every this many timeouts. If all replicas were
+/// partitioned from each other and no other leader was elected, the probe restores contact.
 const SILENCES: u32 = 4;
 
-/// What a leader has heard, counted in its own heartbeats: a process that was stopped itself has not sent any.
+/// Counts a leader's unanswered heartbeats. It does not measure time, because a paused process sends none.
 #[derive(Debug)]
 pub struct Hearing<Time> {
-    /// When the last messages were sent that a quorum has acknowledged.
+    /// The send time of the last messages that a quorum acknowledged.
     acknowledged: Option<Time>,
     unanswered: u32,
 }
@@ -23,13 +23,14 @@ impl<Time> Default for Hearing<Time> {
 }
 
 impl<Time: PartialEq> Hearing<Time> {
-    /// This replica does not lead, or is alone.
+    /// Clears the count. Called when this replica is not the leader or is the only voter.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// A heartbeat is due. `acknowledged` is when the last messages were sent that a quorum has acknowledged, `limit` how
-    /// many heartbeats may stay without an answer. Tells whether to keep silent until the next one.
+    /// Call when a heartbeat is due. Returns whether to stay silent until the next one. `acknowledged` is the
+    /// send time of the last messages that a quorum acknowledged, and `limit` is how many heartbeats may go
+    /// unanswered.
     pub fn is_deaf(&mut self, acknowledged: Option<Time>, limit: u32) -> bool {
         if acknowledged != self.acknowledged {
             *self = Self { acknowledged, unanswered: 0 };
@@ -68,7 +69,7 @@ mod tests {
             assert!((4..=5).contains(&begins), "{silent:?}");
             let sent: Vec<usize> = (begins..40).filter(|beat| !silent[*beat]).collect();
             assert!(sent.len() >= 2 && sent.windows(2).all(|two| two[1] - two[0] == 16), "{sent:?}");
-            // Answered again, also by what was asked in between.
+            // A reply, even to a probing heartbeat, ends the silence.
             assert!(!hearing.is_deaf(Some(8), 4));
             assert!(!hearing.is_deaf(Some(8), 4));
         }

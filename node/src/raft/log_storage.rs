@@ -1,7 +1,7 @@
 //! Raft's log over the node's shared write-ahead log.
 //!
-//! Votes and entries share one stream, and no answer leaves before its fsync (I3): votes are awaited,
-//! appends report through their callback from the log's writer.
+//! Votes and entries share one stream, and no reply is sent before its fsync (I3). Votes are awaited, and
+//! appends complete through a callback from the log's writer.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,7 +17,7 @@ use super::timeline::Stage;
 use super::types::{Entry, LogId, TypeConfig, Vote, encode_payload, entry, log_id, parts};
 use crate::wal::{Done, GroupLog, Record, VoteRecord, WalError};
 
-/// Entries of one append message hold at most this many bytes, unless one alone is larger.
+/// The size limit for the entries of one append message. A larger entry is sent alone.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
 /// One replica's view of the shared log.
@@ -125,7 +125,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // Only what the log holds: a commit position may reach disk before its entries do.
+        // Ignore a position beyond the log's end: it may reach the disk before its entries do.
         let last = self.log.last().or(self.log.state().purged);
         let committed = self.log.state().committed;
         Ok(committed
@@ -142,7 +142,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             .into_iter()
             .map(|entry| {
                 if let EntryPayload::Membership(membership) = &entry.payload {
-                    // It counts from here on, long before it is applied: it may take those that it names to commit it.
+                    // A membership takes effect when it is appended, and its voters may be needed to commit
+                    // it.
                     self.state.expect_voters(membership.voter_ids());
                 }
                 let (term, index) = parts(&entry.log_id);
@@ -167,7 +168,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
-        // I2: what is purged is durably applied, because purging follows a snapshot and that flushes the engine.
+        // Purged entries are durably applied, because a purge follows a snapshot, which flushes the engine
+        // (I2).
         let (done, outcome) = durable();
         self.log.purge(parts(&through), done);
         outcome.await

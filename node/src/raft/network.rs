@@ -1,9 +1,10 @@
 //! Raft's network over the peers' streams.
 //!
-//! A dead peer is *unreachable* (Raft then backs off), and every message names the replica it is for,
-//! which the receiver verifies: replica ids are never reused.
+//! A dead peer is reported as *unreachable*, which makes Raft back off. Every message names its target
+//! replica, and the receiver checks it. Replica ids are never reused.
 //!
-//! A new replica gets the log that there was when it came at the pace of snapshots: it is the same traffic on another way.
+//! A new replica's initial backlog of log entries is throttled like a snapshot, because it is the same kind
+//! of traffic.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -30,7 +31,7 @@ use super::types::{
     vote_to_wire,
 };
 
-/// Between two attempts to send a snapshot.
+/// The delay between attempts to send a snapshot.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The leader's term and the highest index that a follower has acknowledged in it.
@@ -45,7 +46,7 @@ pub struct NetworkFactory {
     pub acknowledged: HashMap<u64, HighWater>,
 }
 
-/// From one replica to one other of its group.
+/// A connection from one replica to another of its group.
 pub struct Network {
     peers: Arc<Peers>,
     state: Arc<ReplicaState>,
@@ -55,20 +56,20 @@ pub struct Network {
     from: ReplicaId,
     to: ReplicaId,
     node: NodeId,
-    /// The other one votes, as of the last look: it is never kept waiting.
+    /// Whether the target was a voter when last checked. Voters are never throttled.
     to_voter: bool,
-    /// What was committed when the first entries were sent.
+    /// The commit index when the first entries were sent. Entries up to it are throttled.
     backlog: Option<u64>,
 }
 
-/// How entries leave.
+/// How the entries of one append are throttled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Paced {
-    /// All at once, and nobody counts them.
+    /// All are sent, and do not count against the rate limit.
     Whole,
-    /// All of them, and others wait for that.
+    /// All are sent, and count against the rate limit.
     All,
-    /// The first of them alone.
+    /// Only a prefix is sent, and counts against the rate limit.
     Piece,
 }
 
@@ -126,8 +127,8 @@ impl Network {
         answer.body.ok_or_else(|| unexpected(None))
     }
 
-    /// Tells the follower that it rejected a position it had acknowledged (I11). Raft sees the conflict only
-    /// afterwards: it would send the entries again and so remove the evidence.
+    /// Tells the follower that it rejected a position it had acknowledged (I11). This must happen before Raft
+    /// sees the conflict, because Raft would resend the entries and so remove the evidence.
     async fn report_lost_entries(&self, term: u64, index: u64) -> Result<(), RPCError<TypeConfig>> {
         tracing::warn!(group = %self.group, node = self.node.get(), index, "a follower lost log entries that it had acknowledged");
         self.call(Body::Acknowledged(wire::Acknowledged { replica: self.to.get(), term, index }), STALL)
@@ -136,15 +137,16 @@ impl Network {
         Ok(())
     }
 
-    /// Whether the other one is a new replica, which does not vote yet. The catalog's are never kept waiting: the catalog is
-    /// small, and every move waits for its group's.
+    /// Whether the target is a new replica that does not vote yet. Meta group replicas never count as new and
+    /// so are not throttled: the catalog is small, and every move waits for that group.
     fn is_newcomer(&mut self) -> bool {
         self.to_voter = self.to_voter || self.group == GroupId::META || self.state.is_voter(self.to);
         !self.to_voter
     }
 
-    /// Waits until entries may leave if they are part of what a new replica lacked when it came, and cuts them to a piece. What was
-    /// written since goes at once: it would never have caught up with writers that are faster than that pace.
+    /// If the entries belong to a new replica's initial backlog, waits for the rate limit and truncates them
+    /// to one piece. Later entries are not throttled, or the replica could never catch up with writers that
+    /// exceed the rate.
     async fn keep_pace(&mut self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
         let Some(first) = entries.first() else { return Paced::Whole };
         let backlog = *self.backlog.get_or_insert_with(|| {
@@ -157,7 +159,7 @@ impl Network {
         let pace = self.snapshots.pace();
         pace.wait(0).await;
         let (piece, mut bytes) = (pace.piece(), 0);
-        // One at least, however large.
+        // Always send at least one entry, however large.
         let fits = entries.iter().take_while(|entry| {
             let fits = bytes == 0 || bytes + entry.payload.len() <= piece;
             bytes += entry.payload.len().max(1);
@@ -169,7 +171,7 @@ impl Network {
         if cut { Paced::Piece } else { Paced::All }
     }
 
-    /// Entries have come to a new replica, whatever it made of them.
+    /// Accounts for entries that reached a new replica, whether or not it accepted them.
     fn arrived(&self, bytes: usize, paced: Paced) {
         metrics::counter!(MOVED_BYTES, "way" => "log").increment(u64::try_from(bytes).unwrap_or(u64::MAX));
         if paced != Paced::Whole {
@@ -177,9 +179,10 @@ impl Network {
         }
     }
 
-    /// Sends what is here now, which is at or after `flushed`, where Raft's own snapshot stands.
+    /// Sends the current state, which is at or after `flushed`, the index of Raft's own snapshot.
     async fn send_snapshot(&self, vote: Vote, flushed: u64) -> Result<Vote, SendError> {
-        // One that is away takes no other's turn and keeps no log: that would grow for as long as it stays away.
+        // Check that the peer is up first. An unreachable one must not take another's turn or hold the log,
+        // which would grow for as long as the peer is down.
         self.peers.hear(self.node).await?;
         let mut held = Held::new(&self.state, flushed);
         if self.state.flushed_index() > flushed {
@@ -206,7 +209,8 @@ impl Network {
     }
 }
 
-/// Keeps the log that a replica needs after its snapshot, until that is installed and a little longer, or until it has failed.
+/// Keeps the log entries that a replica needs after its snapshot, until the transfer fails or shortly after
+/// the snapshot is installed.
 struct Held {
     state: Arc<ReplicaState>,
     hold: u64,
@@ -292,7 +296,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                     Box::pin(self.report_lost_entries(term, index)).await?;
                 }
                 match reply.kind() {
-                    // The rest is sent when it is asked for.
+                    // Raft sends the rest in later appends.
                     Kind::Success if paced == Paced::Piece => Ok(AppendEntriesResponse::PartialSuccess(sent)),
                     Kind::Success => Ok(AppendEntriesResponse::Success),
                     Kind::Partial => Ok(AppendEntriesResponse::PartialSuccess(
@@ -339,7 +343,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 Err(error) => error,
             };
             tracing::warn!(group = %self.group, to = %self.to, error = %error, "failed to send a snapshot");
-            // Raft tries again for as long as the other one is away, or refuses.
+            // Raft retries for as long as the peer is unreachable or refuses.
             tokio::time::sleep(SNAPSHOT_PAUSE).await;
             Err(StreamingError::Unreachable(unreachable(&error)))
         };

@@ -1,8 +1,8 @@
 //! Connections to the other nodes: one stream for each peer carries the messages of all groups.
 //!
-//! A peer is found by its node id; its address is looked up whenever a stream is opened, because it may
-//! change. A stream that broke is opened again by the next message, after a pause that grows while the
-//! peer stays away, so a dead peer costs nothing.
+//! Peers are identified by node id. An address can change, so it is looked up whenever a stream is opened.
+//! The next message reopens a broken stream, with a backoff that grows while the peer is unreachable, so a
+//! dead peer costs almost nothing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,12 +26,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Channel;
 
-/// A peer that owes answers and says nothing at all for so long is given up, and with it all that it was asked.
+/// If a peer has unanswered calls and sends nothing for this long, its stream is closed and all those calls
+/// fail.
 pub const STALL: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// Raft frames, many to a message.
+/// The stream protocol for Raft, which packs many frames into each message.
 #[derive(Debug)]
 pub struct RaftProtocol;
 
@@ -67,7 +68,7 @@ impl Protocol for RaftProtocol {
     }
 }
 
-/// Where nodes are.
+/// Resolves node ids to addresses.
 pub trait AddressBook: Send + Sync + 'static {
     /// The gRPC address of `node`, `host:port`.
     fn address(&self, node: NodeId) -> Option<String>;
@@ -83,7 +84,7 @@ pub struct Peers {
     book: Arc<dyn AddressBook>,
     pub settings: ChannelSettings,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
-    /// For cluster calls: one connection an address.
+    /// Connections for cluster calls, one per address.
     channels: Mutex<HashMap<String, Channel>>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -124,7 +125,7 @@ impl Peers {
         Arc::new(Self { book, settings, peers: Mutex::default(), channels: Mutex::default(), tasks, stop })
     }
 
-    /// Those that its connections belong to.
+    /// The tracker that owns the connection tasks.
     pub fn tasks(&self) -> TaskTracker {
         self.tasks.clone()
     }
@@ -179,7 +180,7 @@ impl Peers {
     /// A client for whichever process listens at `addr`.
     ///
     /// # Errors
-    /// [`PeerError::Address`] for what is no `host:port`.
+    /// [`PeerError::Address`] if `addr` is not `host:port`.
     pub fn cluster_client(&self, addr: &str) -> Result<ClusterClient<Channel>, PeerError> {
         self.shared_channel(addr).map(cluster_client)
     }
@@ -234,10 +235,10 @@ impl Peers {
         mux.call(frame, deadline).await.map_err(|source| PeerError::Call { node, source })
     }
 
-    /// Returns when `node` has answered.
+    /// Pings `node` and waits for its reply.
     ///
     /// # Errors
-    /// [`PeerError`] when it does not.
+    /// [`PeerError`] if it does not reply.
     pub async fn hear(&self, node: NodeId) -> Result<(), PeerError> {
         let nothing = wire::raft_frame::Body::Confirm(wire::ConfirmRequest::default());
         let frame = wire::RaftFrame { body: Some(nothing), ..Default::default() };
@@ -254,7 +255,7 @@ impl Peers {
         if now < retry.not_before {
             return Err(PeerError::Away(node));
         }
-        // Until a stream proves good, the next attempt waits longer.
+        // Back off further with each attempt until a stream stays up.
         let jitter = rand::rng().random_range(0.5..1.0);
         retry.not_before = now + retry.pause.mul_f64(jitter);
         retry.pause = (retry.pause * 2).min(PAUSE_MAX);

@@ -1,8 +1,8 @@
-//! What Raft's tasks run on: tokio, with channels for its state that cost little while nobody waits.
+//! The async runtime for Raft's tasks: tokio, with watch channels that are cheap when no receiver is waiting.
 //!
-//! Raft tells up to seven watch channels after each step it takes, of which a write has a dozen on three replicas, and hardly ever
-//! does anybody wait for them. tokio's channel is made for many who do, and notifies eight lists of them each time, behind a lock
-//! each. This one looks at a counter first.
+//! Raft updates up to seven watch channels after each step, and a write to three replicas takes about a dozen
+//! steps. Receivers are rarely waiting. tokio's channel is built for many waiters, and locks and notifies
+//! eight waiter lists on every update. This one checks a counter first.
 
 use std::fmt;
 use std::future::Future;
@@ -15,7 +15,7 @@ use openraft::{OptionalSend, OptionalSync, TokioRuntime};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
-/// The runtime of every group: tokio's but for [`Watched`].
+/// The runtime of every group: tokio, except for [`Watched`].
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -106,10 +106,11 @@ impl Watch for Watched {
 
 struct Shared<T> {
     value: RwLock<T>,
-    /// Grows with each change that is told, while `value` is locked for writing.
+    /// Incremented for each announced change, while `value` is write-locked.
     version: AtomicU64,
-    /// Receivers that may wait for `changed`. They count themselves before they look at `version` and `senders`, and whoever changes
-    /// these looks at the count afterwards: so at least one of both sees the other.
+    /// The number of receivers that may be waiting on `changed`. A receiver increments it before reading
+    /// `version` and `senders`, and a sender reads it after changing them, so at least one of the two sees
+    /// the other.
     waiting: AtomicUsize,
     changed: Notify,
     senders: AtomicUsize,
@@ -129,7 +130,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// Changes the value. The channel ends with its last sender.
+/// Changes the value. The channel closes when its last sender is dropped.
 pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Sender<T> {
@@ -189,14 +190,15 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Watched, T> for Sender<T> {
 /// Sees the last value, and each change at most once.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
-    /// The version whose change it has been told, or has read.
+    /// The last version that this receiver has seen.
     seen: u64,
 }
 
 impl<T> Receiver<T> {
-    /// Whether there is a change to be told, which then has been; an error when there will be none.
+    /// Consumes a pending change. Returns an error if the channel is closed, and `None` if there is no change
+    /// yet.
     fn told(&mut self) -> Option<Result<(), RecvError>> {
-        // Senders first: what the last one has changed is told before its end is.
+        // Read `senders` first, so that the last sender's change is reported before the channel's closing.
         let ended = self.shared.senders.load(Ordering::SeqCst) == 0;
         let version = self.shared.version.load(Ordering::SeqCst);
         if version != self.seen {
@@ -227,7 +229,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<Watched, T> for Receiver<T> {
         let shared = Arc::clone(&self.shared);
         let _waiting = Waiting::new(&shared.waiting);
         loop {
-            // Made before the look at the version: it is woken by whatever is notified from here on.
+            // Created before checking the version, so that no notification is missed.
             let changed = shared.changed.notified();
             if let Some(told) = self.told() {
                 return told;
@@ -242,13 +244,13 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<Watched, T> for Receiver<T> {
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
         let value = self.shared.value.read_recursive();
-        // Changes only while the value is locked for writing.
+        // The version cannot change while the read lock is held.
         self.seen = self.shared.version.load(Ordering::SeqCst);
         value
     }
 }
 
-/// One that waits, for as long as this lives: a wait may be given up.
+/// Counts a waiting receiver until it is dropped, which also covers a cancelled wait.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl<'a> Waiting<'a> {

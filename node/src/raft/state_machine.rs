@@ -1,8 +1,8 @@
 //! Raft's state machine over a replica's space in the engine.
 //!
-//! The effects of entries, the applied position and the membership go into the engine in one atomic
-//! batch (I4). A snapshot here is a flush of the engine: it allows the log behind it to be purged (I2);
-//! what is sent to a peer is a point-in-time scan made when it is sent.
+//! The effects of entries, the applied position and the membership reach the engine in one atomic batch (I4).
+//! A Raft snapshot here is just a flush of the engine, which allows the log up to it to be purged (I2). A
+//! peer receives a point-in-time scan taken at the time of sending.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -33,24 +33,26 @@ use crate::store::snapshot::{PointInTime, VersionedSpace};
 use crate::store::{Engine, Space, SpaceId, StoreError};
 use crate::wal::GroupLog;
 
-/// How the keys of Raft's own part of the space begin, which machines leave alone.
+/// The prefix of Raft's own keys in a space. State machines must not touch them.
 pub(super) const RAFT_PREFIX: &[u8] = b"r/";
 /// Key of the applied position.
 const APPLIED_KEY: &[u8] = b"r/applied";
 /// How long the log is kept for a replica that has just installed a snapshot.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(10);
-/// How long an installed snapshot waits until what it replaced is removed.
+/// How long a snapshot installation waits for the replaced space to be deleted.
 const DROP_PATIENCE: Duration = Duration::from_secs(2);
-/// Entries that go into one engine batch at most.
+/// The most entries in one engine batch.
 const BATCH_ENTRIES_MAX: usize = 512;
-/// Bytes of commands after which an engine batch ends: long ones cost engines more than the same in several.
+/// The command bytes after which an engine batch ends. One large batch costs the engines more than several
+/// small ones.
 const BATCH_BYTES: usize = 32 << 10;
-/// Batches that take longer on average, as when they read old values from disk, are applied on a blocking thread.
+/// If batches take longer than this on average, as when they read old values from disk, they are applied on a
+/// blocking thread.
 const SLOW_BATCH: Duration = Duration::from_micros(750);
 
 /// What a group replicates: a shard's documents or the catalog.
 pub trait Machine: Send + Sync + 'static {
-    /// Rebuilds what is kept in memory from `space`: at start and after a snapshot was installed.
+    /// Rebuilds the in-memory state from `space`. Called at startup and after a snapshot is installed.
     ///
     /// # Errors
     /// [`StoreError`] when the space cannot be read.
@@ -69,12 +71,12 @@ pub trait Machine: Send + Sync + 'static {
     ) -> Result<Vec<Reply>, StoreError>;
 }
 
-/// The applied position and the membership there.
+/// The applied position, and the membership at that position.
 #[derive(Debug, Clone)]
 struct Position {
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The membership in the form that is kept beside the data, so that it need not be made for each batch.
+    /// The stored form of the position, cached so that the membership is not converted for every batch.
     record: wire::AppliedState,
 }
 
@@ -83,7 +85,7 @@ impl Position {
         Self { applied, record: applied_to_wire(applied.as_ref(), &membership), membership }
     }
 
-    /// What is kept beside the data for `applied`.
+    /// Encodes the record that is stored with the data at `applied`.
     fn encoded_at(&mut self, applied: &LogId) -> Bytes {
         self.record.applied = Some(log_id_to_wire(applied));
         self.record.encode_to_vec().into()
@@ -103,38 +105,40 @@ pub struct ReplicaState {
     machine: Arc<dyn Machine>,
     space: ArcSwap<Generation>,
     overlay_bytes_max: u64,
-    /// Last entry of the batch that apply works on, at or after the applied index.
+    /// The last index of the batch being applied. Never below the applied index.
     applying: AtomicU64,
     applies: Arc<Adaptive>,
-    /// Held while a batch is applied, so that a point in time is exact.
+    /// Held while a batch is applied, so that a scan starts at an exact position.
     position: Mutex<Position>,
-    /// The voters of the applied membership, and those of memberships that the log has since, for who cannot wait until a
-    /// batch is applied.
+    /// The voters of the applied membership and of any later ones in the log. Readable without waiting for a
+    /// batch to be applied.
     voters: ArcSwap<BTreeSet<u64>>,
-    /// As leader: up to which entry each new replica is sent the log at the pace of snapshots.
+    /// On the leader: for each new replica, the index up to which its log is throttled like a snapshot.
     owed: Mutex<BTreeMap<u64, u64>>,
     applied_index: watch::Sender<u64>,
     /// What the last flush made durable.
     flushed: Mutex<Option<SnapshotMeta>>,
-    /// The last drain of the engine's buffer beside apply. One at a time; it ends with what there was when it began.
+    /// The latest background drain of the write buffer. One runs at a time, and writes what was buffered when
+    /// it started.
     draining: Mutex<Option<JoinHandle<()>>>,
-    /// Those of all replicas of the node.
+    /// Schedules the drains of all replicas on the node.
     drains: Arc<Drains>,
-    /// Log entries behind these are needed by replicas that a snapshot is on its way to: where it stands for Raft,
-    /// and, once it has arrived, until when.
+    /// Holds on the log for snapshot transfers. Each has the index of Raft's snapshot, after which entries
+    /// must be kept, and an expiry time once the snapshot is installed.
     held: Mutex<HashMap<u64, (u64, Option<Instant>)>>,
-    /// Number of the next entry of `held`.
+    /// The key of the next entry in `held`.
     next_hold: AtomicU64,
     /// Generation that the next incoming snapshot is staged in.
     next_generation: AtomicU64,
     /// Bytes of a snapshot that have arrived and are not installed yet.
     pub staged_bytes: AtomicU64,
-    /// As leader: no quorum answers, so it sends nothing that would keep the others from electing.
+    /// On the leader: no quorum is replying, so it sends nothing that would keep the others from electing a
+    /// leader.
     pub deaf: watch::Sender<bool>,
     pub timeline: Timeline,
 }
 
-/// A replica's space and which generation it is.
+/// A replica's space and its generation number.
 pub struct Generation {
     pub number: u64,
     pub space: VersionedSpace,
@@ -148,10 +152,11 @@ pub enum SnapshotData {
 }
 
 impl ReplicaState {
-    /// Opens the replica's space and brings the machine to where it was.
+    /// Opens the replica's space and loads the state machine from it.
     ///
     /// # Errors
-    /// [`StoreError`] when the engine refuses, holds damaged data or lacks some that the log was let go for (I2, I10).
+    /// [`StoreError`] if the engine fails, holds corrupt data or is behind the log's purged position (I2,
+    /// I10).
     pub(super) fn open(
         id: ReplicaId,
         group: GroupId,
@@ -197,7 +202,7 @@ impl ReplicaState {
         }))
     }
 
-    /// The current space; a snapshot that is installed replaces it.
+    /// The current space. Installing a snapshot replaces it.
     pub fn space(&self) -> Arc<Generation> {
         self.space.load_full()
     }
@@ -207,16 +212,17 @@ impl ReplicaState {
         &self.log
     }
 
-    /// Keeps the log behind `index` until [`Self::release_log`]: a snapshot that stands there is being sent. Without
-    /// it the log would be purged while the snapshot is under way, and the next one would be late as well.
+    /// Keeps the log after `index` until [`Self::release_log`], while a snapshot at that index is sent.
+    /// Otherwise the log could be purged during the transfer, and each following snapshot would be outdated
+    /// on arrival too.
     pub fn hold_log(&self, index: u64) -> u64 {
         let hold = self.next_hold.fetch_add(1, Ordering::Relaxed);
         self.held.lock().insert(hold, (index, None));
         hold
     }
 
-    /// The transfer that took `hold` ended. If the snapshot was `installed`, the log is kept a little longer for what its receiver
-    /// missed meanwhile.
+    /// Ends the transfer that took `hold`. If the snapshot was `installed`, the log is kept a little longer
+    /// so that the receiver can catch up.
     pub fn release_log(&self, hold: u64, installed: bool) {
         let mut held = self.held.lock();
         if !installed {
@@ -226,42 +232,42 @@ impl ReplicaState {
         }
     }
 
-    /// The entry up to which the engine is known to be durable: where Raft's own snapshot stands.
+    /// The index up to which the engine is known to be durable, which is the index of Raft's own snapshot.
     pub fn flushed_index(&self) -> u64 {
         self.flushed.lock().as_ref().and_then(|meta| meta.last_log_id).map_or(0, |last| last.index)
     }
 
-    /// Nobody holds the log any more, whatever is under way.
+    /// Releases all holds on the log, even those of running transfers.
     pub fn release_all(&self) {
         self.held.lock().clear();
     }
 
-    /// The last entry that may be purged as far as snapshots under way are concerned.
+    /// The last index that snapshot transfers allow to be purged.
     pub fn purgeable(&self) -> u64 {
         let mut held = self.held.lock();
         held.retain(|_, (_, until)| until.is_none_or(|until| Instant::now() < until));
         held.values().map(|(index, _)| *index).min().unwrap_or(u64::MAX)
     }
 
-    /// The new replica `to` is sent what the log has up to `index` at the pace of snapshots.
+    /// Records that the log up to `index` is sent to the new replica `to` at the snapshot rate.
     pub fn owes(&self, to: ReplicaId, index: u64) {
         self.owed.lock().insert(to.get(), index);
     }
 
-    /// The entry up to which that replica is sent the log at the pace of snapshots, if it is: as a voter it would keep writes
-    /// waiting for that.
+    /// The index up to which this replica's log is throttled, if it is. As a voter it would delay writes
+    /// until it got there.
     pub fn owed(&self, replica: u64) -> Option<u64> {
         self.owed.lock().get(&replica).copied()
     }
 
-    /// The log has a membership with these voters, which may be needed to commit it.
+    /// Adds the voters of a newly appended membership, which may be needed to commit it.
     pub fn expect_voters(&self, voters: impl Iterator<Item = u64>) {
         let mut expected = BTreeSet::clone(&self.voters.load());
         expected.extend(voters);
         self.voters.store(Arc::new(expected));
     }
 
-    /// Whether that replica votes, by the membership that is applied here or by one that the log has since.
+    /// Whether the replica is a voter in the applied membership or in a later one in the log.
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
         self.voters.load().contains(&replica.get())
     }
@@ -276,15 +282,16 @@ impl ReplicaState {
         *self.applied_index.borrow()
     }
 
-    /// The index that a read includes, if no batch was under way of which it may have seen a part. Call it after reading.
+    /// Call after reading. Returns the index that the read includes, or `None` if the read may have seen part
+    /// of a batch that is still being applied.
     pub fn settled(&self) -> Option<u64> {
         let applying = self.applying.load(Ordering::Acquire);
         let applied = self.applied();
         (applied >= applying).then_some(applied)
     }
 
-    /// Waits until what a read may have seen of a batch under way is visible to every later read, in engine
-    /// and cache alike, and answers the index that the read includes. Call it after reading.
+    /// Call after reading. Waits until any batch that the read may have partly seen is visible to all later
+    /// reads, in both the engine and the cache. Returns the index that the read includes.
     pub async fn settle(&self) -> u64 {
         let applying = self.applying.load(Ordering::Acquire);
         let now = self.applied();
@@ -296,14 +303,15 @@ impl ReplicaState {
         applied.wait_for(|&applied| applied >= applying).await.map_or(now, |applied| *applied)
     }
 
-    /// A point in time of everything applied, and the position it stands at. Writes go on meanwhile.
+    /// Starts a point-in-time scan of the applied state, and returns it with its position. Writes continue
+    /// meanwhile.
     pub fn begin_scan(&self) -> (PointInTime, SnapshotMeta) {
         let position = self.position.lock();
         let scan = self.space.load().space.begin_scan(self.overlay_bytes_max);
         (scan, SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() })
     }
 
-    /// A new empty space to receive a snapshot in; replaces what an earlier transfer left.
+    /// Creates an empty space to receive a snapshot in, replacing any leftover from an earlier transfer.
     ///
     /// # Errors
     /// [`StoreError`] from the engine.
@@ -314,7 +322,7 @@ impl ReplicaState {
         Ok((generation, self.engine.open_space(id)?))
     }
 
-    /// Gives up a staged space.
+    /// Deletes a staged space.
     ///
     /// # Errors
     /// [`StoreError`] from the engine.
@@ -371,7 +379,8 @@ impl ReplicaState {
                 crash::reached(if joint { "joint-applied" } else { "members-applied" });
             }
         }
-        // Only now: a reader that waits for this index must find its effects in engine and cache (I7).
+        // Publish the index last: a reader that waits for it must find its effects in the engine and the
+        // cache (I7).
         self.applied_index.send_replace(last.index);
         let mut replies = replies.into_iter();
         for (entry, responder) in items {
@@ -387,7 +396,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Lets the engine's buffer be written beside what goes on here, where there is enough of it.
+    /// Starts a background drain of the write buffer if enough is buffered.
     fn drain_if_due(&self) {
         if !self.space.load().space.drain_due() {
             return;
@@ -396,21 +405,22 @@ impl ReplicaState {
         if draining.as_ref().is_some_and(|last| !last.is_finished()) {
             return;
         }
-        // Whoever waits for a turn keeps no space open that is given up meanwhile.
+        // A weak reference, so that a queued drain does not keep a replaced space open.
         let (replica, generation) = (self.id, Arc::downgrade(&self.space.load()));
         let drains = Arc::clone(&self.drains);
         let drain = move || generation.upgrade().map_or(Ok(0), |generation| generation.space.drain());
         #[expect(clippy::disallowed_methods, reason = "the replica has its handle")]
         let running = tokio::spawn(async move {
             if let Err(error) = drains.run(drain).await {
-                // The buffer keeps what it could not write: the next apply or flush fails, and the replica stops.
+                // The buffer keeps the unwritten data. The next apply or flush then fails and stops the
+                // replica.
                 tracing::error!(%replica, %error, "failed to flush buffered writes to the storage engine");
             }
         });
         *draining = Some(running);
     }
 
-    /// Makes everything applied so far durable and remembers that it is.
+    /// Makes everything applied so far durable, and records that position.
     fn flush(&self) -> io::Result<SnapshotMeta> {
         let (meta, space) = {
             let position = self.position.lock();
@@ -419,7 +429,8 @@ impl ReplicaState {
             (meta, self.space.load_full())
         };
         let flushed = space.space.flush();
-        // Not while a snapshot is installed: what it made durable is newer, and the space it replaced may be gone.
+        // If a snapshot was installed meanwhile, its position is newer, and the flushed space may no longer
+        // exist.
         let _position = self.position.lock();
         let mut known = self.flushed.lock();
         if self.space.load().number != space.number
@@ -444,8 +455,8 @@ impl ReplicaState {
                 self.id, staged.applied, meta.last_log_id
             )));
         }
-        // The durable switch from the old generation to the new one: a crash before it finds the old
-        // space whole, a crash after it the new one.
+        // Switch generations durably. Recovery finds the complete old space before this record, and the new
+        // one after it.
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let blob = self.log.state().snapshot;
         self.log.set_generation(
@@ -477,7 +488,7 @@ impl ReplicaState {
                 tracing::warn!(%replica, %error, "failed to remove data replaced by a snapshot; will retry at the next start");
             }
         });
-        // An engine may have other work to finish before; what comes next is applied meanwhile.
+        // The engine may have other work to finish first, so do not hold up later entries for long.
         let _ = tokio::time::timeout(DROP_PATIENCE, dropping).await;
         Ok(())
     }
@@ -497,7 +508,7 @@ fn read_position(space: &VersionedSpace, replica: ReplicaId) -> Result<Position,
 #[derive(Clone)]
 pub struct StateMachine(pub Arc<ReplicaState>);
 
-/// Flushes the engine, so that the log behind may go.
+/// Builds a snapshot by flushing the engine, so that the log up to it can be purged.
 pub struct SnapshotBuilder(Arc<ReplicaState>);
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -527,7 +538,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let (mut items, mut bytes) = (Vec::new(), 0);
         loop {
-            // What is there already goes into one batch, up to its bounds.
+            // Batch the entries that are ready, up to the batch limits.
             let full = items.len() >= BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES;
             let next = match items.is_empty() {
                 true => Some(entries.next().await),
@@ -561,7 +572,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         match snapshot {
-            // What is durable here already is not installed again.
+            // A local snapshot is already durable here, so there is nothing to install.
             SnapshotData::Local => Ok(()),
             SnapshotData::Staged { generation } => self.0.install(meta, generation).await,
         }

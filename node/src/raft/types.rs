@@ -1,7 +1,7 @@
-//! The types that Raft runs with, and their forms on the wire and in the log.
+//! Raft's type parameters, and their encodings on the wire and in the log.
 //!
-//! Raft's node id is a *replica id*: given out once by the catalog, never reused. A member's
-//! metadata is the id of its node; addresses come from the cluster map, because they change.
+//! Raft's node id is a *replica id*, which the catalog allocates and never reuses. A member's metadata is the
+//! id of its node. Addresses can change, so they come from the cluster map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,7 +45,8 @@ pub type Membership = openraft::Membership<u64, Member>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// A command as the log keeps it: encoded once by the proposer, shared from there to log and followers.
+/// A command in its log encoding. The proposer encodes it once, and the log and the followers share those
+/// bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(pub Bytes);
 
@@ -61,10 +62,10 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry answers to its proposer.
+/// The result of applying an entry, returned to its proposer.
 #[derive(Debug, Clone, Default)]
 pub enum Reply {
-    /// Of blank and membership entries.
+    /// The result of blank and membership entries.
     #[default]
     None,
     Shard(wire::CommandReply),
@@ -79,7 +80,7 @@ pub struct Member {
     pub node: NodeId,
 }
 
-/// Bytes from disk or a peer that are not what they should be (I10).
+/// Malformed bytes from the disk or a peer (I10).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("decode {what}: {detail}")]
 pub struct DecodeError {
@@ -95,7 +96,7 @@ const KIND_MEMBERSHIP: u8 = 2;
 pub fn encode_payload(payload: &EntryPayload<Proposal, u64, Member>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
-        // Proposals are made with their kind byte in front, so nothing is copied here.
+        // A proposal already starts with its kind byte, so nothing is copied here.
         EntryPayload::Normal(proposal) => proposal.0.clone(),
         EntryPayload::Membership(membership) => {
             let wire = membership_to_wire(membership);
@@ -121,12 +122,12 @@ pub fn proposal_message(proposal: &Proposal) -> Bytes {
     if proposal.0.is_empty() { Bytes::new() } else { proposal.0.slice(1..) }
 }
 
-/// Whether an encoded payload is that of a leader's first entry, which holds nothing.
+/// Whether an encoded payload is a leader's blank first entry.
 pub fn is_blank(payload: &Bytes) -> bool {
     payload.first() == Some(&KIND_BLANK)
 }
 
-/// Reads what [`encode_payload`] made.
+/// The inverse of [`encode_payload`].
 pub fn decode_payload(bytes: &Bytes) -> Result<EntryPayload<Proposal, u64, Member>, DecodeError> {
     match bytes.first() {
         Some(&KIND_BLANK) => Ok(EntryPayload::Blank),
@@ -198,7 +199,7 @@ pub fn membership_from_wire(wire: &wire::Membership) -> Result<Membership, Decod
         .map_err(|error| DecodeError { what: "membership", detail: error.to_string() })
 }
 
-/// The applied position and membership as they are kept beside the data (I4).
+/// The applied position and membership in the form that is stored with the data (I4).
 pub fn applied_to_wire(applied: Option<&LogId>, membership: &StoredMembership) -> wire::AppliedState {
     wire::AppliedState {
         applied: applied.map(log_id_to_wire),

@@ -2,7 +2,7 @@
 //!
 //! One writer thread drains a bounded queue into one write and one `fdatasync` (group commit across
 //! replicas, I1). Votes, entries, truncations and purges of a replica keep their order in the stream (I3).
-//! It knows no openraft, no tonic, no axum: replicas are [`ReplicaId`]s, payloads are bytes.
+//! It does not depend on openraft, tonic or axum: replicas are [`ReplicaId`]s and payloads are bytes.
 //!
 //! # Disk layout
 //! Segment files are named `<sequence>.seg`, and are zero-filled or recycled before use. A segment starts

@@ -1,4 +1,4 @@
-//! The voters of a group, and who of them should lead.
+//! Membership changes and leadership transfers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,23 +10,25 @@ use super::Group;
 use crate::crash;
 use crate::raft::types::Member;
 
-/// Followers may be this many entries behind and still become voters.
+/// How many entries a learner may lag behind and still become a voter.
 pub const CAUGHT_UP_LAG_MAX: u64 = 256;
-/// And so many bytes, whatever the number: writes wait for a voter that a quorum needs.
+/// The same limit in bytes. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
-/// What a new replica that is not there yet is told with: it is no obstacle.
+/// The prefix of messages which say that a new replica is still catching up. That is progress, not a failure.
 pub const CATCHING_UP: &str = "catching up: ";
 
 impl Group {
-    /// Brings the membership to exactly `voters` and no learners: adds learners, waits until they are caught up, changes
-    /// the voters in one joint step. A leader that is to go hands its leadership over first. Idempotent: every call does
-    /// the next step. `Ok` means that these members are committed, and that this replica led the group when it was asked.
+    /// Changes the membership to exactly `voters`, with no learners. It adds learners, waits for them to
+    /// catch up, and swaps the voters by joint consensus. A departing leader transfers leadership first.
+    /// Idempotent: each call performs the next step. `Ok` means that this membership is committed and that
+    /// this replica led the group when it was called.
     ///
     /// # Errors
-    /// What is still to wait for.
+    /// A description of what the change is still waiting for.
     pub async fn reconfigure(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), String> {
         let _one_at_a_time = self.reconfiguring.lock().await;
-        // Before it looks: one that was cut off may have members in its log that its successor has changed, or never had.
+        // Confirm leadership first. A partitioned leader's log may hold a membership that its successor has
+        // changed or never had.
         self.read_index().await.map_err(|error| error.to_string())?;
         let view = self.view();
         if !view.is_leader {
@@ -40,11 +42,12 @@ impl Group {
         let current: BTreeSet<u64> = view.voters.iter().map(|replica| replica.get()).collect();
         let known: BTreeSet<u64> = view.learners.iter().map(|replica| replica.get()).collect();
         if current == wanted && !view.joint {
-            // In the log they count already, but a leader that lacks them may still be elected.
+            // A membership takes effect once it is in the log, but a leader without it can be elected until
+            // it commits.
             if !view.committed {
                 return Err("the new members are not committed yet".to_owned());
             }
-            // A learner that is no longer wanted: its move was taken back.
+            // Remove the learners of cancelled moves.
             return if known.is_empty() {
                 Ok(())
             } else {
@@ -53,7 +56,8 @@ impl Group {
         }
         for (replica, &node) in voters {
             if !current.contains(&replica.get()) && !known.contains(&replica.get()) {
-                // Not blocking: that is no proof of having caught up, and has no timeout.
+                // Do not block: the blocking form has no timeout and does not prove that the learner has
+                // caught up.
                 self.raft
                     .add_learner(replica.get(), Member { node }, false)
                     .await
@@ -67,7 +71,7 @@ impl Group {
         if !wanted.contains(&self.replica.get()) {
             let heir = self.best_follower_of(|voter| wanted.contains(&voter) && current.contains(&voter));
             let Some(heir) = heir else {
-                // Only newcomers are to stay: they vote first, then one of them leads.
+                // Only new replicas will remain. Make them voters first, so that one of them can take over.
                 let both = wanted.into_iter().chain([self.replica.get()]).collect();
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
                 return Err("the new replica votes, the old one is still to go".to_owned());
@@ -99,18 +103,18 @@ impl Group {
         })
     }
 
-    /// Whether a new replica that has the log up to `index` may vote: writes may have to wait for the rest from then on, so none
-    /// of it may be what is sent at a pace, and it must be little.
+    /// Whether a new replica that has the log up to `index` may become a voter. Writes may then have to wait
+    /// for the rest, so the rest must be small and must not include throttled entries.
     fn lags_little(&self, replica: u64, index: u64, last: u64) -> bool {
         self.state.owed(replica).is_none_or(|owed| index >= owed)
             && index + CAUGHT_UP_LAG_MAX >= last
             && self.state.log().bytes_behind(index) <= CAUGHT_UP_BYTES_MAX
     }
 
-    /// Asks `to` to take the leadership over; writes go on at once.
+    /// Asks `to` to take over the leadership, so that writes resume without an election timeout.
     ///
     /// # Errors
-    /// A text when the group is stopped.
+    /// A message if the group has stopped.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), String> {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         if let (Some(notify), Some(target)) =
@@ -121,10 +125,11 @@ impl Group {
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|error| error.to_string())
     }
 
-    /// [`Self::transfer_leader`] without need. Only to a voter that has nearly all of the log: until another one leads, writes wait.
+    /// [`Self::transfer_leader`] for an optional transfer. The target must have nearly all of the log,
+    /// because writes wait until it leads.
     ///
     /// # Errors
-    /// What is still to wait for, or that the group is stopped.
+    /// A message if the target is still catching up or the group has stopped.
     pub async fn hand_over(&self, to: ReplicaId) -> Result<(), String> {
         match self.not_caught_up(&BTreeSet::from([to.get()]), &BTreeSet::new()) {
             Some(waits) => Err(waits),
@@ -132,7 +137,7 @@ impl Group {
         }
     }
 
-    /// The voter that has most of the log, other than this replica: the best next leader.
+    /// The other voter with the longest log, which is the best next leader.
     pub fn best_follower(&self) -> Option<ReplicaId> {
         self.best_follower_of(|_| true)
     }

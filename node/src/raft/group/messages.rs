@@ -1,4 +1,4 @@
-//! What peers ask of a replica.
+//! Handles a peer's Raft messages for one replica.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::raft::types::{
     TypeConfig, entry, is_blank, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
 
-/// How long the next leader waits for the rest of the log, and between looks.
+/// How long the target of a leadership transfer waits for the rest of the log, and how often it checks.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(500);
 const TAKE_OVER_RETRY: Duration = Duration::from_millis(2);
 
@@ -52,7 +52,7 @@ impl Group {
         let Some(kept) = request.entries.last() else { return refused("the disk is full") };
         let matching = Some(wire::LogId { term: kept.term, index: kept.index });
         match self.handle(frame).await {
-            // I1: no entry is acknowledged that is not here.
+            // Acknowledge only the entries that were stored (I1).
             Body::AppendReply(reply) if reply.kind() == Kind::Success => {
                 Body::AppendReply(wire::AppendReply { kind: Kind::Partial.into(), matching, vote: None })
             }
@@ -88,7 +88,7 @@ impl Group {
             }
             Body::ReadIndex(request) if request.standing => {
                 let proof = self.standing_proof();
-                // Rounded up: the bound must hold.
+                // Round up, so that the age is never understated.
                 let age_ms = proof.map_or(0, |(_, age)| {
                     u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
                 });
@@ -98,7 +98,7 @@ impl Group {
                 let index = self.confirmed_index().await.ok();
                 Body::ReadIndexReply(wire::ReadIndexReply { index, age_ms: 0 })
             }
-            // Of no one group: the node answers it.
+            // This message is not for a single group, so the node handles it.
             Body::Confirm(_) => refused("leadership confirmation must be addressed to the node"),
             Body::Append(_)
             | Body::AppendReply(_)
@@ -111,8 +111,8 @@ impl Group {
         }
     }
 
-    /// Takes the leadership over. The leader has stopped proposing and goes on sending its log, so what is missing
-    /// here arrives in a moment; refusing at once would leave the group to wait for an election.
+    /// Takes over the leadership. The old leader has stopped proposing but still replicates, so any missing
+    /// entries arrive shortly. Refusing at once would leave the group waiting for an election.
     async fn take_over(&self, transfer: TransferLeaderRequest<TypeConfig>) -> Body {
         let deadline = Instant::now() + TAKE_OVER_MAX;
         loop {
@@ -133,7 +133,7 @@ impl Group {
             Ok(entries) => entries,
             Err(error) => return refused(error),
         };
-        // I10: the log takes no gaps, whatever a peer sends.
+        // Reject gaps from a peer here, because the log would panic on them (I10).
         let first = request.previous.as_ref().map_or(Some(0), |previous| previous.index.checked_add(1));
         let mut expected = first;
         for entry in &request.entries {

@@ -1,4 +1,4 @@
-//! What a read may answer from: that this replica leads still, has applied enough, or is as fresh as asked.
+//! Read barriers: confirming leadership, waiting for an applied index, and bounding staleness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::raft::types::{is_blank, parts};
 const INSPECTED_BYTES_MAX: u64 = 4096;
 
 impl Group {
-    /// An index that includes every write acknowledged before the call, confirmed by a quorum that all reads waiting share
-    /// the asking of, and applied here. Only on the leader.
+    /// Returns a locally applied index that includes every write acknowledged before the call. Concurrent
+    /// reads share one quorum confirmation. Works only on the leader.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -33,12 +33,13 @@ impl Group {
         self.read_index_by_heartbeat().await
     }
 
-    /// [`read_index`](Self::read_index) by Raft's own messages, for whoever had no answer otherwise.
+    /// [`read_index`](Self::read_index) using Raft's own heartbeats. The fallback when a confirmation round
+    /// fails.
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn read_index_by_heartbeat(&self) -> Result<u64, ReadError> {
-        // Boxed, like all that seldom happens: what each call may have to wait for takes room in each.
+        // Rare paths are boxed, because they would otherwise enlarge the future of every call.
         let index = Box::pin(self.confirmed_by_heartbeat()).await?;
         self.wait_applied(index).await?;
         Ok(index)
@@ -51,21 +52,22 @@ impl Group {
         }
     }
 
-    /// An index applied here that includes every write acknowledged before the call, if a quorum of voters says that it has
-    /// elected nobody else.
+    /// Returns a locally applied index that includes every write acknowledged before the call, if a quorum
+    /// confirms that it has elected no other leader.
     async fn leads_still(&self) -> Option<u64> {
         if defect::has(Defect::ReadWithoutQuorum) && self.is_leader() {
             return Some(self.state.applied());
         }
         let outcome = self.ask_whether_it_leads()?;
-        // Whatever was acknowledged before the call was applied here before it: nobody else led.
+        // No other replica has led, so every write acknowledged before the call was already applied here.
         outcome.await.unwrap_or(false).then(|| self.state.applied())
     }
 
-    /// Asks a quorum of voters, together with all reads that wait, whether they have elected nobody else; `None` when this
-    /// replica may not ask. If they say so, what is applied here then includes every write acknowledged before the call.
+    /// Joins or starts a round that asks a quorum whether it has elected another leader. If the outcome is
+    /// `true`, the applied state includes every write acknowledged before the call. Returns `None` if this
+    /// replica cannot start a round.
     pub fn ask_whether_it_leads(&self) -> Option<oneshot::Receiver<bool>> {
-        // It would wait for nothing.
+        // The leader has lost its quorum, so the round would only time out.
         if *self.state.deaf.borrow() {
             return None;
         }
@@ -80,8 +82,9 @@ impl Group {
         Some(outcome)
     }
 
-    /// Whether the leader of `term` has applied every write of earlier terms in its log, which holds all acknowledged ones.
-    /// It can then serve reads even if a full follower keeps it from committing an entry of its own.
+    /// Whether the leader of `term` has applied every write of earlier terms in its log, which holds all
+    /// acknowledged ones. It can then serve reads even if a follower's full disk keeps it from committing an
+    /// entry of its own.
     fn has_applied_earlier_terms(&self, term: u64, (applied_term, applied): (u64, u64)) -> bool {
         applied_term == term
             || self.state.log().read(applied + 1..u64::MAX, INSPECTED_BYTES_MAX).is_ok_and(|unapplied| {
@@ -113,15 +116,17 @@ impl Group {
         drop(metrics);
         self.confirmer.prefer(own, &mut others);
         let state = Arc::clone(&self.state);
-        // Reads may have joined long after the voters were named. Where these have changed since, others can have elected somebody:
-        // two memberships in a row have no quorums without a common voter, but the first and the third may.
+        // Reads can join long after the voters were listed. If the membership has changed since, other voters
+        // may have elected a leader: quorums of consecutive memberships overlap, but those of the first and
+        // third need not.
         let own = move || {
             holds(&state, leadership) && *watched.borrow_watched().membership_config.log_id() == asked
         };
         Some(Round::new(leadership, Electorate { configs, others }, own))
     }
 
-    /// Whether this replica has voted for no other leader, nor in a later term. It is no promise for later.
+    /// Whether this replica's current vote is for this leader and term. It promises nothing about later
+    /// votes.
     pub fn holds(&self, leadership: &wire::Leadership) -> bool {
         let claimed = Leadership {
             group: GroupId(leadership.group),
@@ -161,8 +166,8 @@ impl Group {
         Ok(())
     }
 
-    /// An index at which this replica, leader or not, was complete at most `max_stale` ago. One
-    /// round to the leader proves it for all reads until it is too old.
+    /// Returns an index at which this replica, leader or not, was current at most `max_stale` ago. One round
+    /// trip to the leader serves all reads until its result is too old.
     ///
     /// # Errors
     /// [`ReadError::NotFresh`] when no leader confirms until `deadline`.
@@ -178,7 +183,7 @@ impl Group {
         {
             return Ok(index);
         }
-        // The proof counts from when it was asked for: what was acknowledged before that is included.
+        // The bound dates from the request, because the index includes every write acknowledged before then.
         let asked = Instant::now();
         let index = self.current_index(deadline).await?;
         self.wait_applied(index).await?;
@@ -186,8 +191,8 @@ impl Group {
         Ok(index)
     }
 
-    /// An index that includes every write acknowledged before the call, by this replica's word or by its leader's. It may not be
-    /// applied here yet.
+    /// Returns an index that includes every write acknowledged before the call, asking the leader if this
+    /// replica is not the leader. The index may not be applied here yet.
     async fn current_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         match self.confirmed_index().await {
             Err(ReadError::NotLeader { .. }) => Ok(self.ask_leader(false, deadline).await?.0),
@@ -195,25 +200,26 @@ impl Group {
         }
     }
 
-    /// Whether a quorum that needs this replica has it at once: its leader reaches it, and all that was acknowledged before the
-    /// call is applied here within `lag_max`. `None` when no leader says what that is.
+    /// Whether this replica could serve in a quorum without delay: its leader reaches it, and it applies
+    /// every write acknowledged before the call within `lag_max`. `None` if no leader supplies that index in
+    /// time.
     pub async fn is_in_step(&self, lag_max: Duration) -> Option<bool> {
         let deadline = Instant::now() + lag_max;
         let index = tokio::time::timeout_at(deadline, self.current_index(deadline)).await.ok()?.ok()?;
-        // As Raft counts: a snapshot can be read a moment before Raft goes on behind it.
+        // Use Raft's applied index, because a snapshot becomes readable shortly before Raft resumes after it.
         let waiting = self.raft.wait(None);
         let applied = waiting.applied_index_at_least(Some(index), "what was acknowledged");
         let applied = tokio::time::timeout_at(deadline, applied).await;
         Some(matches!(applied, Ok(Ok(_))) && self.contact.has_heard())
     }
 
-    /// As follower: asks the leader what its messages have proven already, so that reads that may be stale need no round,
-    /// and none while there is no quorum either.
+    /// As follower, fetches the freshness bound that the leader already has from its replication messages.
+    /// `max-stale` reads then need no round trip, and keep working for a while without a quorum.
     ///
     /// # Errors
-    /// [`ReadError::NotFresh`] when the leader has nothing to show until `deadline`.
+    /// [`ReadError::NotFresh`] if no bound is obtained by `deadline`.
     pub async fn refresh_proof(&self, deadline: Instant) -> Result<(), ReadError> {
-        // The leader answers after this moment, so what it has proven is at most its age older than it.
+        // The leader replies after this instant, so subtracting the age from it gives a safe bound.
         let asked = Instant::now();
         let (index, age) = self.ask_leader(true, deadline).await?;
         let late = |_| ReadError::NotFresh(format!("entry {index} is not applied here yet"));
@@ -231,23 +237,25 @@ impl Group {
         }
     }
 
-    /// As leader: an index that includes everything acknowledged until some moment, and how long that was ago.
+    /// As leader, returns an index that includes every write acknowledged up to some instant, and that
+    /// instant's age.
     ///
-    /// The moment is the sending of the last messages that a quorum has acknowledged: nobody else led at that time, so nobody
-    /// else acknowledged anything, and what this leader had acknowledged was applied here before.
+    /// The instant is when the last messages that a quorum acknowledged were sent. No other replica led then,
+    /// so no other acknowledged writes, and this leader applies writes before it acknowledges them.
     pub(super) fn standing_proof(&self) -> Option<(u64, Duration)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader || metrics.current_leader != Some(self.replica.get()) {
             return None;
         }
-        // Until an entry of its own term is applied, a leader may lack what leaders before it acknowledged.
+        // Until it applies an entry of its own term, a leader may not have applied what earlier leaders
+        // acknowledged.
         let of_term = metrics.last_applied.as_ref().is_some_and(|id| parts(id).0 == metrics.current_term);
         let sent = metrics.last_quorum_acked.filter(|_| of_term)?.into_inner();
         Some((self.state.applied(), sent.elapsed()))
     }
 
-    /// The index, and how long before the answer it was complete.
+    /// Asks the leader for a read index. Returns it with its age at the time of the reply.
     async fn ask_leader(&self, standing: bool, deadline: Instant) -> Result<(u64, Duration), ReadError> {
         let view = self.view();
         let (Some(leader), Some(node)) = (view.leader, view.leader_node) else {
@@ -271,7 +279,8 @@ impl Group {
     }
 }
 
-/// By the vote that the log holds, which is there before anybody hears of it.
+/// Whether the vote in the replica's log is for `leadership`. The log has a vote before any peer learns of
+/// it.
 pub fn holds(state: &ReplicaState, leadership: Leadership) -> bool {
     state
         .log()
