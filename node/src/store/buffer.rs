@@ -1,16 +1,20 @@
-//! A buffer in front of an engine: applied batches stay in memory and reach the engine merged.
+//! A write buffer in front of an engine. Applied batches are merged in memory before they reach the engine.
 //!
-//! Every log entry rewrites a few keys (header, applied position, its session), which the next one replaces: an engine
-//! that is given the last of hundreds of versions has hundreds of times less to do. The log is the recovery source, so a
-//! crash may take the buffer; what stands in the log behind the engine's applied position is applied again.
-//! * Whole batches are merged in their order into a layer, which reaches the engine as one atomic batch, the oldest layer
-//!   first: so the engine always holds what some prefix of the batches gives, its applied position included (I4).
-//! * A flush writes every layer before it makes the engine durable, so the log is purged behind what the engine has (I2).
-//! * Layers are short and few, and all spaces of a node share one bound; whoever applies beyond it writes layers itself (I8).
-//! * A layer that could not be written is never followed by another: it stays readable, and from then on batches,
+//! Every log entry rewrites the same few keys (header, applied position, session). Giving the engine only the
+//! last of hundreds of versions saves it most of that work. A crash may lose the buffer, because recovery
+//! replays the log from the engine's applied position.
+//! - Whole batches are merged, in order, into a *layer*. Each layer reaches the engine as one atomic batch,
+//!   oldest first. The engine therefore always holds the result of a prefix of the batches, including its
+//!   applied position (I4).
+//! - A flush writes every layer before it syncs the engine, so only entries that the engine has are purged
+//!   (I2).
+//! - Layers are limited in size and number, and all spaces of a node share one memory limit. A caller that
+//!   would exceed a limit writes layers itself (I8).
+//! - If writing a layer fails, no later layer is written. The layer stays readable, and all further batches,
 //!   drains and flushes fail.
 //!
-//! It knows no runtime: who applies asks [`Space::drain_due`] and calls [`Space::drain`] where it may block.
+//! The buffer uses no async runtime. The caller checks [`Space::drain_due`] and calls [`Space::drain`] where
+//! blocking is allowed.
 
 mod key;
 mod layers;
@@ -37,7 +41,7 @@ pub struct BufferedEngine {
 }
 
 impl BufferedEngine {
-    /// Buffers `inner`, with about `bytes_max` of keys and values over all spaces.
+    /// Wraps `inner` with buffers that hold about `bytes_max` of keys and values across all spaces.
     pub fn new(inner: Arc<dyn Engine>, bytes_max: u64) -> Self {
         Self { inner, share: Arc::new(Share::new(bytes_max)), slots: Slots::default() }
     }
@@ -106,14 +110,15 @@ struct BufferedSpace {
     inner: Arc<dyn Space>,
     share: Arc<Share>,
     layers: RwLock<Layers>,
-    /// Held while a layer is written, so that they reach the engine one after the other. Taken before `layers`.
+    /// Held while a layer is written, so that layers reach the engine in order. Lock it before `layers`.
     writing: Mutex<()>,
 }
 
 impl BufferedSpace {
-    /// Waits for a layer that is being written and forgets the others. Later calls fail.
+    /// Waits for any layer that is being written and discards the others. Later calls fail.
     fn close(&self) {
-        // An engine may not notice that a batch comes after the removal, and the space would hold it when it is made anew.
+        // An engine may accept a batch after the space was removed, and it would reappear when the space is
+        // recreated.
         let _written = self.writing.lock();
         let forgotten = self.layers.write().close();
         self.share.release(forgotten.bytes());
@@ -124,7 +129,8 @@ impl BufferedSpace {
         StoreError::Engine { operation, space: self.id.to_string(), detail }
     }
 
-    /// Writes layers until `bytes` more are within the bounds, of this space and of the node (I8); whether they are.
+    /// Writes layers until `bytes` more fit within the limits of this space and the node (I8). Returns
+    /// whether they fit.
     fn make_room(&self, bytes: u64) -> Result<bool, StoreError> {
         if !self.share.is_full(bytes) {
             if self.layers.read().have_room(bytes, self.share.space_bytes_max()) {
@@ -136,14 +142,14 @@ impl BufferedSpace {
                 return Ok(true);
             }
         }
-        // Where others hold what the node may, maybe only since a moment ago, this space gives all of its own: what goes past the
-        // buffer must find nothing in it (I4).
+        // Other spaces have used up the node's limit, perhaps only just now. Write out this whole buffer,
+        // because a batch may bypass it only when it is empty (I4).
         let through = self.layers.write().seal();
         self.write_through(through)?;
         Ok(!self.share.is_full(bytes))
     }
 
-    /// Gives a batch to the engine at once, after everything else.
+    /// Writes a batch directly to the engine. The buffer must be empty.
     fn pass(&self, batch: Batch) -> Result<(), StoreError> {
         let _one = self.writing.lock();
         self.layers.read().usable().map_err(|detail| self.error("apply", detail))?;
@@ -154,7 +160,7 @@ impl BufferedSpace {
         applied
     }
 
-    /// Writes the layers up to number `through`, oldest first; how many there were.
+    /// Writes the layers up to number `through`, oldest first. Returns how many it wrote.
     fn write_through(&self, through: u64) -> Result<u64, StoreError> {
         let mut written = 0;
         while self.write_oldest(through)? {
@@ -163,12 +169,12 @@ impl BufferedSpace {
         Ok(written)
     }
 
-    /// Whether there was one.
+    /// Writes the oldest sealed layer if its number is at most `through`. Returns whether there was one.
     fn write_oldest(&self, through: u64) -> Result<bool, StoreError> {
         let _one = self.writing.lock();
         let oldest = {
             let layers = self.layers.read();
-            // A space that was dropped is whole: it has no layers.
+            // A dropped space passes this check, and has no layers.
             layers.whole().map_err(|detail| self.error("drain", detail))?;
             layers.oldest_sealed(through)
         };
@@ -177,7 +183,7 @@ impl BufferedSpace {
             self.layers.write().fail(&error);
             return Err(error);
         }
-        // Only now: a reader that no longer finds a key here must find it in the engine.
+        // Drop the layer only now: a reader that misses a key here must find it in the engine.
         let written = self.layers.write().forget_oldest();
         self.share.release(oldest.bytes());
         drop((written, oldest));
@@ -187,7 +193,8 @@ impl BufferedSpace {
 
 impl Space for BufferedSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        // Layers go to the engine, never back: what is in none of them is in the engine, or was replaced since.
+        // Data moves only from the layers to the engine, so for a key in no layer the engine has this or a
+        // newer value.
         if let Some(change) = self.layers.read().get(key) {
             return Ok(change);
         }
@@ -198,14 +205,15 @@ impl Space for BufferedSpace {
         if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
-        // The buffer first. The other way round, what is written to the engine between the two looks would be in neither.
+        // Copy the buffer first. Otherwise a layer written to the engine between the two reads would be
+        // missed.
         let buffered = self.layers.read().copy(&range);
         Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         let bytes = weight(&batch);
-        // Before the batch is in, so that one that is refused has not taken effect.
+        // Make room first, so that a batch that fails here has had no effect.
         if !self.make_room(bytes)? {
             return self.pass(batch);
         }

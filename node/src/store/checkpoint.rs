@@ -1,7 +1,8 @@
-//! What makes a sled directory durable: fsyncs, and the number of the last checkpoint beside the data.
+//! Makes a sled directory durable: syncs its files, and records the last checkpoint's number in a separate
+//! file.
 //!
-//! The same number is written into the data before. Data with a smaller number than the file's went back
-//! behind a checkpoint, after which the log was purged (I2): it is damaged, however whole it looks.
+//! The same number is first written into the database. A database with a lower number than the file has lost
+//! a checkpoint after which the log was purged (I2). It is corrupt, even if it looks intact.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -21,12 +22,12 @@ pub(super) struct Checkpoint {
     marker: File,
     marker_path: PathBuf,
     number: u64,
-    /// Blobs never change once they are written.
+    /// Each blob needs only one sync, because blobs never change once they are written.
     synced_blobs: HashSet<OsString>,
 }
 
 impl Checkpoint {
-    /// `number` is the one found in the data.
+    /// `number` is the checkpoint number found in the database.
     pub(super) fn open(id: SpaceId, dir: &Path, data: File, number: u64) -> Result<Self, StoreError> {
         let marker_path = dir.join("checkpoint");
         let mut marker = OpenOptions::new()
@@ -44,7 +45,8 @@ impl Checkpoint {
                 return Err(damaged(format!("data is at checkpoint {number}, but {reached} was durable")));
             }
             Some(_) => {}
-            // Its bytes are not synced: of the first ones a loss of power may leave the size alone.
+            // The file is not synced, so a power loss after its first write may keep the size but not the
+            // bytes.
             None if record.iter().all(|byte| *byte == 0) => {}
             None => return Err(damaged("checkpoint file does not match its checksum".to_owned())),
         }
@@ -63,11 +65,11 @@ impl Checkpoint {
         self.number + 1
     }
 
-    /// Makes durable all that was handed to the operating system, `number` among it.
+    /// Syncs everything that was handed to the operating system, which includes `number`.
     pub(super) fn reach(&mut self, number: u64) -> Result<(), StoreError> {
         self.data.sync_data().map_err(failed("sync", &self.data_path))?;
         self.sync_blobs()?;
-        // Not synced: it may lag behind what is durable, never be ahead.
+        // No sync is needed: the file may lag behind the durable data, but must never be ahead of it.
         self.marker.write_all_at(&format(number), 0).map_err(failed("write", &self.marker_path))?;
         self.number = number;
         Ok(())

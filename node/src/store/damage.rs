@@ -1,4 +1,5 @@
-//! Engines panic on some damage, or tell it as an error of the file system; here both become damage (I10).
+//! Engines panic on some corruption, or report it as an I/O error. This module turns both into damage errors
+//! (I10).
 
 use std::any::Any;
 use std::cell::Cell;
@@ -14,7 +15,8 @@ pub fn is_panic_contained() -> bool {
     CONTAINED.get()
 }
 
-/// Runs `work`; what it said when it panicked. The caller must not use again what `work` left half-changed.
+/// Runs `work`, returning the panic message if it panics. The caller must not reuse state that `work` left
+/// half-changed.
 pub(super) fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     let outer = CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
@@ -22,7 +24,8 @@ pub(super) fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|payload| said(payload.as_ref()))
 }
 
-/// Whether an engine's error of the file system tells of damage: files that end early or are missing do, a full or failing disk does not.
+/// Whether an engine's I/O error indicates corruption. Truncated or missing files do; a full or failing disk
+/// does not.
 pub(super) fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | NotFound | InvalidData)

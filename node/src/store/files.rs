@@ -1,4 +1,4 @@
-//! Directories of an engine: names of spaces, fsync of entries, removal that survives a crash.
+//! Helpers for engine directories: space names, directory syncs and crash-safe removal.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,7 +21,7 @@ pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|dir| dir.sync_all()).map_err(failed("sync directory", path))
 }
 
-/// Syncs a file that may be absent; whether it was there.
+/// Syncs a file if it exists. Returns whether it did.
 pub(super) fn sync_file_if_any(path: &Path) -> Result<bool, StoreError> {
     match File::open(path).and_then(|file| file.sync_all()) {
         Ok(()) => Ok(true),
@@ -30,20 +30,20 @@ pub(super) fn sync_file_if_any(path: &Path) -> Result<bool, StoreError> {
     }
 }
 
-/// Creates `path` durably; whether it was absent.
+/// Creates `path` durably. Returns whether it was absent.
 pub(super) fn create_dir(path: &Path) -> Result<bool, StoreError> {
     let absent = !path.is_dir();
     if absent {
         fs::create_dir_all(path).map_err(failed("create directory", path))?;
     }
-    // Also where it is there: whoever made it may have failed at this.
+    // Sync even if the directory existed, because its creator may have failed to.
     if let Some(parent) = path.parent() {
         sync_dir(parent)?;
     }
     Ok(absent)
 }
 
-/// `r5-g2` → replica 5, generation 2. `None` for names that are no space's.
+/// Parses `r5-g2` as replica 5, generation 2. Returns `None` for any other kind of name.
 pub(super) fn parse_space(name: &str) -> Option<SpaceId> {
     let (replica, generation) = name.strip_prefix('r')?.split_once("-g")?;
     let id = SpaceId { replica: ReplicaId(replica.parse().ok()?), generation: generation.parse().ok()? };
@@ -61,8 +61,8 @@ pub(super) fn list_spaces(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
     Ok(spaces)
 }
 
-/// Removes a directory so that a crash leaves it whole or gone: renamed first, and what is left
-/// under the new name is removed by [`empty_trash`]. Absent is fine.
+/// Removes a directory, if it exists, so that a crash leaves it either intact or gone. It is renamed first,
+/// and [`empty_trash`] removes anything left under the new name.
 pub(super) fn remove_dir(parent: &Path, name: &str) -> Result<(), StoreError> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let path = parent.join(name);
@@ -94,7 +94,7 @@ pub(super) fn empty_trash(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Bytes that the file system holds for everything below `path`. Files that vanish meanwhile count nothing.
+/// The disk space allocated to everything under `path`, in bytes. Files deleted during the walk are skipped.
 pub(super) fn allocated_bytes(path: &Path) -> Result<u64, StoreError> {
     const STAT_BLOCK_BYTES: u64 = 512;
     let gone = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;

@@ -1,12 +1,13 @@
-//! The second engine: one fjall database, its keys prefixed by replica and generation.
+//! The fjall engine: one database for all spaces, with keys prefixed by replica and generation.
 //!
-//! One keyspace for all spaces, because idle ones pin journals. A registry keyspace says which spaces exist;
-//! a removal is noted there first, so that one cut short by a crash is finished when the engine opens.
-//! Whole tables go at once; what others share a table with is marked as removed, and won back when that is a good part of the
-//! database, as it takes writing all of it anew.
-//! fjall itself cuts a damaged journal and may come up older; a space's applied position shows it (I2). Where it refuses one
-//! that a loss of power has torn, `journal` cuts it.
-//! Its journal keeps what it has grown to, whatever it holds, so the database goes with its last space.
+//! All spaces share one keyspace, because idle keyspaces pin journals. A registry keyspace lists the spaces.
+//! A removal is recorded there first, so one that a crash interrupts is finished when the engine opens.
+//! Tables that hold only the removed space are dropped at once. Its keys in shared tables get tombstones.
+//! Reclaiming those rewrites the whole database, so it waits until they are a large part of it.
+//!
+//! fjall truncates a corrupt journal and may reopen with older data, which a space's applied position reveals
+//! (I2). If it refuses a journal that a power loss has torn, `journal` truncates it. The journal never
+//! shrinks, so the database is deleted with its last space.
 
 mod journal;
 mod manifest;
@@ -31,39 +32,40 @@ use super::slots::Slots;
 use super::value::{self, WHOLE};
 use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
 
-/// Journals above this force memtables to be written out.
+/// The total journal size above which memtables are flushed.
 const JOURNAL_BYTES_MAX: u64 = 128 << 20;
-/// Flushed memtables are merged with most of the level below them, so longer ones cost less, and so do more at a time.
-/// Writers wait while four of them are not written out.
+/// Flushed memtables are merged with most of the level below, so larger memtables, and merging more at once,
+/// cost less. Writers block while four memtables are waiting to be flushed.
 const MEMTABLE_BYTES: u64 = 32 << 20;
-/// Flushed memtables that are merged at a time. A read that the cache can't answer asks the filter of each.
+/// How many flushed memtables are merged at once. A read that misses the cache checks the filter of each.
 const MEMTABLES_MERGED: u8 = 8;
-/// The first only flushes, and puts compactions back for the others: with a single other one it does that without a pause while
-/// that one compacts.
+/// The first worker only flushes, and requeues compactions for the others. With only one other worker, it
+/// would spin on requeueing while that worker compacts.
 const WORKERS: usize = 3;
 /// Keys removed in one batch when a space is dropped.
 const REMOVALS_PER_BATCH: usize = 1_000;
 const PREFIX_BYTES: usize = 16;
-/// What removed spaces have left is won back when they have removals for one of so many entries, each of which hides another at least.
+/// Removed spaces are reclaimed once at least one in this many entries is a tombstone. Each tombstone hides
+/// at least one more entry.
 const LITTER_ONE_OF: u64 = 4;
-/// A database below that length is written anew for anything.
+/// A database up to this size is compacted if it has any tombstones.
 const SHORT_BYTES: u64 = 64 << 20;
-/// Between two looks at whether memtables are written out.
+/// How often to check whether the memtables have been flushed.
 const WRITTEN_OUT_POLL: Duration = Duration::from_millis(5);
 
 /// Directory of the database.
 const DATABASE: &str = "db";
-/// Directory in it that holds one for each of fjall's keyspaces.
+/// The subdirectory that holds one directory per fjall keyspace.
 const KEYSPACES: &str = "keyspaces";
 
-/// Replicas are numbered from 1.
+/// An id that no space has, because replicas are numbered from 1.
 const NO_SPACE: SpaceId = SpaceId { replica: ReplicaId(0), generation: 0 };
 const LIVE: u8 = 1;
 const DROPPING: u8 = 2;
 
 /// One fjall database, in a directory of its own.
 pub struct FjallEngine {
-    /// Holds the database's directory.
+    /// The directory that contains the database's directory.
     parent: PathBuf,
     cache_bytes: u64,
     /// `None` while there is no space.
@@ -81,7 +83,7 @@ impl FjallEngine {
     /// Opens the database in `parent`, with a block cache of `cache_bytes` for all spaces together.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] when its files cannot be trusted: then all spaces are lost.
+    /// [`StoreError::Damaged`] if its files are corrupt, in which case all spaces are lost.
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         create_dir(parent)?;
         empty_trash(parent)?;
@@ -93,7 +95,7 @@ impl FjallEngine {
         Ok(engine)
     }
 
-    /// The database, which stays while this is held. A new one if there was none.
+    /// Returns the database, creating it if needed. It cannot be removed while the guard is held.
     fn store(&self) -> Result<MappedRwLockReadGuard<'_, Arc<Store>>, StoreError> {
         loop {
             if let Ok(store) = RwLockReadGuard::try_map(self.store.read(), Option::as_ref) {
@@ -110,7 +112,7 @@ impl FjallEngine {
     fn open_new(&self, id: SpaceId) -> Result<FjallSpace, StoreError> {
         let store = self.store()?;
         if !store.knows(id)? {
-            // Nothing, as long as fjall keeps to what it was told.
+            // A precaution: there is nothing to clear unless fjall lost an earlier removal.
             store.clear(id)?;
             store.register(id, LIVE)?;
         }
@@ -132,7 +134,8 @@ impl FjallEngine {
         if !open.registered()?.is_empty() {
             return Ok(());
         }
-        // Dropped spaces have let go of it, so this closes it; but for who wins back what they have left, and looks again afterwards.
+        // Dropped spaces have released the database, so only a running reclaim can still hold it. That calls
+        // this function again when it ends.
         if Arc::strong_count(open) > 1 {
             return Ok(());
         }
@@ -181,7 +184,7 @@ impl Engine for FjallEngine {
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        // Who makes or removes the database meets its failures.
+        // If another thread is creating or removing the database, that thread sees any failure.
         let Some(store) = self.store.try_read() else { return Ok(()) };
         let Some(store) = &*store else { return Ok(()) };
         unsynced::noted(&self.parent, store.run("check", || Ok(store.check()?)))
@@ -197,7 +200,7 @@ struct Store {
     database: Database,
     data: Keyspace,
     registry: Keyspace,
-    /// Whether removed spaces may have left something.
+    /// Whether removed spaces may have left data to reclaim.
     littered: AtomicBool,
 }
 
@@ -235,7 +238,7 @@ impl Store {
             opened => opened?,
         };
         sync_dir(dir)?;
-        // fjall syncs what it makes in a keyspace's directory, not that directory's name (I3).
+        // fjall syncs the contents of a keyspace's directory, but not that directory's own entry (I3).
         sync_dir(&dir.join(KEYSPACES))?;
         for (id, state) in store.registered()? {
             if state == DROPPING {
@@ -253,7 +256,7 @@ impl Store {
         run(operation, &"any", &self.dir, work)
     }
 
-    /// Whether something has failed in the background: fjall says so when it is asked to write.
+    /// Detects background failures, which fjall reports only when it is asked to write.
     fn check(&self) -> fjall::Result<()> {
         self.database.persist(PersistMode::Buffer)
     }
@@ -277,7 +280,7 @@ impl Store {
         self.run("find space", || Ok(self.registry.contains_key(prefix(id))?))
     }
 
-    /// Durably.
+    /// Durably records the state of a space in the registry.
     fn register(&self, id: SpaceId, state: u8) -> Result<(), StoreError> {
         self.run("register space", || {
             let key = prefix(id);
@@ -297,7 +300,7 @@ impl Store {
         })
     }
 
-    /// Removes all keys of a space, and the tables that have no others.
+    /// Removes all keys of a space, and the tables that hold no other keys.
     fn clear(&self, id: SpaceId) -> Result<(), StoreError> {
         self.run("clear", || {
             loop {
@@ -314,8 +317,9 @@ impl Store {
                 if !any {
                     return Ok(());
                 }
-                // Only behind the removals, which are in the journal: what it still has of these tables would come back with it. And
-                // removals may go with them that hide something in others: hence another look.
+                // Drop tables only after the tombstones are in the journal, or replaying it would bring their
+                // keys back. The dropped tables may hold tombstones that hid keys in other tables, so scan
+                // again afterwards.
                 let (low, high) = (prefix(id), following(id));
                 let high = high.map_or(Bound::Unbounded, Bound::Excluded);
                 self.data.tree.drop_range((Bound::Included(low), high)).map_err(fjall::Error::from)?;
@@ -323,20 +327,20 @@ impl Store {
         })
     }
 
-    /// Writes the database anew without what was removed, if that is enough of it and there is room for both.
+    /// Compacts the whole database if enough of it was removed and the disk has room for a second copy.
     fn reclaim(&self) -> Result<(), StoreError> {
         self.run("reclaim", || {
             let tree = &self.data.tree;
             let disk = statvfs(&self.dir).map_err(|error| fjall::Error::Io(error.into()))?;
             if disk.blocks_available().saturating_mul(disk.fragment_size()) / 2 < tree.disk_space() {
-                // Once there is.
+                // Try again when there is room.
                 return Ok(());
             }
             self.littered.store(false, Ordering::Relaxed);
-            // Removals alone give nothing back: they are written out, so that compaction meets them.
+            // Tombstones free nothing by themselves. Flush them so that compaction sees them.
             self.data.rotate_memtable()?;
             while self.data.sealed_memtable_count() > 0 {
-                // fjall tells nobody when it is done, and where it has failed it never is.
+                // fjall does not signal the end of a flush, and a failed flush never ends.
                 self.check()?;
                 std::thread::sleep(WRITTEN_OUT_POLL);
             }
@@ -346,7 +350,7 @@ impl Store {
                 return Ok(());
             }
             self.data.major_compact()?;
-            // The tables from before go when something was written since, of which a keyspace then begins another memtable.
+            // fjall deletes the old tables only after a later write and a memtable rotation.
             self.registry.remove(prefix(NO_SPACE))?;
             self.registry.rotate_memtable()?;
             Ok(())
@@ -354,8 +358,8 @@ impl Store {
     }
 }
 
-/// Whether a crash has left the beginning of a database in `dir`, which fjall would refuse: a journal and no version,
-/// without which it holds no keyspace.
+/// Whether a crash left a partly created database in `dir`, which fjall would refuse to open. It has a
+/// journal but no version file, and therefore no keyspaces.
 fn is_begun(dir: &Path) -> io::Result<bool> {
     let is_versioned = fs::metadata(dir.join("version")).is_ok_and(|version| version.len() > 0);
     if is_versioned || !dir.join("0.jnl").exists() {
@@ -383,7 +387,7 @@ impl fmt::Debug for FjallSpace {
 }
 
 impl FjallSpace {
-    /// Waits for calls under way, then lets go of the database. Later calls fail.
+    /// Waits for running calls, then releases the database. Later calls fail.
     fn close(&self) {
         *self.store.write() = None;
     }
@@ -454,7 +458,7 @@ impl Space for FjallSpace {
             }
             Ok(changes.commit()?)
         });
-        // What fails in its background is told here.
+        // fjall's background failures also surface here.
         unsynced::noted_in(&self.dir, applied)
     }
 
@@ -500,7 +504,7 @@ fn prefix(id: SpaceId) -> [u8; PREFIX_BYTES] {
     (u128::from(id.replica.0) << 64 | u128::from(id.generation)).to_be_bytes()
 }
 
-/// What no key of the space reaches; `None` for the last space that there can be.
+/// The exclusive upper bound of the space's keys. `None` for the highest possible space id.
 fn following(id: SpaceId) -> Option<[u8; PREFIX_BYTES]> {
     u128::from_be_bytes(prefix(id)).checked_add(1).map(u128::to_be_bytes)
 }

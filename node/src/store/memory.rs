@@ -23,8 +23,8 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// What a power loss would do: every space goes back to its last flush plus, of the batches applied later,
-    /// the first `kept`. Handles from before are dead; open again.
+    /// Simulates a power loss. Every space reverts to its last flush plus the first `kept` later batches.
+    /// Existing handles stop working, so spaces must be reopened.
     pub fn crash(&self, kept: usize) {
         for space in self.spaces.lock().values_mut() {
             let mut state = space.state.lock();

@@ -1,10 +1,10 @@
-//! The storage-engine seam: ordered key-value spaces with atomic batches.
+//! The storage engine interface: ordered key-value spaces with atomic batches.
 //!
-//! An engine holds one *space* for each replica and generation. The log is the recovery source, so
-//! a batch need not be durable when [`Space::apply`] returns, only atomic; [`Space::flush`] makes everything
-//! applied before it durable, and only then may the log behind it be purged (I2). So a node puts a buffer before
-//! whichever engine it has.
-//! It knows no Raft, no documents and no async runtime: callers run it on blocking threads.
+//! An engine holds one *space* for each replica and generation. Recovery replays the log, so [`Space::apply`]
+//! must be atomic but need not be durable. [`Space::flush`] makes all earlier batches durable, and only then
+//! may their log entries be purged (I2). This lets a node put a write buffer in front of any engine.
+//!
+//! This module knows nothing of Raft, documents or the async runtime. Callers run it on blocking threads.
 
 mod buffer;
 mod checkpoint;
@@ -40,8 +40,8 @@ pub use self::snapshot::{PointInTime, VersionedSpace};
 pub(crate) use self::tests::StopOnDrop;
 pub(crate) use damage::is_panic_contained;
 
-/// One replica's data. A snapshot is installed into the next generation, which then replaces the
-/// current one at once, so a crash in between leaves one of them whole.
+/// Identifies one replica's data. A snapshot is installed into the next generation, which then atomically
+/// replaces the current one, so a crash leaves one of them complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceId {
     pub replica: ReplicaId,
@@ -62,7 +62,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The same changes in the same order, in batches that end with the change that reaches `bytes` of keys and values.
+    /// Splits the batch, keeping the order. Each part ends with the change that brings it to `bytes` of keys
+    /// and values.
     pub fn split(self, bytes: usize) -> impl Iterator<Item = Self> {
         let mut changes = self.changes.into_iter();
         std::iter::from_fn(move || {
@@ -96,7 +97,7 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
     /// Applies all of `batch` atomically; readable on return, durable after [`Self::flush`].
     ///
     /// # Errors
-    /// [`StoreError`]; the batch may then be applied after a restart or not, but never in part.
+    /// [`StoreError`]. After a restart the batch may or may not be applied, but never in part.
     fn apply(&self, batch: Batch) -> Result<(), StoreError>;
 
     /// Returns once everything applied before is durable (fsynced, its directory entries too).
@@ -105,16 +106,16 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
     /// [`StoreError`]; then nothing may be assumed durable.
     fn flush(&self) -> Result<(), StoreError>;
 
-    /// Whether [`Self::drain`] has something to do that should not wait for a flush.
+    /// Whether enough is buffered that [`Self::drain`] should run before the next flush.
     fn drain_due(&self) -> bool {
         false
     }
 
-    /// Hands what a buffer holds too much of to the engine, in the order it was applied; not durable before [`Self::flush`].
-    /// Reads and applies go on meanwhile. Blocks. Answers in how many batches.
+    /// Writes a buffer's excess to the engine, in apply order, and returns the number of batches written.
+    /// They are not durable until [`Self::flush`]. Blocks the caller, but not other reads and applies.
     ///
     /// # Errors
-    /// [`StoreError`]; all later applies, drains and flushes fail then, too.
+    /// [`StoreError`], after which all applies, drains and flushes fail too.
     fn drain(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
@@ -134,7 +135,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// [`StoreError`] when the directory cannot be read.
     fn spaces(&self) -> Result<Vec<SpaceId>, StoreError>;
 
-    /// Removes a space; its bytes go back to the file system, at once or with [`Self::reclaim`]. Absent is fine.
+    /// Removes a space, if it exists. Its disk space is freed immediately or by [`Self::reclaim`].
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be removed.
@@ -146,8 +147,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// [`StoreError`] when the directory cannot be read.
     fn disk_bytes(&self) -> Result<u64, StoreError>;
 
-    /// Wins back what removed spaces have left on the disk, where that is worth its cost. May take as long as writing all others
-    /// anew does; they are used meanwhile. Blocks.
+    /// Frees the disk space that removed spaces still use, if that is worth the cost. Blocks, possibly for as
+    /// long as it takes to rewrite all other spaces, which stay usable meanwhile.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be written; nothing is lost.
@@ -155,18 +156,19 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// Whether it still works, as far as it knows: what it does in the background may have failed while nobody asks it for anything.
+    /// Checks for failures of background work, which an idle engine would not otherwise report.
     ///
     /// # Errors
-    /// [`StoreError`] when it does not; nothing may be assumed durable that was not flushed before.
+    /// [`StoreError`] if the engine has failed. Only what was flushed earlier may be assumed durable.
     fn check(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// The fraction of the page cache for each replica, if every space has a cache of its own. Open spaces keep theirs.
+    /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep
+    /// their size.
     fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
 
-    /// Whether long batches, of half a megabyte, cost no more than the same changes in short ones.
+    /// Whether a batch of half a megabyte costs no more than the same changes in small batches.
     fn takes_long_batches(&self) -> bool {
         false
     }
@@ -183,12 +185,12 @@ pub enum StoreError {
     Dropped { operation: &'static str, space: String },
     #[error("damaged data in space {space}: {detail}")]
     Damaged { space: String, detail: String },
-    /// Begin the scan again.
+    /// The caller should restart the scan.
     #[error("point-in-time scan: concurrent writes replaced more than {limit_bytes} bytes of unread data")]
     ScanOverrun { limit_bytes: u64 },
 }
 
-/// Whether `range` holds no key at all; engines differ in what they make of such a range.
+/// Whether `range` can contain no key. Engines differ in how they treat such a range.
 fn is_empty_range((low, high): &KeyRange) -> bool {
     match (low, high) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

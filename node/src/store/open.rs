@@ -12,8 +12,8 @@ use crate::config::EngineKind;
 const MARKER: &str = "ENGINE";
 const MARKER_NEW: &str = "ENGINE.new";
 
-/// Opens the engine in `dir`, creating both when they are new. `cache_bytes` is the bound of its page
-/// cache over all spaces, of which `spaces_expected` are expected.
+/// Opens the engine in `dir`, creating both if needed. `cache_bytes` limits the page cache of all spaces
+/// together, and `spaces_expected` estimates their number.
 ///
 /// # Errors
 /// [`StoreError::Engine`] when the directory belongs to another engine, otherwise as the engine fails.
@@ -26,7 +26,7 @@ pub fn open_engine(
     create_dir(dir)?;
     unsynced::write_again(dir)?;
     match claim(kind, dir) {
-        // Nothing of another engine was touched.
+        // The directory is not ours and was not touched, so leave no marker in it.
         Err(error @ StoreError::Engine { .. }) => return Err(error),
         claimed => unsynced::noted(dir, claimed)?,
     }
@@ -53,7 +53,7 @@ fn name(kind: EngineKind) -> &'static str {
     }
 }
 
-/// Refuses a directory of another engine; marks a new one.
+/// Marks a new directory as belonging to this engine, and refuses one that belongs to another.
 fn claim(kind: EngineKind, dir: &Path) -> Result<(), StoreError> {
     let refuse =
         |detail: String| StoreError::Engine { operation: "open engine", space: "any".to_owned(), detail };

@@ -1,17 +1,18 @@
-//! The default engine: one sled database for each space, in a directory that goes away with it.
+//! The default engine: one sled database per space, each in a directory that is deleted with the space.
 //!
-//! sled 0.34 is contained here; nothing else may name it.
-//! * It would reuse segments before their replacements are durable; `fsync` prevents that.
-//! * Its flush misses some files, so [`Space::flush`] syncs them itself (I2), and leaves a checkpoint
-//!   number beside them: sled takes damage in the middle of its log for the log's end and would come up older.
-//! * It panics on damage: every call is run where a panic becomes [`StoreError::Damaged`] (I10).
-//! * Pages above 128 KiB become files that it never syncs, and a page holds up to 17 values: larger values are
-//!   cut into chunks, under keys that scans do not show.
-//! * Its threads can wait for one another for ever when writes outrun the disk: `parts` makes writers wait in time,
-//!   and sled's own writer in the background, which nothing can make wait, is off. What that does beside writing, to
-//!   clean segments, writers do as well.
-//! * Inside a database space is reused, never given back: measured, the file stays at five to eight times the
-//!   live bytes however often they are overwritten or replaced, and at its peak after removals. So no rewriting.
+//! Only this module may use sled 0.34. It works around these problems:
+//! - sled would reuse segments before their replacements are durable. `fsync` prevents that.
+//! - Its flush misses some files, so [`Space::flush`] syncs them itself (I2). It also records a checkpoint
+//!   number, because sled treats corruption in the middle of its log as the end and would reopen with older
+//!   data.
+//! - It panics on corruption, so every call converts panics to [`StoreError::Damaged`] (I10).
+//! - It stores pages above 128 KiB as separate files that it never syncs, and a page holds up to 17 values.
+//!   Large values are therefore split into chunks, under keys that scans do not return.
+//! - Its threads can deadlock when writes outrun the disk. `parts` applies backpressure to writers. sled's
+//!   background flusher cannot be throttled and is disabled, so writers also do its segment cleaning.
+//! - A database reuses space but never frees it. In measurements the file stays at five to eight times the
+//!   live bytes under any number of overwrites, and at its peak size after removals. Databases are therefore
+//!   never rewritten.
 
 mod eviction;
 #[cfg(target_os = "linux")]
@@ -44,15 +45,15 @@ use super::slots::Slots;
 use super::value::{self, CHUNKED, Manifest, WHOLE};
 use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
 
-/// Largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
+/// The largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
 const CHUNK_BYTES: usize = 6 << 10;
 const CACHE_BYTES_PER_SPACE_MIN: u64 = 1 << 20;
-/// The lock of a closed database is released by sled's background threads.
+/// How long to wait for a closed database's lock, which sled's background threads release.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 const HALFWAY: &str =
     "a large batch was only partly written; it will be completed when the space is reopened";
 
-/// First byte of a key in the tree: what it is.
+/// The first byte of each key in the tree gives the record's type.
 const VALUE: u8 = 0;
 const CHUNK: u8 = 1;
 const CHECKPOINT: u8 = 2;
@@ -70,8 +71,8 @@ pub struct SledEngine {
 }
 
 impl SledEngine {
-    /// Opens the engine in `dir`; spaces are opened one by one. `cache_bytes` is for all their page caches. A replica
-    /// without a share of its own gets that of one among `spaces_expected`.
+    /// Opens the engine in `dir`. Spaces are opened separately. `cache_bytes` is the total for their page
+    /// caches, and a replica without an assigned share gets an equal share among `spaces_expected`.
     ///
     /// # Errors
     /// [`StoreError::Io`] when the directory cannot be used.
@@ -124,7 +125,7 @@ impl Engine for SledEngine {
     }
 }
 
-/// An open database. Closes with the last of what it is made of.
+/// An open database. It closes when its last handle is dropped.
 #[derive(Clone)]
 struct Open {
     db: Db,
@@ -138,11 +139,11 @@ struct SledSpace {
     open: RwLock<Option<Open>>,
     /// Set by a panic inside sled, whose state is then unknown.
     damaged: AtomicBool,
-    /// Whether any value may lie in chunks; while none does, writes need no look at what they replace.
+    /// Whether any value may be chunked. Until one is, writes need not read the values that they replace.
     chunked: AtomicBool,
     writes: AtomicU64,
     applying: Mutex<Unsettled>,
-    /// Held for writing while a long batch takes effect in parts. True when that failed in its middle.
+    /// Write-locked while a large batch is applied in parts. The value is true if that failed partway.
     in_parts: RwLock<bool>,
     checkpoint: Mutex<Checkpoint>,
 }
@@ -158,7 +159,7 @@ impl fmt::Debug for SledSpace {
 enum Fault {
     Sled(sled::Error),
     Damaged(String),
-    /// A long batch failed in its middle.
+    /// A large batch failed partway.
     Halfway,
 }
 
@@ -178,13 +179,13 @@ impl SledSpace {
     fn open(id: SpaceId, dir: PathBuf, cache_bytes: u64) -> Result<Self, StoreError> {
         create_dir(&dir)?;
         let data = dir.join("db");
-        // At opening, sled syncs an index of what it finds in the log; what it finds must be durable before.
+        // When it opens, sled syncs an index of its log, so the log must be durable first.
         sync_file_if_any(&data)?;
         let eviction = Arc::new(Eviction::new(cache_bytes));
         let (db, chunked, number) = open_db(id, &dir, &eviction)?;
         let data = OpenOptions::new().read(true).open(&data).map_err(failed("open", &data))?;
         let checkpoint = Checkpoint::open(id, &dir, data, number)?;
-        // Now the names that sled created (I3).
+        // Sync the files and directory entries that sled created (I3).
         sync_file_if_any(&dir.join("conf"))?;
         sync_dir(&dir.join("blobs"))?;
         sync_dir(&dir)?;
@@ -201,11 +202,11 @@ impl SledSpace {
         })
     }
 
-    /// Waits for calls under way, then closes the database. Later calls fail.
+    /// Waits for running calls, then closes the database. Later calls fail.
     fn close(&self) {
         let open = self.open.write().take();
         if self.damaged.load(Ordering::Relaxed) {
-            // Closing would wait for threads that a panic may have ended; its memory is the smaller loss.
+            // Closing would wait for threads that the panic may have killed, so leak the memory instead.
             std::mem::forget(open);
         }
     }
@@ -251,17 +252,17 @@ impl SledSpace {
         StoreError::Damaged { space: self.id.to_string(), detail }
     }
 
-    /// Keeps long batches from taking effect, which go in parts.
+    /// Returns a guard that excludes large batches, which are applied in parts.
     fn between_batches(&self) -> Result<RwLockReadGuard<'_, bool>, Fault> {
         let halfway = self.in_parts.read();
         if *halfway { Err(Fault::Halfway) } else { Ok(halfway) }
     }
 
-    /// What `batch` does in the tree.
+    /// Translates `batch` into operations on the tree.
     fn operations(&self, tree: &Tree, batch: &Batch, chunked: bool) -> Result<Vec<Op>, Fault> {
         let mut ops = Vec::with_capacity(batch.changes.len());
         if chunked {
-            // Only the last change of a key counts, or chunks of an earlier one would stay behind.
+            // Keep only the last change of each key, or chunks of an earlier one would be left behind.
             let mut seen = std::collections::HashSet::with_capacity(batch.changes.len());
             for (key, value) in batch.changes.iter().rev() {
                 if seen.insert(key) {
@@ -387,7 +388,7 @@ impl Space for SledSpace {
     }
 }
 
-/// A live scan. Holds the database, which closes only after it.
+/// A live scan. It keeps the database open until it is dropped.
 struct SledScan<'a> {
     space: &'a SledSpace,
     open: Open,
@@ -406,7 +407,7 @@ impl SledScan<'_> {
             let Some((&VALUE, key)) = stored_key.split_first() else {
                 return Err(Fault::Damaged("scan found a key outside its range".to_owned()));
             };
-            // A large value may have been removed since its manifest was read: the scan is live, so it is gone.
+            // A large value may have been removed since its manifest was read. A live scan may skip it.
             if let Some(value) = load(&self.open.db, key, stored)? {
                 self.open.eviction.passed(value.len())?;
                 return Ok(Some((Bytes::copy_from_slice(key), value)));
@@ -429,7 +430,7 @@ impl Iterator for SledScan<'_> {
     }
 }
 
-/// The value that `stored` stands for; `None` when it was removed meanwhile.
+/// Decodes `stored`, reading its chunks if it has any. Returns `None` if the value was removed meanwhile.
 fn load(tree: &Tree, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Fault> {
     loop {
         let manifest = match value::decode(key, &stored)? {
@@ -440,7 +441,8 @@ fn load(tree: &Tree, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Faul
         if let Some(value) = gather(tree, key, &manifest)? {
             return Ok(Some(value));
         }
-        // Chunks and manifest change in one batch, so an unchanged manifest says that the chunks are wrong.
+        // Chunks and manifest change in one batch, so an unchanged manifest means that the chunks are
+        // corrupt.
         match tree.get(tagged(VALUE, key))? {
             Some(now) if now == stored => {
                 return Err(Fault::Damaged("chunks do not match their manifest".to_owned()));
@@ -451,7 +453,7 @@ fn load(tree: &Tree, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Faul
     }
 }
 
-/// All chunks, if they are those that the manifest was written with.
+/// Reads and joins the chunks. Returns `None` unless they match the manifest.
 fn gather(tree: &Tree, key: &[u8], manifest: &Manifest) -> Result<Option<Bytes>, Fault> {
     let chunks = manifest.chunks(CHUNK_BYTES);
     let mut value = Vec::new();
@@ -479,7 +481,7 @@ fn chunk_key(key: &[u8], chunk: u32) -> Vec<u8> {
     chunk_key
 }
 
-/// The database, whether it holds chunks, and the number of its last checkpoint.
+/// Returns the database, whether it holds chunks, and the number of its last checkpoint.
 fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u64), StoreError> {
     let damaged = |detail| StoreError::Damaged { space: id.to_string(), detail };
     let give_up = Instant::now() + LOCK_PATIENCE;
@@ -493,7 +495,7 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
                 .open()?;
             eviction.begin(&db, || data_bytes(dir))?;
             parts::finish(&db)?;
-            // Reads of both ends walk the tree's edges, where damage shows early.
+            // Reading both ends walks the tree's edges, which detects some corruption early.
             db.first()?;
             db.last()?;
             let chunked = db.scan_prefix([CHUNK]).next().transpose()?.is_some();
@@ -510,7 +512,7 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
             Ok(Err(Fault::Sled(sled::Error::Io(e)))) if is_locked(&e) && Instant::now() < give_up => {
                 thread::sleep(Duration::from_millis(10));
             }
-            // Our settings never change, so a difference is damage of the file that holds them.
+            // Our settings never change, so a mismatch means that sled's configuration file is corrupt.
             Ok(Err(Fault::Sled(sled::Error::Unsupported(detail)))) => return Err(damaged(detail)),
             Ok(Err(Fault::Sled(error))) => return Err(convert("open", id, dir, error)),
             Ok(Err(Fault::Damaged(detail))) | Err(detail) => return Err(damaged(detail)),
@@ -519,7 +521,7 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
     }
 }
 
-/// What the database in `dir` takes of the disk; 0 where that cannot be told.
+/// The size of the database file in `dir`, or 0 if it cannot be read.
 fn data_bytes(dir: &Path) -> u64 {
     std::fs::metadata(dir.join("db")).map_or(0, |data| data.len())
 }

@@ -1,4 +1,4 @@
-//! Which spaces are open, and one opening or removal of a space at a time while others go on.
+//! Tracks the open spaces. Opening and removal are serialized per space, without blocking other spaces.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl<S> Default for Slots<S> {
 }
 
 impl<S> Slots<S> {
-    /// Waits until nobody else is in the slot of `id`.
+    /// Takes exclusive access to the slot of `id`, waiting if another thread has it.
     pub(super) fn enter(&self, id: SpaceId) -> Slot<'_, S> {
         let mut inner = self.inner.lock();
         while !inner.busy.insert(id) {
@@ -37,7 +37,7 @@ impl<S> Slots<S> {
     }
 }
 
-/// One space's slot, to oneself until it is dropped.
+/// Exclusive access to one space's slot, until this is dropped.
 pub(super) struct Slot<'a, S> {
     slots: &'a Slots<S>,
     id: SpaceId,

@@ -1,10 +1,12 @@
-//! Point-in-time scans over any engine, while writes go on.
+//! Point-in-time scans over any engine, concurrent with writes.
 //!
-//! sled has no snapshots. So as long as a scan is active, apply first notes what the keys that it changes held,
-//! in an overlay of that scan, unless the scan's reader has acknowledged those keys. The reader reads the live
-//! space first and the overlay afterwards: what it read too new is in the overlay by then. The overlay
-//! is bounded (I8); a scan that outgrows it ends with an error, and writes are never held up. A reader that does not
-//! care for the order takes values out as they come: then only their keys take room until the scan has passed them.
+//! sled has no snapshots. While a scan is active, apply therefore saves the old value of each key in that
+//! scan's *overlay* before changing it, unless the reader has acknowledged the key. The reader reads the live
+//! space first and the overlay second, so the overlay corrects any value that was too new.
+//!
+//! The overlay is bounded (I8). A scan that outgrows it fails, and writes never wait for the reader. A reader
+//! that does not need key order can take values out early, leaving only their keys until the scan passes
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,9 +21,9 @@ use super::{Batch, KeyRange, Scan, Space, StoreError};
 /// Keys with their values, in key order.
 type Items = Vec<(Bytes, Bytes)>;
 
-/// What an overlay entry costs beyond its bytes, about.
+/// The approximate overhead of an overlay entry, in bytes.
 const ENTRY_BYTES: u64 = 96;
-/// Changed keys that are looked at at once for values to be taken: writes wait meanwhile.
+/// The most changed keys that one call examines when taking values. Writes wait meanwhile.
 const TAKEN_KEYS_MAX: usize = 4096;
 
 /// A space that can be read as it was at one moment. All writes must go through it.
@@ -30,12 +32,12 @@ pub struct VersionedSpace {
     shared: Arc<Shared>,
 }
 
-/// One opening of a space: what is known of its contents is not true of any other's.
+/// Identifies one opening of a space. What is cached about one instance does not apply to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Instance(u64);
 
 impl Instance {
-    /// One that this process has not had.
+    /// Returns an id that is new in this process.
     pub fn next() -> Self {
         static OPENED: AtomicU64 = AtomicU64::new(0);
         Self(OPENED.fetch_add(1, Ordering::Relaxed))
@@ -46,22 +48,22 @@ impl Instance {
 struct Shared {
     space: Arc<dyn Space>,
     instance: Instance,
-    /// As many as `scans` holds; apply looks no further while it is 0.
+    /// The length of `scans`, so that apply can skip the lock while it is 0.
     active: AtomicUsize,
     scans: Mutex<Vec<Arc<Mutex<Overlay>>>>,
 }
 
 #[derive(Debug)]
 struct Overlay {
-    /// What changed keys held when the scan began.
+    /// The values that changed keys had when the scan began.
     before: BTreeMap<Bytes, Option<Bytes>>,
-    /// Changed keys whose values the reader has taken: the scan passes them by.
+    /// Changed keys whose old values the reader has already taken. The scan skips them.
     taken: BTreeSet<Bytes>,
     /// The reader never asks again for keys up to this one.
     acknowledged: Option<Bytes>,
-    /// Of `before` and `taken`.
+    /// The size of `before` and `taken`.
     bytes: u64,
-    /// Of the values in `before`.
+    /// The size of the values in `before`.
     value_bytes: u64,
     limit_bytes: u64,
     overrun: bool,
@@ -79,7 +81,7 @@ impl VersionedSpace {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Tells this space from every other that this process has opened.
+    /// Distinguishes this space from every other that this process has opened.
     pub fn instance(&self) -> Instance {
         self.shared.instance
     }
@@ -89,8 +91,8 @@ impl VersionedSpace {
         &self.shared.space
     }
 
-    /// A scan of the state after every [`Space::apply`] so far and none to come. Call it on the thread that
-    /// applies. What writes replace meanwhile is kept in memory up to `overlay_bytes_max`.
+    /// Starts a scan that sees every [`Space::apply`] so far and no later one. Call it on the applying
+    /// thread. Overwritten values are kept in memory, up to `overlay_bytes_max`.
     pub fn begin_scan(&self, overlay_bytes_max: u64) -> PointInTime {
         let overlay = Arc::new(Mutex::new(Overlay {
             before: BTreeMap::new(),
@@ -195,7 +197,7 @@ impl Overlay {
         self.acknowledged = Some(until);
     }
 
-    /// About `max_bytes` of values that keys behind `position` held, if there is so much.
+    /// Takes about `max_bytes` of old values of keys after `position`. Takes none if the overlay holds less.
     fn take(&mut self, position: Option<Bytes>, max_bytes: usize) -> Items {
         let (mut items, mut bytes) = (Items::new(), 0);
         if self.value_bytes < max_bytes as u64 {
@@ -229,12 +231,12 @@ fn value_bytes(value: Option<&Bytes>) -> u64 {
     value.map_or(0, |value| value.len() as u64)
 }
 
-/// A space as it was when the scan began, in key order. Ends when it is dropped.
+/// A scan of a space as it was when the scan began, in key order. Dropping it ends the scan.
 #[derive(Debug)]
 pub struct PointInTime {
     shared: Arc<Shared>,
     overlay: Arc<Mutex<Overlay>>,
-    /// The last key that was looked at.
+    /// The last key that was read.
     position: Option<Bytes>,
     ended: bool,
 }
@@ -262,8 +264,9 @@ impl PointInTime {
         Ok(None)
     }
 
-    /// About `chunk_bytes` of what writes have replaced in front of the reader, once there is so much. It is never given again, also
-    /// not behind [`resume_from`](Self::resume_from): from then on only its keys need room here. For readers that do not care for the order.
+    /// Takes about `chunk_bytes` of overwritten values that the scan has not reached, once there are that
+    /// many. Only their keys then stay in the overlay. They are never returned again, even after
+    /// [`resume_from`](Self::resume_from). For readers that do not need key order.
     ///
     /// # Errors
     /// [`StoreError::ScanOverrun`] when the overlay was too small.
@@ -277,7 +280,7 @@ impl PointInTime {
         Ok((!items.is_empty()).then_some(items))
     }
 
-    /// Part of the overlay that is full, from 0 to 1: at 1 the scan ends.
+    /// How full the overlay is, from 0 to 1. Beyond 1 the scan fails.
     pub fn filled(&self) -> f64 {
         let overlay = self.overlay.lock();
         overlay.bytes as f64 / overlay.limit_bytes.max(1) as f64
@@ -299,10 +302,10 @@ impl PointInTime {
         Ok(overlay.before.get(key).cloned().unwrap_or(live))
     }
 
-    /// Goes on after `after_key` (from the start if `None`), for a reader that lost what it was given.
+    /// Resumes after `after_key`, or from the start if it is `None`. For a reader that lost earlier chunks.
     ///
     /// # Errors
-    /// [`StoreError::Engine`] when that lies before what was acknowledged.
+    /// [`StoreError::Engine`] if that is before the acknowledged key.
     pub fn resume_from(&mut self, after_key: Option<Bytes>) -> Result<(), StoreError> {
         let overlay = self.overlay.lock();
         overlay.check()?;
@@ -316,8 +319,8 @@ impl PointInTime {
         Ok(())
     }
 
-    /// Promises not to go back before `up_to_key`, so that less must be remembered. Keys that were not read yet
-    /// are not given up.
+    /// Promises not to resume before `up_to_key`, so that the overlay can drop those keys. Keys that have not
+    /// been read yet are kept.
     pub fn acknowledge(&mut self, up_to_key: Bytes) {
         let until = if self.ended { Some(up_to_key) } else { self.position.clone().min(Some(up_to_key)) };
         if let Some(until) = until {
@@ -325,7 +328,7 @@ impl PointInTime {
         }
     }
 
-    /// Live items after `low`, and up to where they are complete.
+    /// Reads live items after `low`. Also returns the upper bound of the range that they cover.
     fn read_live(&self, low: Bound<Bytes>, max_bytes: usize) -> Result<(Items, Bound<Bytes>), StoreError> {
         let (mut items, mut bytes) = (Vec::new(), 0);
         for item in self.shared.space.scan((low, Bound::Unbounded), false) {
@@ -343,7 +346,7 @@ impl PointInTime {
         Ok((items, high))
     }
 
-    /// `live`, with what the overlay knows of `range` in its place.
+    /// Replaces the items in `live` with the overlay's old values for `range`.
     fn as_it_was(&self, live: Items, range: KeyRange, max_bytes: usize) -> Result<Chunk, StoreError> {
         let overlay = self.overlay.lock();
         overlay.check()?;

@@ -1,12 +1,13 @@
-//! After an fsync that failed: what is in the page cache counts as clean and may be on no disk.
+//! Recovers from a failed fsync, after which cached pages count as clean but may not be on the disk.
 //!
-//! The node ends then, or tries again to open what could not be opened. Whoever opens the files next would read those pages
-//! and find the data whole, and the next fsync would not write them: a loss of power would take what the log had been let go
-//! for (I2). So a marker is left that need not outlive a loss of power, as the page cache does not, and every file's bytes are
-//! written once more and synced before it is opened again. The bytes are the same, so a crash in that leaves what was there.
+//! After such a failure the node exits, or retries the open that failed. The next open would read those pages
+//! and find the data intact, but the next fsync would not write them. A power loss could then lose data whose
+//! log entries were purged (I2). So the failure leaves a marker, and every file is rewritten and synced
+//! before it is opened again. The marker need not survive a power loss, because the page cache does not
+//! either. The rewrite changes no bytes, so a crash during it is harmless.
 //!
-//! What Linux does, and what stores make of it: Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC
-//! 2020.
+//! For the behaviour of Linux and of other stores, see Rebello et al., "Can Applications Recover from fsync
+//! Failures?", USENIX ATC 2020.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -17,11 +18,11 @@ use std::path::Path;
 use super::StoreError;
 use super::files::{failed, sync_dir};
 
-/// In the engine's directory while some of its files may not be what the disk holds.
+/// Present in the engine's directory while the cached contents of its files may differ from the disk.
 pub(super) const MARKER: &str = "UNSYNCED";
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// [`noted`] by a part of the engine, a directory in its own.
+/// [`noted`] for `part`, a subdirectory of the engine's directory.
 pub(super) fn noted_in<T>(part: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
     match part.parent() {
         Some(engine) => noted(engine, result),
@@ -29,7 +30,7 @@ pub(super) fn noted_in<T>(part: &Path, result: Result<T, StoreError>) -> Result<
     }
 }
 
-/// Leaves the marker in `engine` if `result` is that writing or syncing failed.
+/// Creates the marker in `engine` if `result` is a failed write or sync.
 pub(super) fn noted<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
     if let Err(StoreError::Io { .. } | StoreError::Engine { .. }) = &result
         && let Err(error) = File::create(engine.join(MARKER))
@@ -40,7 +41,7 @@ pub(super) fn noted<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T
     result
 }
 
-/// Writes the engine's files once more and syncs them, if they may not be on the disk.
+/// Rewrites and syncs the engine's files if the marker is present.
 ///
 /// # Errors
 /// [`StoreError::Io`] when a file cannot be read, written or synced; the marker stays.
@@ -55,7 +56,7 @@ pub(super) fn write_again(engine: &Path) -> Result<(), StoreError> {
     sync_dir(engine)
 }
 
-/// [`write_again`] for a part of the engine that is not open, a directory in its own; the marker stays for the others.
+/// [`write_again`] for one subdirectory that is not open. The marker stays for the others.
 pub(super) fn write_part_again(part: &Path) -> Result<(), StoreError> {
     match part.parent() {
         Some(engine) if engine.join(MARKER).exists() && part.exists() => rewrite_below(part),
@@ -95,7 +96,8 @@ fn rewrite(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The next bytes at or behind `offset` that are no hole: written, a hole would take space, and the disk may be full.
+/// The next range of data at or after `offset`. Holes are skipped, because writing them would take space on a
+/// disk that may be full.
 #[cfg(target_os = "linux")]
 fn data_behind(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
     use nix::errno::Errno;
@@ -143,7 +145,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, content(name, bytes)).unwrap();
         }
-        // As fjall makes its journal.
+        // A sparse file, like fjall's journal.
         let sparse = dir.path().join("sparse");
         fs::write(&sparse, "x").unwrap();
         File::options().write(true).open(&sparse).unwrap().set_len(SPARSE_BYTES).unwrap();

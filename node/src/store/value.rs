@@ -1,10 +1,10 @@
-//! How a value lies in an engine: `format: u8, crc32: u32 LE, payload`.
+//! The stored form of a value: `format: u8, crc32: u32 LE, payload`.
 //!
-//! The checksum covers the key, too, so that a page that turns up under another key is noticed (I10).
+//! The checksum also covers the key, so a value that turns up under the wrong key is detected (I10).
 
 /// The payload is the value.
 pub(super) const WHOLE: u8 = 1;
-/// The payload is a [`Manifest`]; the value lies in chunks.
+/// The payload is a [`Manifest`], and the value is stored in chunks.
 pub(super) const CHUNKED: u8 = 2;
 
 const HEADER_BYTES: usize = 5;
@@ -18,7 +18,7 @@ pub(super) fn encode(format: u8, key: &[u8], payload: &[u8]) -> Vec<u8> {
     stored
 }
 
-/// The format and payload of what was stored under `key`, or what is wrong with it.
+/// Returns the format and payload of the value stored under `key`, or a description of its corruption.
 pub(super) fn decode<'a>(key: &[u8], stored: &'a [u8]) -> Result<(u8, &'a [u8]), String> {
     let Some(([format, crc @ ..], payload)) = stored.split_first_chunk::<HEADER_BYTES>() else {
         return Err(format!("value of {} bytes is shorter than its header", stored.len()));
@@ -30,7 +30,7 @@ pub(super) fn decode<'a>(key: &[u8], stored: &'a [u8]) -> Result<(u8, &'a [u8]),
     Ok((*format, payload))
 }
 
-/// The payload of a value that engine and caller know to be whole.
+/// Returns the payload of a value that must not be chunked.
 pub(super) fn decode_whole<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], String> {
     match decode(key, stored)? {
         (WHOLE, payload) => Ok(payload),
@@ -46,12 +46,12 @@ fn checksum(format: u8, key: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Describes a value that lies in chunks.
+/// Describes a value that is stored in chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Manifest {
     pub(super) value_bytes: u64,
     pub(super) value_crc: u32,
-    /// Differs from one write to the next, so that a reader can tell overwritten from damaged.
+    /// Changes with every write, so that a reader can distinguish an overwrite from corruption.
     pub(super) write: u64,
 }
 

@@ -1,19 +1,20 @@
-//! Keys as layers keep them: with their first bytes beside the pointer to all of them.
+//! The key type of layers, which stores a key's first bytes inline next to the pointer to the whole key.
 //!
-//! A search passes a dozen keys that it has to compare. Their first bytes nearly always tell them apart (a document's have
-//! the hash of its id), so that none of the others is fetched from memory; nor is a short one that is found.
+//! A lookup compares about a dozen keys. Their first bytes nearly always differ, because a document's key
+//! includes the hash of its id, so comparisons rarely follow the pointer. Matching a short key does not
+//! follow it either.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-/// Bytes kept beside the pointer, in words of eight. The keys that every batch writes (header, position, session and its page) are
-/// no longer than that.
+/// The length of the inline prefix, in 8-byte words. The keys that every batch writes (header, position,
+/// session and session page) fit in it.
 const WORDS: usize = 3;
 const HEAD: usize = WORDS * 8;
 
-/// The first bytes of a key as numbers, which are ordered as they are.
+/// A key's first bytes as big-endian words, which sort like the bytes.
 type Head = [u64; WORDS];
 
 /// A key, ordered by its bytes.
@@ -23,19 +24,19 @@ pub(super) struct Key {
     bytes: Bytes,
 }
 
-/// What a [`Key`] is looked up by.
+/// A borrowed key for looking up a [`Key`].
 pub(super) struct Sought<'a> {
     head: Head,
     bytes: &'a [u8],
 }
 
-/// What both have.
+/// The common view of owned and borrowed keys, by which they are compared.
 pub(super) trait Ranked {
-    /// The first bytes, and all of them.
+    /// The inline prefix and the whole key.
     fn rank(&self) -> (Head, &[u8]);
 }
 
-/// Zeros stand for bytes that a short key does not have: where heads differ, keys differ in the same way.
+/// Pads a short key with zeros. If two heads differ, the keys sort in the same order as the heads.
 fn head(bytes: &[u8]) -> Head {
     let mut rest = bytes;
     std::array::from_fn(|_| {
@@ -54,7 +55,7 @@ fn head(bytes: &[u8]) -> Head {
 fn order((head, bytes): (Head, &[u8]), (other_head, other): (Head, &[u8])) -> Ordering {
     head.cmp(&other_head).then_with(|| {
         if bytes.len().max(other.len()) <= HEAD {
-            // The longer one has zeros where the shorter one ends.
+            // The longer key is the shorter one followed by zeros.
             bytes.len().cmp(&other.len())
         } else {
             bytes.cmp(other)
@@ -144,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys of few different bytes, zeros among them, around the length of a head: many share one.
+    /// Keys about as long as a head, made of zeros and a few other bytes, so that many have the same head.
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         (0..=HEAD + 2, prop::collection::vec(prop_oneof![9 => Just(0), 1 => 0..=2_u8], HEAD + 2)).prop_map(
             |(length, mut bytes)| {

@@ -1,7 +1,8 @@
-//! What a space's buffer holds: a layer that batches are merged into, and sealed ones that wait to be written.
+//! The contents of a space's buffer: an active layer that batches are merged into, and sealed layers waiting
+//! to be written.
 //!
-//! A sealed layer never changes. Layers are numbered in their order, and only the oldest is ever taken away. It knows
-//! no engine.
+//! A sealed layer never changes. Layers are numbered in order, and only the oldest is ever removed. This
+//! module does not use the engine.
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -13,26 +14,28 @@ use bytes::Bytes;
 use super::key::{Key, Ranked, Sought};
 use crate::store::{Batch, KeyRange, StoreError};
 
-/// Bytes of a layer, above which the next batch begins another. Below what sled takes as one batch (128 KiB, with what it adds to
-/// values that it cuts into chunks): longer ones it writes twice.
+/// The size limit of a layer. It is below the largest batch that sled takes whole (128 KiB, including the
+/// overhead of chunked values), because larger batches are written twice.
 const LAYER_BYTES_MAX: u64 = 96 << 10;
-/// The same for a layer that merges well, as what is replaced there is never written, and for engines that take long batches.
+/// The size limit of a layer that merges well, since overwritten values are never written, and of layers for
+/// engines that handle large batches.
 const LONG_LAYER_BYTES_MAX: u64 = 512 << 10;
-/// A layer merges well if at least one byte of so many is of keys that were written again. By bytes, as a few short ones are in
-/// every batch: header, position, sessions.
+/// A layer merges well if at least one in this many of its bytes belongs to overwritten keys. Bytes are
+/// counted instead of keys because every batch overwrites a few short keys: header, position and sessions.
 const MERGING_ONE_OF: u64 = 12;
-/// Batches of a layer: what a start has to apply again of it at most, beside what power loss takes.
+/// The most batches in a layer. This bounds how much a restart must reapply per layer, apart from what a
+/// power loss takes from the engine.
 const LAYER_BATCHES_MAX: u64 = 4096;
-/// Layers of a space, the one that grows among them, before whoever applies must write some.
+/// The most layers in a space, including the active one. Beyond that, the caller of apply must write some.
 const LAYERS_MAX: usize = 4;
-/// What an entry costs beside its key and value, about: here in memory, where a map's nodes have free places on top, and no less in
-/// sled's batches.
+/// The approximate overhead of an entry beyond its key and value. It covers half-empty map nodes in memory,
+/// and sled's batches need at least as much.
 pub(super) const ENTRY_BYTES: u64 = 96;
 
-/// Each key's last change, for scans: in key order.
+/// The last change of each key, in key order. Used by scans.
 pub(super) type Changes = Vec<(Bytes, Option<Bytes>)>;
 
-/// What `batch` takes in a layer at most.
+/// The most bytes that `batch` can add to a layer.
 pub(super) fn weight(batch: &Batch) -> u64 {
     batch.changes.iter().map(|(key, value)| entry_bytes(key, value.as_ref())).sum()
 }
@@ -41,12 +44,12 @@ fn entry_bytes(key: &Bytes, value: Option<&Bytes>) -> u64 {
     ENTRY_BYTES + key.len() as u64 + value.map_or(0, |value| value.len() as u64)
 }
 
-/// What became of a key.
+/// The latest change to a key.
 #[derive(Debug)]
 struct Change {
     /// `None` removes the key, whatever the engine holds.
     value: Option<Bytes>,
-    /// It replaced another of the same layer.
+    /// Whether it overwrote an earlier change in the same layer.
     again: bool,
 }
 
@@ -56,7 +59,7 @@ pub(super) struct Layer {
     changes: BTreeMap<Key, Change>,
     batches: u64,
     bytes: u64,
-    /// Those of changes that replaced another.
+    /// The bytes of the changes that overwrote another.
     bytes_again: u64,
 }
 
@@ -81,7 +84,8 @@ impl Layer {
         self.batches += 1;
     }
 
-    /// Whether `bytes` more are too many, where the space may hold `space_bytes_max`.
+    /// Whether adding `bytes` would exceed the layer's limits, given that the space may hold
+    /// `space_bytes_max`.
     fn is_full(&self, bytes: u64, space_bytes_max: u64, long: bool) -> bool {
         let merging = self.bytes_again * MERGING_ONE_OF >= self.bytes;
         let bytes_max = if long || merging { LONG_LAYER_BYTES_MAX } else { LAYER_BYTES_MAX };
@@ -93,7 +97,7 @@ impl Layer {
         self.bytes
     }
 
-    /// Shares keys and values.
+    /// Converts the layer to a batch without copying keys or values.
     pub(super) fn to_batch(&self) -> Batch {
         Batch {
             changes: self
@@ -113,14 +117,14 @@ pub(super) struct Layers {
     sealed: VecDeque<Arc<Layer>>,
     /// How many layers were ever sealed: the number of the newest of them.
     sealed_ever: u64,
-    /// Of all layers.
+    /// The total size of all layers.
     bytes: u64,
-    /// The engine takes long batches.
+    /// Whether the engine handles large batches well.
     long: bool,
     ended: Option<Ended>,
 }
 
-/// Why nothing goes on.
+/// Why the buffer accepts no more batches.
 #[derive(Debug)]
 enum Ended {
     Dropped,
@@ -128,13 +132,13 @@ enum Ended {
 }
 
 impl Layers {
-    /// Of a space whose engine takes `long` batches or doesn't.
+    /// Creates an empty buffer. `long` says whether the engine handles large batches well.
     pub(super) fn new(long: bool) -> Self {
         Self { long, ..Self::default() }
     }
 
     /// # Errors
-    /// Why nothing may be added any more.
+    /// The reason why no more batches can be added.
     pub(super) fn usable(&self) -> Result<(), String> {
         match &self.ended {
             Some(Ended::Dropped) => Err("the space was dropped".to_owned()),
@@ -143,7 +147,7 @@ impl Layers {
     }
 
     /// # Errors
-    /// Which failure of the engine may have lost something.
+    /// The earlier engine failure that may have lost data.
     pub(super) fn whole(&self) -> Result<(), String> {
         match &self.ended {
             Some(Ended::Failed(why)) => Err(format!("an earlier flush of buffered writes failed: {why}")),
@@ -159,14 +163,15 @@ impl Layers {
         !self.sealed.is_empty()
     }
 
-    /// Whether a batch of the weight `bytes` can be added without more layers or bytes than a space may have.
+    /// Whether a batch of `bytes` fits within the space's limits on layers and bytes.
     pub(super) fn have_room(&self, bytes: u64, space_bytes_max: u64) -> bool {
         let another =
             !self.active.changes.is_empty() && self.active.is_full(bytes, space_bytes_max, self.long);
         self.bytes + bytes <= space_bytes_max && self.sealed.len() + 1 + usize::from(another) <= LAYERS_MAX
     }
 
-    /// Merges `batch`, of the weight `bytes`, into the newest layer, or begins one where that is full.
+    /// Merges `batch`, whose weight is `bytes`, into the active layer. Starts a new layer if that one is
+    /// full.
     pub(super) fn add(&mut self, batch: Batch, bytes: u64, space_bytes_max: u64) {
         if self.active.is_full(bytes, space_bytes_max, self.long) {
             self.seal();
@@ -179,7 +184,7 @@ impl Layers {
         }
     }
 
-    /// Ends the layer that grows, if it holds anything; the number of the newest sealed one.
+    /// Seals the active layer unless it is empty. Returns the number of the newest sealed layer.
     pub(super) fn seal(&mut self) -> u64 {
         if !self.active.changes.is_empty() {
             self.sealed.push_back(Arc::new(std::mem::take(&mut self.active)));
@@ -198,24 +203,24 @@ impl Layers {
         self.sealed.front().filter(|_| oldest <= through).cloned()
     }
 
-    /// The engine has it.
+    /// Removes the oldest layer once the engine has it.
     pub(super) fn forget_oldest(&mut self) -> Option<Arc<Layer>> {
         let oldest = self.sealed.pop_front()?;
         self.bytes -= oldest.bytes;
         Some(oldest)
     }
 
-    /// The engine may have what it was given last, or not: nothing may follow it.
+    /// Records a failed write. The engine may or may not have applied it, so no other write may follow.
     pub(super) fn fail(&mut self, error: &StoreError) {
         self.ended = Some(Ended::Failed(error.to_string()));
     }
 
-    /// Forgets everything, which is handed back.
+    /// Marks the buffer as dropped and returns its former contents.
     pub(super) fn close(&mut self) -> Self {
         std::mem::replace(self, Self { ended: Some(Ended::Dropped), ..Self::default() })
     }
 
-    /// What the layers know of `key`: `Some(None)` is removed.
+    /// Looks up `key` in the layers. `Some(None)` means that it was removed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let mut newest_first = std::iter::once(&self.active).chain(self.sealed.iter().rev().map(Arc::as_ref));
         let sought = Sought::new(key);
@@ -224,7 +229,7 @@ impl Layers {
             .map(|change| change.value.clone())
     }
 
-    /// What the layers know of `range`, which must not be empty.
+    /// Copies the buffered changes in `range`, which must not be an empty range.
     pub(super) fn copy(&self, range: &KeyRange) -> Changes {
         let within = |layer: &'_ Layer| -> Changes {
             let found = layer.changes.range((range.0.clone().map(Key::from), range.1.clone().map(Key::from)));
@@ -239,11 +244,11 @@ impl Layers {
     }
 }
 
-/// How a node's bound is shared among its spaces.
+/// Divides the node's buffer limit among its spaces.
 #[derive(Debug)]
 pub(super) struct Share {
     bytes_max: u64,
-    /// Of all spaces.
+    /// The bytes held by all spaces.
     held: AtomicU64,
     spaces: AtomicU64,
 }
@@ -265,18 +270,18 @@ impl Share {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether `bytes` more would be too many for the node, however they are shared: spaces that were filled when there were
-    /// fewer hold more than their part.
+    /// Whether `bytes` more would exceed the node's limit. The per-space limits do not ensure this, because
+    /// spaces that filled up when there were fewer of them hold more than their share.
     pub(super) fn is_full(&self, bytes: u64) -> bool {
         self.held() + bytes > self.bytes_max
     }
 
-    /// What a space may hold.
+    /// The limit for one space.
     pub(super) fn space_bytes_max(&self) -> u64 {
         self.bytes_max / self.spaces.load(Ordering::Relaxed).max(1)
     }
 
-    /// A space that held `before` holds `after`.
+    /// Records that a space's size changed from `before` to `after`.
     pub(super) fn changed(&self, before: u64, after: u64) {
         if after >= before {
             self.held.fetch_add(after - before, Ordering::Relaxed);

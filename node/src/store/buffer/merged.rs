@@ -1,7 +1,8 @@
-//! A scan over what a buffer held when it began, and the engine below as it goes on.
+//! Merges a copy of the buffer, taken when the scan began, with a live scan of the engine.
 //!
-//! The buffer's word on a key counts: the engine may have an older value, or one written since. Both are what the key held
-//! at or after the scan began, which is all that a live view promises.
+//! If both have a key, the buffer wins, although the engine's value may be older or newer. Either way the
+//! result is a value that the key had at or after the start of the scan, which is all that a live view
+//! promises.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -20,7 +21,7 @@ pub(super) struct Merged<'a> {
 }
 
 impl<'a> Merged<'a> {
-    /// `buffered` in key order, `below` in the scan's.
+    /// `buffered` must be in key order, and `below` in scan order.
     pub(super) fn new(mut buffered: Changes, below: Scan<'a>, reverse: bool) -> Self {
         if reverse {
             buffered.reverse();
@@ -28,12 +29,12 @@ impl<'a> Merged<'a> {
         Self { buffered: buffered.into_iter().peekable(), below: below.peekable(), reverse, ended: false }
     }
 
-    /// Which of both is next; `Equal` when they have the same key.
+    /// Which source is next: `Less` for the buffer, `Greater` for the engine, `Equal` if both have the key.
     fn next_is(&mut self) -> Option<Ordering> {
         Some(match (self.buffered.peek(), self.below.peek()) {
             (None, None) => return None,
             (Some(_), None) => Ordering::Less,
-            // What fails is told at once.
+            // Report an engine error immediately.
             (None, Some(_)) | (Some(_), Some(Err(_))) => Ordering::Greater,
             (Some((buffered, _)), Some(Ok((below, _)))) if self.reverse => below.cmp(buffered),
             (Some((buffered, _)), Some(Ok((below, _)))) => buffered.cmp(below),

@@ -1,10 +1,11 @@
-//! Cuts the end off fjall's journal that a loss of power has torn.
+//! Truncates the end of fjall's journal after a power loss has torn it.
 //!
-//! fjall flushes its journal when asked to, at each checkpoint and before it begins another. What it has written since
-//! may be on the disk in part, in any order of sectors. It cuts off a batch that lacks its end, but takes one that has an
-//! end and holes before it for damage, and refuses the directory. All before the last checkpoint is durable, and the
-//! replicas' log has what came after: so the journal ends where its first bad batch begins. Were that damage of what had
-//! been durable, the spaces come up older than their log reaches back, which is noticed as such (I2, I10).
+//! fjall syncs its journal on request, which happens at each checkpoint, and before it starts a new journal.
+//! Later writes may reach the disk only in part, with sectors in any order. fjall truncates a batch that has
+//! no end marker. But it treats a batch with an end marker and holes as corruption, and refuses to open.
+//! Everything before the last checkpoint is durable and the Raft log has the rest, so the journal can safely
+//! end at its first bad batch. If that batch was in fact durable data, the spaces reopen behind the log's
+//! purged position, which is detected (I2, I10).
 //!
 //! Format of version 3, from the crate's source: a batch is `1, items: u32 LE, sequence number: u64 LE`, its items, and
 //! `3, xxh3_64 of the items: u64 LE, "FJL", 3`. An item is `2, kind: u8, compression: u8, keyspace: u64 LE, key bytes:
@@ -22,10 +23,11 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 const MAGIC: &[u8] = b"FJL\x03";
 
-/// Cuts the newest journal in `dir` after its last good batch; whether there was anything but zeros behind it.
+/// Truncates the newest journal in `dir` after its last valid batch. Returns whether anything but zeros
+/// followed it.
 ///
 /// # Errors
-/// Of the file system.
+/// Any I/O error.
 pub(super) fn cut(dir: &Path) -> io::Result<bool> {
     let Some(path) = newest(dir)? else { return Ok(false) };
     let bytes = fs::read(&path)?;
@@ -58,7 +60,7 @@ fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Where the last batch ends before which all are good.
+/// The length of the longest prefix of valid batches.
 fn good_bytes(bytes: &[u8]) -> usize {
     let mut rest = bytes;
     while let Some(after) = batch(rest) {
@@ -67,7 +69,7 @@ fn good_bytes(bytes: &[u8]) -> usize {
     bytes.len() - rest.len()
 }
 
-/// What follows the batch at the beginning of `bytes`, if it is good.
+/// Returns the bytes after the first batch, if that batch is valid.
 fn batch(bytes: &[u8]) -> Option<&[u8]> {
     let (&[START, a, b, c, d], rest) = bytes.split_first_chunk()? else { return None };
     let items = rest.get(8..)?;
@@ -80,7 +82,7 @@ fn batch(bytes: &[u8]) -> Option<&[u8]> {
     rest.strip_prefix(MAGIC)
 }
 
-/// What follows the item at the beginning of `bytes`.
+/// Returns the bytes after the first item.
 fn item(bytes: &[u8]) -> Option<&[u8]> {
     let (tag, rest) = bytes.split_first()?;
     match *tag {
@@ -101,7 +103,8 @@ mod tests {
 
     use super::*;
 
-    /// A journal of fjall's own with so many batches of three, and where each of them ends.
+    /// Writes a real fjall journal with `batches` batches of three inserts, and returns where each batch
+    /// ends.
     fn journal(batches: u8) -> (tempfile::TempDir, PathBuf, Vec<usize>) {
         let dir = tempfile::tempdir().unwrap();
         let mut ends = Vec::new();
@@ -152,7 +155,7 @@ mod tests {
         let (start, end) = (ends[2], ends[3]);
         for at in (start..end).step_by(97).chain([end - 1]) {
             let mut torn = bytes.clone();
-            // A hole of zeros, or other bytes, with whole batches behind it.
+            // Corrupt one batch, as a torn write would, and leave valid batches after it.
             torn[at] ^= 0x5a;
             fs::write(&path, &torn).unwrap();
             assert!(cut(dir.path()).unwrap());

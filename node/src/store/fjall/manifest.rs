@@ -1,7 +1,8 @@
-//! Checks fjall's lists of tables, which it reads unchecked: with a bit flipped in one it would leave tables out, and delete them.
+//! Verifies fjall's table lists, which fjall reads unchecked. After a bit flip it would omit tables and then
+//! delete them.
 //!
-//! Format of version 3, from the source of the crate `lsm-tree`: a keyspace's `current` holds the number of its version, `N: u64 LE`, the
-//! `xxh3_128` of the file `vN`, `u128 LE`, and a zero.
+//! Format of version 3, from the source of the `lsm-tree` crate: a keyspace's `current` file holds its
+//! version number `N` (`u64 LE`), the `xxh3_128` of the file `vN` (`u128 LE`), and a zero byte.
 
 use std::path::Path;
 use std::{fs, io};
@@ -12,10 +13,10 @@ use super::KEYSPACES;
 
 const CURRENT: &str = "current";
 
-/// What is damaged of the lists of all keyspaces of the database in `dir`, if anything is.
+/// Checks the table list of every keyspace in `dir`, and describes the first corruption found.
 ///
 /// # Errors
-/// Of the file system; `NotFound` when a list is missing.
+/// Any I/O error, such as `NotFound` if a list is missing.
 pub(super) fn damage(dir: &Path) -> io::Result<Option<String>> {
     let keyspaces = match fs::read_dir(dir.join(KEYSPACES)) {
         Ok(keyspaces) => keyspaces,
@@ -26,7 +27,7 @@ pub(super) fn damage(dir: &Path) -> io::Result<Option<String>> {
         let keyspace = keyspace?.path();
         let current = match fs::read(keyspace.join(CURRENT)) {
             Ok(current) => current,
-            // One whose creation was cut short.
+            // The keyspace's creation was interrupted.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };

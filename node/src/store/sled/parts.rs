@@ -1,50 +1,57 @@
-//! Batches that are too long for one of sled's: staged, applied in parts, and after a crash applied again.
+//! Applies batches that are too large for one sled batch: staged first, applied in parts, and redone after a
+//! crash.
 //!
-//! A batch of sled's is atomic, but nothing can be waited for inside it, see [`settle`]. So a long one is first put
-//! down beside the values, in parts; then a record that says it is whole; then its operations take effect, in parts;
-//! then record and copy go. sled's log keeps the order of writes, so whoever finds the record finds the whole copy,
-//! and applying that from its beginning gives the same however far it had come. Without the record nothing has
-//! taken effect (I4).
+//! A sled batch is atomic, but a writer cannot pause inside it, as [`settle`] requires. A large batch
+//! therefore takes four steps:
+//! 1. Write a staged copy of it, in parts.
+//! 2. Write a commit record, which says that the copy is complete.
+//! 3. Apply its operations, in parts.
+//! 4. Remove the record and the copy.
+//!
+//! sled's log preserves write order, so if recovery finds the record it finds the whole copy, and applying
+//! that again is idempotent. Without the record, nothing has taken effect (I4).
 
 use sled::{Batch, Tree};
 
 use super::{CHUNK_BYTES, Fault, STAGED, STAGED_WHOLE};
 use crate::store::value;
 
-/// One key's change, as it lies in the tree. `None` removes.
+/// A change to one key, as stored in the tree. `None` removes the key.
 pub(super) type Op = (Vec<u8>, Option<Vec<u8>>);
 
-/// Longest batch that is given to sled as one, by [`weight`].
+/// The largest [`weight`] that is given to sled as one batch.
 pub(super) const BATCH_WEIGHT_MAX: usize = 128 << 10;
-/// What may be written, by [`weight`], until sled has to have written its log.
+/// The [`weight`] of writes after which a writer waits for sled to write its log.
 const SETTLE_EVERY: usize = 64 << 10;
-/// What an operation costs in the log besides its key and value, about.
+/// The approximate overhead of an operation in sled's log, beyond its key and value.
 const OP_WEIGHT: usize = 64;
 
-/// Waits until sled has written its log as far as it goes (which is not an fsync).
+/// Waits until sled has written out its log. Callers must not rely on this for durability.
 ///
-/// sled writes buffers in a pool of some seven threads that all databases share, in order of arrival. When a file
-/// shrinks, that is a task there, too; whoever then needs a new segment at its end waits for that task and holds
-/// the segments' lock, which each finished write needs. So with enough finished writes of this database ahead of
-/// the task, all threads wait for that lock and the task for a thread, and nothing is ever written again. Two new
-/// segments come between the task and the wait. With what was written in between made to arrive at the file first, the
-/// task, which was there earlier, has begun. It also lets segments go free in time: without, files grew tenfold.
+/// This prevents a deadlock. All databases share a FIFO pool of about seven threads that write buffers.
+/// Shrinking a file is a task in the same pool. A thread that then needs a new segment at the file's end
+/// waits for that task while holding the segment lock, which every completed write needs. If enough of this
+/// database's writes are queued ahead of the task, all pool threads wait for the lock and the task never gets
+/// a thread. Two new segments are allocated between queueing the task and waiting for it. Waiting for the
+/// writes in between ensures that the task, which was queued before them, has started.
+///
+/// It also lets sled free segments promptly. Without it, files grow tenfold.
 pub(super) fn settle(tree: &Tree) -> sled::Result<()> {
     tree.flush().map(drop)
 }
 
-/// Counts what was written since sled's log was last waited for.
+/// Counts the weight written since the last wait for sled's log.
 #[derive(Debug, Default)]
 pub(super) struct Unsettled(usize);
 
 impl Unsettled {
-    /// Takes operations as one batch.
+    /// Applies operations as one atomic batch.
     pub(super) fn write(&mut self, tree: &Tree, ops: Vec<Op>) -> sled::Result<()> {
         self.0 += weight(&ops);
         let mut ops = ops.into_iter();
         match (ops.next(), ops.len()) {
             (None, _) => {}
-            // A single change is atomic without sled's lock over all databases.
+            // A single change is atomic without the global lock that sled takes for batches.
             (Some((key, Some(value))), 0) => drop(tree.insert(key, value)?),
             (Some((key, None)), 0) => drop(tree.remove(key)?),
             (Some(first), _) => {
@@ -65,7 +72,7 @@ impl Unsettled {
         Ok(())
     }
 
-    /// Takes operations in their order, in as many batches as it needs.
+    /// Applies operations in order, in as many batches as needed.
     pub(super) fn write_in_parts(
         &mut self,
         tree: &Tree,
@@ -84,12 +91,12 @@ impl Unsettled {
     }
 }
 
-/// About the bytes that `ops` take in sled's log.
+/// The approximate size of `ops` in sled's log, in bytes.
 pub(super) fn weight(ops: &[Op]) -> usize {
     ops.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len) + OP_WEIGHT).sum()
 }
 
-/// Puts `ops` down, and that they are whole.
+/// Writes a staged copy of `ops`, and then the commit record.
 pub(super) fn stage(tree: &Tree, unsettled: &mut Unsettled, ops: &[Op]) -> sled::Result<()> {
     let copy = encode(ops);
     let pieces = copy.chunks(CHUNK_BYTES).zip(0_u32..).map(|(piece, number)| {
@@ -105,11 +112,11 @@ pub(super) fn stage(tree: &Tree, unsettled: &mut Unsettled, ops: &[Op]) -> sled:
     unsettled.write(tree, vec![(key, Some(whole))])
 }
 
-/// Removes what [`stage`] put down, the record first.
+/// Removes what [`stage`] wrote, starting with the commit record.
 pub(super) fn forget(tree: &Tree, unsettled: &mut Unsettled) -> Result<(), Fault> {
     unsettled.write(tree, vec![(vec![STAGED_WHOLE], None)])?;
     let pieces = tree.scan_prefix([STAGED]).keys().collect::<sled::Result<Vec<_>>>()?;
-    // What is removed counts as if it were written: pages that hold it are rewritten.
+    // Removing data costs as much as writing it, because its pages are rewritten.
     for some in pieces.chunks(SETTLE_EVERY / CHUNK_BYTES) {
         unsettled.write(tree, some.iter().map(|key| (key.to_vec(), None)).collect())?;
         settle(tree)?;
@@ -117,7 +124,7 @@ pub(super) fn forget(tree: &Tree, unsettled: &mut Unsettled) -> Result<(), Fault
     Ok(())
 }
 
-/// Ends what a crash interrupted: applies what was staged whole, forgets what was not.
+/// Recovers after a crash: applies a completely staged batch, and discards an incomplete one.
 pub(super) fn finish(tree: &Tree) -> Result<(), Fault> {
     let mut unsettled = Unsettled::default();
     let Some(stored) = tree.get([STAGED_WHOLE])? else {
@@ -133,7 +140,7 @@ pub(super) fn finish(tree: &Tree) -> Result<(), Fault> {
     for (piece, number) in tree.scan_prefix([STAGED]).zip(0_u32..) {
         let (key, piece) = piece?;
         if copy.len() as u64 >= u64::from_le_bytes(*bytes) {
-            // Left behind by an earlier, longer one.
+            // The remaining pieces are left over from an earlier, larger batch.
             break;
         }
         if *key != piece_key(number) {
@@ -154,7 +161,8 @@ fn piece_key(number: u32) -> Vec<u8> {
     key
 }
 
-/// For each operation: length of the key `u32 LE`, key, 0 or 1 for a value, its length, value.
+/// Encodes each operation as the key's length (`u32 LE`), the key, and then 0 for a removal, or 1, the
+/// value's length and the value.
 fn encode(ops: &[Op]) -> Vec<u8> {
     fn put(copy: &mut Vec<u8>, part: &[u8]) {
         let length = u32::try_from(part.len()).unwrap_or(u32::MAX);
