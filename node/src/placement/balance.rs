@@ -1,13 +1,13 @@
 //! Decides which nodes hold the replicas of every group and which of them lead.
 //!
-//! A pure function of what the cluster looks like: the same input gives the same plan, whatever the order of its
-//! nodes and groups, and a plan for the outcome of a plan is empty.
+//! Planning is a pure function of the cluster's state. The order of nodes and groups does not affect the
+//! plan, and planning again after a plan has been carried out gives an empty plan.
 //!
-//! The replicas are planned in two steps. First every group is told how many replicas each zone gets, by filling
-//! the zones evenly; where that leaves a choice (three replicas on two zones), the choice evens out the nodes.
-//! Then every zone spreads its replicas over its nodes, on its own. That is as even as can be, and close to the fewest
-//! moves and bytes; the module `thrift` then finds the very fewest where the cluster is not too large for that. Leaders are
-//! spread last, over the replicas that are there after the moves.
+//! Replicas are planned in two steps. First, each group's replicas are divided evenly among the zones. Where
+//! that leaves a choice, as with three replicas in two zones, the choice balances the nodes. Second, each
+//! zone spreads its replicas over its own nodes. The result is as even as possible and needs close to the
+//! fewest moves and bytes. Unless the cluster is too large, `thrift` then finds the exact minimum. Leaders
+//! are spread last, over the replicas that exist after the moves.
 
 mod flow;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use thrift::Placed;
 /// What the planner knows of the cluster. Ids of nodes and of groups are unique.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cluster {
-    /// Replicas wanted of each group; 0 counts as 1.
+    /// The desired number of replicas per group. 0 counts as 1.
     pub replication_factor: usize,
     /// All nodes. A replica on a node that isn't among them counts as one on a leaving node.
     pub nodes: Vec<Node>,
@@ -38,7 +38,7 @@ pub struct Cluster {
 pub struct Node {
     /// Its id.
     pub id: NodeId,
-    /// What it shares its fate with (rack, data centre). All nodes with an empty name are one zone.
+    /// Its failure domain, such as a rack or data centre. All nodes with an empty name form one zone.
     pub zone: String,
     /// Whether it may hold replicas.
     pub standing: Standing,
@@ -49,7 +49,7 @@ pub struct Node {
 pub enum Standing {
     /// Holds replicas and may get more.
     Open,
-    /// May keep what it has and gets nothing new: silent for the moment.
+    /// Keeps its replicas but gets no new ones, for example because it is temporarily silent.
     Closed,
     /// Every replica must leave it: draining or dead.
     Leaving,
@@ -64,7 +64,7 @@ pub struct Group {
     pub bytes: u64,
     /// Operations per second.
     pub load: f64,
-    /// The nodes that hold a replica and vote, in order.
+    /// The nodes that hold a voting replica, in order.
     pub replicas: Vec<NodeId>,
     /// The replica that leads, where there is one.
     pub leader: Option<NodeId>,
@@ -73,23 +73,23 @@ pub struct Group {
 /// What to change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Changes of replicas, the most urgent first: missing ones, then those on leaving nodes, then the others.
+    /// Replica changes, most urgent first: missing replicas, then those on leaving nodes, then the rest.
     pub moves: Vec<Move>,
-    /// Changes of leaders, by group, for the replicas as of after the moves.
+    /// Leadership transfers, ordered by group. They assume that the moves have been made.
     pub transfers: Vec<Transfer>,
     /// Groups that get fewer replicas than wanted, or must keep one on a leaving node, because no open node can
     /// take one.
     pub short: Vec<GroupId>,
 }
 
-/// One replica changes its place.
+/// Moves, adds or removes one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
     /// The group.
     pub group: GroupId,
-    /// The node that gives up its replica; none: one more replica.
+    /// The node that loses its replica, or `None` if a replica is only added.
     pub from: Option<NodeId>,
-    /// The node that gets the replica; none: one fewer, of more than the factor.
+    /// The node that gets the replica, or `None` if a surplus replica is only removed.
     pub to: Option<NodeId>,
     /// Bytes to copy; 0 where no node gets a replica.
     pub bytes: u64,
@@ -100,19 +100,25 @@ pub struct Move {
 pub struct Transfer {
     /// The group.
     pub group: GroupId,
-    /// The node that leads now.
+    /// The current leader's node.
     pub from: NodeId,
-    /// The node to lead.
+    /// The new leader's node.
     pub to: NodeId,
 }
 
-/// Plans where replicas go, and then who leads.
+/// Plans the placement of replicas, and then of leaders.
 ///
-/// In order of importance: no two replicas of a group on one node and none given up before there is another;
-/// replicas over as many zones as there are; the same number on every open node; the fewest moves; the fewest bytes.
-/// The last two are exact where groups times nodes are below a million or so, and a few moves are left to gain; above
-/// that zones are filled each for itself and small groups go before large ones. Of the replicas above the factor those on leaving nodes go first, then those on closed
-/// ones, even where another choice would save a move: a silent node is the worst one to count on.
+/// The goals, in order of priority:
+/// 1. No node holds two replicas of a group, and no replica is removed before its replacement exists.
+/// 2. Each group spans as many zones as possible.
+/// 3. Every open node holds the same number of replicas.
+/// 4. The fewest moves.
+/// 5. The fewest bytes.
+///
+/// The last two are exact if groups times nodes is below about a million and only a few moves can be saved.
+/// Otherwise each zone is filled separately, and small groups move before large ones. Surplus replicas are
+/// removed from leaving nodes first and closed nodes second, even if another choice would save a move,
+/// because a silent node is the least reliable.
 pub fn plan(cluster: &Cluster) -> Plan {
     let map = Map::of(cluster);
     let needs = map.needs(cluster);
@@ -137,29 +143,30 @@ pub fn plan(cluster: &Cluster) -> Plan {
     plan
 }
 
-/// Plans who leads, with the replicas where they are.
+/// Plans leadership transfers without moving any replica.
 ///
-/// Every open node leads the same number of groups, as far as the places of the replicas allow, with the fewest
-/// transfers. A leaving node leads nothing unless the group has no replica on an open node. A closed node keeps
-/// what it leads and gets nothing. Groups without a leader are left out.
+/// Every open node leads the same number of groups, as far as replica placement allows, with the fewest
+/// transfers. A leaving node leads a group only if that has no replica on an open node. A closed node keeps
+/// the groups that it leads and gets no more. Groups without a leader are skipped.
 pub fn spread_leaders(cluster: &Cluster) -> Vec<Transfer> {
     let map = Map::of(cluster);
     map.leaders(sorted(cluster).into_iter().map(|group| (group, unique(group))))
 }
 
-/// Fewest moves that any plan reaching the same evenness would need. The sum of
+/// A lower bound on the moves of any plan that is equally even. It is the sum of:
 ///
-/// * the replicas above the replication factor, which are dropped, and
-/// * the replicas that open nodes must get: either all those that a group has to get (for one on a leaving node
-///   that an open node can take, for a missing one, for one in a zone that holds too many), or all those that the
-///   open nodes below their even number lack for it, whichever is more. With nothing to drop the latter is the
-///   same as the former plus what open nodes hold above their even number.
+/// - the replicas above the replication factor, which are removed, and
+/// - the replicas that open nodes must receive. That is the larger of two counts: those that groups need (to
+///   replace one on a leaving node, a missing one, or one in an overfull zone), and those that open nodes
+///   lack for their even share. If nothing is removed, the second count equals the first plus what open nodes
+///   hold above their share.
 ///
-/// The even number is total / nodes rounded down or up, per zone where zones are named, with the zones' totals
-/// that [`plan`] chooses. Without named zones the plan always has the fewest moves there can be, and that is this
-/// number, but for two cases at the cost of one more move each: a replica has to find a new place, and the nodes
-/// below their even number hold the group already or are needed for others like it; or a replica is to be
-/// dropped, and none of the group's is on a node above its even number.
+/// The even share is total / nodes, rounded down or up. With named zones it is computed per zone, from the
+/// zone totals that [`plan`] chooses. Without named zones the plan is always optimal and meets this bound,
+/// except in two cases that each cost one more move:
+/// - a replica must move, but the nodes below their share already hold its group or are needed for other such
+///   replicas;
+/// - a replica must be removed, but none of its group's replicas is on a node above its share.
 pub fn moves_lower_bound(cluster: &Cluster) -> usize {
     let map = Map::of(cluster);
     let needs = map.needs(cluster);
@@ -198,7 +205,7 @@ pub fn moves_lower_bound(cluster: &Cluster) -> usize {
     dropped + forced.max(lack)
 }
 
-/// Why taking the node away cannot succeed, as a sentence; none when it can or when there is no such node.
+/// A sentence that explains why the node cannot be removed. `None` if it can be, or does not exist.
 pub fn cannot_leave(cluster: &Cluster, leaving: NodeId) -> Option<String> {
     let mut without = cluster.clone();
     without.nodes.iter_mut().find(|node| node.id == leaving)?.standing = Standing::Leaving;
@@ -231,10 +238,10 @@ pub fn cannot_leave(cluster: &Cluster, leaving: NodeId) -> Option<String> {
     ))
 }
 
-/// Most nodes that a sentence names.
+/// The most nodes that a message lists.
 const LISTED_MAX: usize = 12;
 
-/// The nodes' ids, for people.
+/// Formats node ids for a message.
 pub fn list(nodes: &[NodeId]) -> String {
     let mut ids: Vec<String> = nodes.iter().take(LISTED_MAX).map(|node| node.get().to_string()).collect();
     if let more @ 1.. = nodes.len().saturating_sub(LISTED_MAX) {
@@ -254,7 +261,7 @@ fn sorted(cluster: &Cluster) -> Vec<&Group> {
     groups
 }
 
-/// The nodes that hold a replica, by id, each once.
+/// The nodes that hold a replica, sorted by id and without duplicates.
 fn unique(group: &Group) -> Vec<NodeId> {
     let mut nodes = group.replicas.clone();
     nodes.sort_unstable();
@@ -262,12 +269,12 @@ fn unique(group: &Group) -> Vec<NodeId> {
     nodes
 }
 
-/// A node, by its place in the order of ids.
+/// A node. The planner refers to nodes by their position in id order.
 struct Place {
     id: NodeId,
     standing: Standing,
     zone: usize,
-    /// Place among the open nodes of the zone.
+    /// Its index among the open nodes of its zone.
     seat: usize,
 }
 
@@ -279,34 +286,34 @@ struct Zone {
 struct Map {
     factor: usize,
     places: Vec<Place>,
-    /// Zones with a node that stays.
+    /// The zones that have a node that is not leaving.
     zones: Vec<Zone>,
     /// Nodes that aren't leaving.
     staying: usize,
     /// Open nodes.
     open: usize,
-    /// For each number of replicas how many a zone must hold at most, where closed nodes hold none of them.
+    /// Indexed by replica count: the per-zone limit for a group with no replicas on closed nodes.
     levels: Vec<usize>,
 }
 
-/// What one group has and wants.
+/// One group's current and desired replicas.
 struct Need<'a> {
     group: &'a Group,
     /// Replicas on open nodes.
     open: Vec<usize>,
-    /// Replicas on closed nodes, but for those dropped because there are too many.
+    /// Replicas on closed nodes, except those removed as surplus.
     closed: Vec<usize>,
-    /// Those of the closed ones that stay.
+    /// The replicas in `closed` that stay.
     keep: Vec<usize>,
-    /// Replicas that leave their nodes, whatever becomes of those on open ones.
+    /// Replicas that must leave their nodes, regardless of what happens on open nodes.
     leave: Vec<NodeId>,
     /// Replicas that must stay on leaving nodes.
     stuck: Vec<NodeId>,
     /// Replicas above the factor.
     dropped: usize,
-    /// Replicas on open and closed nodes in the end.
+    /// The final number of replicas on open and closed nodes.
     wanted: usize,
-    /// A zone holds at most that many.
+    /// The most replicas that one zone may hold.
     level: usize,
     short: bool,
 }
@@ -366,7 +373,7 @@ impl Map {
         nodes.iter().filter(|at| self.zone_of(**at) == zone).count()
     }
 
-    /// How many of the nodes are in each zone that has one.
+    /// Counts the nodes per zone, omitting zones without any.
     fn by_zone(&self, nodes: &[usize]) -> Vec<(usize, usize)> {
         let mut zones: Vec<(usize, usize)> = Vec::with_capacity(nodes.len());
         for at in nodes {
@@ -379,12 +386,12 @@ impl Map {
         zones
     }
 
-    /// Replicas the zone can hold of a group that is on these closed nodes.
+    /// How many replicas of a group the zone can hold, given the group's replicas on `closed` nodes.
     fn room(&self, zone: usize, closed: &[usize]) -> usize {
         self.zones.get(zone).map_or(0, |zone| zone.open.len()) + self.in_zone(closed, zone)
     }
 
-    /// The lowest limit for every zone with which that many replicas find a place.
+    /// The lowest per-zone limit under which `wanted` replicas can be placed.
     fn level(&self, wanted: usize, closed: &[usize]) -> usize {
         if self.zones.len() < 2 {
             return wanted;
@@ -420,7 +427,7 @@ impl Map {
         let aim =
             if present > self.factor { self.factor } else { present.max(self.factor.min(self.staying)) };
         let wanted = aim.min(self.open + closed.len());
-        // Those stuck: the leader first, it is alive.
+        // If some replicas must stay on leaving nodes, prefer the leader, which is known to be alive.
         gone.sort_by_key(|id| (Some(*id) != group.leader, *id));
         let leave = gone.split_off(present.min(self.factor).saturating_sub(wanted).min(gone.len()));
         let mut need = Need {
@@ -449,7 +456,7 @@ impl Map {
         need
     }
 
-    /// One replica on a closed node leaves it, from the zone that holds most of the group.
+    /// Removes one replica from a closed node, in the zone that holds the most of the group.
     fn leave_closed(&self, need: &mut Need, above_fewest: bool) -> bool {
         let list = if above_fewest { &need.keep } else { &need.closed };
         let worst = list
@@ -483,11 +490,11 @@ impl Map {
                 }
             }
         }
-        // More zones hold the higher number than can in the end.
+        // Too many zones still hold the higher of their two limits.
         while self.fewest(need) > need.wanted && self.leave_closed(need, true) {}
     }
 
-    /// Sum of the fewest replicas of all zones, given those on closed nodes that stay.
+    /// The sum of every zone's minimum number of replicas, counting those that stay on closed nodes.
     fn fewest(&self, need: &Need) -> usize {
         if need.level <= 1 {
             return need.keep.len();
@@ -506,7 +513,7 @@ impl Map {
                 *count += 1;
             }
         }
-        // Groups on full nodes are the better ones to take from a zone, then small ones.
+        // Prefer to move groups that are on the fullest nodes out of a zone, and then small groups.
         let mut order: Vec<(Reverse<usize>, u64, usize)> = needs
             .iter()
             .enumerate()
@@ -526,7 +533,7 @@ impl Map {
             let spare = need.wanted.saturating_sub(self.fewest(need));
             let mut choice = Choice { need: at, spare, held: Vec::new(), barred: Vec::new() };
             for (bin, zone) in bins.iter().enumerate() {
-                // Below the first level there is nothing that every zone must hold.
+                // With a limit of one replica per zone, no zone has a minimum.
                 let held = self.in_zone(&need.open, *zone);
                 if need.level == 1 && held == 0 && need.keep.is_empty() {
                     continue;
@@ -615,15 +622,15 @@ impl Map {
         homes
     }
 
-    /// The open nodes that hold each group in the end.
+    /// The open nodes that finally hold each group.
     fn homes(&self, needs: &[Need]) -> Vec<Vec<usize>> {
         let homes = self.over_nodes(needs, &self.over_zones(needs));
         self.cheapest(needs, homes)
     }
 
-    /// The same number of homes for each group, chosen so that no other choice costs less.
+    /// Improves `homes` to the cheapest placement with the same number of nodes per group.
     fn cheapest(&self, needs: &[Need], homes: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
-        // Nodes that take replicas, numbered in the order of their places, and their zones, numbered as they come.
+        // Renumber the open nodes and their zones consecutively.
         let open: Vec<usize> = self.zones.iter().flat_map(|zone| &zone.open).copied().collect();
         let zones: Vec<usize> = (0..self.zones.len()).filter(|zone| self.room(*zone, &[]) > 0).collect();
         let number = |at: &usize| open.iter().position(|node| node == at);
@@ -641,7 +648,8 @@ impl Map {
         placed.into_iter().map(|group| group.here.into_iter().filter_map(node).collect()).collect()
     }
 
-    /// The moves of one group, with their urgency: who leaves and who gets one, of the same zone if possible.
+    /// Pairs one group's source and target nodes into moves, within a zone if possible, and gives each an
+    /// urgency.
     fn pair(&self, need: &Need, homes: &[usize], moves: &mut Vec<(u8, Move)>) {
         let moved = need.open.iter().filter(|at| !homes.contains(at)).filter_map(|at| self.id(*at));
         let mut from: Vec<NodeId> = need.leave.iter().copied().chain(moved).collect();
@@ -652,7 +660,8 @@ impl Map {
             let bytes = if to.is_some() { need.group.bytes } else { 0 };
             moves.push((urgency, Move { group: need.group.id, from, to, bytes }));
         };
-        // Those that leave come first: where more nodes leave than get one, they are moved before others are.
+        // Replicas that must leave come first, so if there are more sources than targets, they get the
+        // targets.
         let drop = from.split_off(to.len().min(from.len()));
         let urgency = |from: &NodeId| match self.find(*from).and_then(|at| self.places.get(at)) {
             Some(place) if place.standing != Standing::Leaving => 2,
@@ -717,10 +726,10 @@ impl Map {
     }
 }
 
-/// A group that may have one more than the fewest replicas in some zones.
+/// A group that may have one replica more than the minimum in some zones.
 struct Choice {
     need: usize,
-    /// In how many.
+    /// In how many zones.
     spare: usize,
     held: Vec<usize>,
     barred: Vec<usize>,

@@ -7,7 +7,7 @@ use borough_proto::wire::{self, IndexProgress, OperationState};
 use super::catalog::indexes::is_open_build;
 use super::observe::Observed;
 
-/// Documents that an operation names as needing repair.
+/// The most documents that an operation lists as needing repair.
 const NAMED_MAX: usize = 100;
 
 fn is_complete(progress: &IndexProgress) -> bool {

@@ -15,7 +15,7 @@ use crate::store::{Batch, Space, StoreError};
 
 const CATALOG_KEY: &[u8] = b"catalog";
 
-/// Applies catalog commands and tells the node of every new map.
+/// Applies catalog commands and publishes each new cluster map to the node.
 pub struct CatalogMachine {
     catalog: Mutex<wire::Catalog>,
     map: MapCell,

@@ -1,7 +1,9 @@
-//! What the meta leader hears from the nodes: soft state, lost with the leadership, heard again within a second.
+//! The meta leader's view of the nodes, built from their reports. It is soft state, which a new leader
+//! rebuilds within a second.
 //!
-//! How long nodes have been silent is not lost: the leader tells it with every answer to a report, and whoever leads next
-//! goes on from what it was told, or from what others were, who say it in their reports: it may just have been started.
+//! How long each node has been silent survives a change of leader. The leader includes it in every reply to a
+//! report, and the next leader continues from there. Nodes also repeat it in their reports, because the next
+//! leader may have only just started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +16,7 @@ use room::Room;
 
 mod room;
 
-/// How a node looks from the meta leader.
+/// A node's health as the meta leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
     Up,
@@ -49,20 +51,20 @@ pub struct Observed {
     reports: BTreeMap<NodeId, (Instant, wire::NodeReport)>,
     /// The term in which this node leads the meta group.
     term: u64,
-    /// For each shard, the nodes that report a replica of it, with its place in their reports.
+    /// For each shard, the nodes that report a replica of it, with the replica's index in their reports.
     by_shard: BTreeMap<u32, BTreeMap<NodeId, usize>>,
     /// The node that last said it leads each shard, and when.
     led: BTreeMap<u32, (NodeId, Instant)>,
-    /// For each shard, since when each node's reports have said that it does not lead it.
+    /// For each shard and node, since when the node has reported that it is not the leader.
     denied: BTreeMap<u32, BTreeMap<NodeId, Instant>>,
-    /// The last sign of life of nodes without a report in this term: what the leader before told, or when the node was
-    /// first seen in the map.
+    /// The last sign of life of nodes that have not reported in this term. It comes from the previous leader,
+    /// or is when the node first appeared in the map.
     seen: BTreeMap<NodeId, Instant>,
-    /// What was seen last was told by another leader.
+    /// Whether `seen` was last set from another leader's reply.
     following: bool,
-    /// Who was silent at the last tick.
+    /// The nodes that were silent at the last tick.
     silences: Vec<wire::Silence>,
-    /// Since when this node listens.
+    /// When this node started collecting reports.
     since: Instant,
     now: Instant,
     suspect_after: Duration,
@@ -70,7 +72,7 @@ pub struct Observed {
     room: Room,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), String>,
-    /// What running operations have in all; `None` before it was looked at in this term.
+    /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
 }
 
@@ -96,15 +98,15 @@ impl Observed {
         }
     }
 
-    /// Nodes with fewer free bytes on their disks refuse what they are sent.
+    /// Sets the free disk space below which nodes refuse new data.
     #[must_use]
     pub fn with_disk_free_bytes_min(mut self, bytes: u64) -> Self {
         self.room.free_bytes_min = bytes;
         self
     }
 
-    /// This node leads the meta group in `term`. Whoever asks or tells first in a term begins it: what was heard in an older
-    /// one says nothing any more, but that nodes were silent then.
+    /// Records that this node leads the meta group in `term`. The first call in a new term discards the
+    /// earlier reports, and keeps only which nodes were silent.
     pub fn lead(&mut self, term: u64) -> &mut Self {
         if self.term < term {
             self.term = term;
@@ -113,7 +115,7 @@ impl Observed {
         self
     }
 
-    /// The leader of `term`, another node, has taken a report and tells who is silent.
+    /// Records the silent nodes that another node, the leader of `term`, listed in its reply to a report.
     pub fn hear_of(&mut self, term: u64, leader: NodeId, silences: &[wire::Silence]) {
         if term < self.term {
             return;
@@ -133,7 +135,8 @@ impl Observed {
         &self.silences
     }
 
-    /// The nodes that are silent as far as this node, which does not lead, was told: what it says in its reports.
+    /// On a node that is not the meta leader, the silent nodes that it was told of. It repeats them in its
+    /// reports.
     pub fn told(&self) -> Vec<wire::Silence> {
         if !self.following {
             return Vec::new();
@@ -157,8 +160,8 @@ impl Observed {
         self.room.forget();
     }
 
-    /// A term of leadership begins: whoever was silent already still is, and so is whoever has been since the last sign of
-    /// life that another leader told of.
+    /// Starts a term of leadership. Nodes that were silent stay silent, and the last signs of life that
+    /// another leader reported still count.
     fn begin(&mut self, now: Instant) {
         let silent = self.reports.keys().copied().filter(|node| self.health(*node) != Health::Up);
         let silent: Vec<_> = silent.map(|node| (node, self.heard(node))).collect();
@@ -167,7 +170,8 @@ impl Observed {
         self.listen(now);
     }
 
-    /// This node was paused and has heard nobody: only whoever was silent already still is.
+    /// Restarts after this process was paused and could receive no reports. Only nodes that were already
+    /// silent stay silent.
     fn resume(&mut self, now: Instant) {
         let known = self.seen.keys().chain(self.reports.keys()).copied();
         let silent = known.filter(|node| self.health(*node) != Health::Up);
@@ -182,7 +186,7 @@ impl Observed {
         self.now = now;
     }
 
-    /// Time passes.
+    /// Advances the clock, and detects whether this process was paused.
     fn pass(&mut self) {
         let now = Instant::now();
         if now.saturating_duration_since(self.now) >= self.suspect_after {
@@ -191,7 +195,7 @@ impl Observed {
         self.now = now;
     }
 
-    /// Judges silence from now on by the present time, of the nodes of `map`.
+    /// Advances the clock and updates the health of the nodes in `map`.
     pub fn tick(&mut self, map: &wire::ClusterMap) {
         self.pass();
         let present: BTreeSet<NodeId> = map.nodes.iter().map(|info| NodeId(info.id)).collect();
@@ -203,17 +207,17 @@ impl Observed {
         let up = self.reports.iter().filter(|(node, _)| self.health(**node) == Health::Up);
         let up: Vec<&wire::NodeReport> = up.map(|(_, (_, report))| report).collect();
         self.room.look(self.now, &up);
-        // Every answer to a report has them: not looked for at each of those.
+        // Computed once per tick, because every reply to a report includes them.
         let members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let silent = members.map(|info| NodeId(info.id)).filter(|node| self.health(*node) != Health::Up);
         self.silences = silent.map(|node| silence(node, self.silence(node))).collect();
     }
 
-    /// Takes a node's report.
+    /// Records a node's report.
     pub fn report(&mut self, report: wire::NodeReport) {
         self.pass();
         for silence in &report.silences {
-            // Whoever has reported in this term is not silent, whatever others were told.
+            // A report in this term overrides what other nodes were told about its sender.
             let node = NodeId(silence.node);
             if let Some(heard) = self.now.checked_sub(Duration::from_millis(silence.ms))
                 && !self.reports.contains_key(&node)
@@ -253,7 +257,7 @@ impl Observed {
         self.reports.insert(node, (heard, report));
     }
 
-    /// Keeps why a move of an operation waits, or that it does not.
+    /// Records why a move of an operation is waiting, or that it is not.
     pub fn waits(&mut self, operation: u64, position: u32, why: Option<String>) {
         match why {
             Some(why) => self.waits.insert((operation, position), why),
@@ -261,12 +265,12 @@ impl Observed {
         };
     }
 
-    /// Keeps what running operations have in all.
+    /// Records the totals of the running operations.
     pub fn expects(&mut self, outlook: Outlook) {
         self.outlook = Some(outlook);
     }
 
-    /// What running operations have in all, as of the last plan of this term.
+    /// The totals of the running operations, as of the last plan of this term.
     pub fn outlook(&self) -> Option<&Outlook> {
         self.outlook.as_ref()
     }
@@ -281,7 +285,7 @@ impl Observed {
         self.waits.get(&(operation, position)).map(String::as_str)
     }
 
-    /// Makes a node one that has been silent for long enough to be down.
+    /// Backdates a node's last report so that it counts as down.
     #[cfg(test)]
     pub fn lose(&mut self, node: NodeId) {
         let long_ago = self.now.checked_sub(self.down_after).unwrap_or(self.now);
@@ -292,7 +296,7 @@ impl Observed {
         self.reports.get(&node).map(|(_, report)| report)
     }
 
-    /// When there was a last sign of life of the node.
+    /// The time of the node's last sign of life.
     fn heard(&self, node: NodeId) -> Instant {
         let report = self.reports.get(&node).map(|(at, _)| *at);
         report.or_else(|| self.seen.get(&node).copied()).unwrap_or(self.since)
@@ -318,7 +322,8 @@ impl Observed {
         self.reports.contains_key(&node) && self.health(node) == Health::Up
     }
 
-    /// Whether every node of the map has reported in this term or could have: before, plans would be made of less than is so.
+    /// Whether every node in the map has reported in this term, or has had time to. Earlier plans would rest
+    /// on incomplete information.
     pub fn knows_all(&self, map: &wire::ClusterMap) -> bool {
         self.has_heard_all(map) || self.listens_for() >= self.suspect_after
     }
@@ -329,12 +334,12 @@ impl Observed {
         nodes.all(|info| self.reports.contains_key(&NodeId(info.id)))
     }
 
-    /// How long this node has listened.
+    /// How long this node has been collecting reports.
     pub fn listens_for(&self) -> Duration {
         self.now.saturating_duration_since(self.since)
     }
 
-    /// Whether the node has given the replica up although the map gives it to it.
+    /// Whether the node reports having lost a replica that the map assigns to it.
     pub fn has_lost(&self, node: NodeId, replica: u64) -> bool {
         self.latest(node).is_some_and(|report| report.lost.contains(&replica))
     }
@@ -344,39 +349,41 @@ impl Observed {
         self.room.is_for_more(node)
     }
 
-    /// Whether the node refuses what it is sent, as its disk is full.
+    /// Whether the node refuses new data because its disk is full.
     pub fn is_full(&self, node: NodeId) -> bool {
         self.latest(node).is_some_and(|report| self.room.is_full(report))
     }
 
-    /// Whether that has been so for as long as a silent node takes to be down: what it was to get is better made elsewhere.
+    /// Whether the node's disk has been full for `down-after`. Replicas on their way to it should then go
+    /// elsewhere.
     pub fn stays_full(&self, node: NodeId) -> bool {
         let since = self.room.full_since(node).filter(|_| self.is_full(node));
         since.is_some_and(|since| self.now.saturating_duration_since(since) >= self.down_after)
     }
 
-    /// Whether the node's disk was full and has not had room for more replicas since: it may soon be full again.
+    /// Whether the node's disk was full and has not had room for more replicas since, so it may soon be full
+    /// again.
     pub fn was_full(&self, node: NodeId) -> bool {
         self.room.full_since(node).is_some()
     }
 
-    /// Whether the node said that it is going down.
+    /// Whether the node has reported that it is shutting down.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.latest(node).is_some_and(|report| report.leaving)
     }
 
-    /// The node that leads `shard`: of those that say so, the one of the highest term.
+    /// The node that leads `shard`. If several claim to, the one with the highest term.
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.leading(GroupId::from(shard)).map(|(node, _)| node)
     }
 
-    /// What a group's leader says of it, and the epoch of the map that it had then.
+    /// The map epoch that a group's leader had at its last report, and its report on the group.
     pub fn told_of(&self, group: GroupId) -> Option<(u64, &wire::ReplicaReport)> {
         let (node, replica) = self.leading(group)?;
         Some((self.latest(node)?.map_epoch, replica))
     }
 
-    /// A group's leader, and what it says of it.
+    /// A group's leader, and its report on the group.
     pub fn leading(&self, group: GroupId) -> Option<(NodeId, &wire::ReplicaReport)> {
         match group.shard() {
             Some(shard) => self.replicas(shard).filter(|found| self.leads(found)).max_by_key(term),
@@ -393,7 +400,8 @@ impl Observed {
         replica.leader && self.health(*node) == Health::Up
     }
 
-    /// The node that leads `shard` or led it a moment ago: where the leadership moves, its reports come one after the other.
+    /// The node that leads `shard`, or led it a moment ago. This bridges the gap between the old and the new
+    /// leader's reports.
     pub fn last_leader(&self, shard: ShardId) -> Option<NodeId> {
         let recent = |(node, at): &(NodeId, Instant)| {
             self.now.saturating_duration_since(*at) < self.suspect_after && self.health(*node) == Health::Up
@@ -402,8 +410,9 @@ impl Observed {
         self.leader(shard).or_else(before)
     }
 
-    /// Whether every node with a replica of `shard` that is heard has said, for longer than an election takes, that it does
-    /// not lead it, and none has said in that time that it does. What counts is the time between its reports: that they come late says nothing.
+    /// Whether `shard` has had no leader for longer than an election takes: every reporting replica has
+    /// denied leading it for that long, and none has claimed to. The time is measured between a node's
+    /// reports, so late reports prove nothing.
     pub fn is_leaderless(&self, shard: ShardId) -> bool {
         let denied = self.denied.get(&shard.get());
         let said = |node: NodeId| {
@@ -411,7 +420,7 @@ impl Observed {
             let first = denied?.get(&node)?;
             Some(last.saturating_duration_since(*first) >= self.suspect_after)
         };
-        // Who led may have handed over and gone, before its successor reports.
+        // The last leader may have handed over and stopped before its successor reports.
         let led = self.led.get(&shard.get());
         let led = led.is_some_and(|(_, at)| self.now.saturating_duration_since(*at) < self.suspect_after);
         self.leader(shard).is_none()
@@ -423,13 +432,13 @@ impl Observed {
             && self.listens_for() >= self.suspect_after
     }
 
-    /// What nodes say of their replicas of `shard`.
+    /// The nodes' reports on their replicas of `shard`.
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &wire::ReplicaReport)> {
         let nodes = self.by_shard.get(&shard.get()).into_iter().flatten();
         nodes.filter_map(|(&node, &place)| Some((node, self.reports.get(&node)?.1.replicas.get(place)?)))
     }
 
-    /// What placement depends on besides the catalog, of each node.
+    /// Each node's inputs to placement, other than the catalog.
     pub fn standings(&self, map: &wire::ClusterMap) -> Vec<Standing> {
         let standing = |info: &wire::NodeInfo| {
             let node = NodeId(info.id);
@@ -447,7 +456,7 @@ impl Observed {
     }
 }
 
-/// How a node stands, as far as placement asks.
+/// The state of a node that matters for placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
     node: NodeId,

@@ -1,7 +1,8 @@
-//! What the meta leader does next, decided purely from the catalog and what nodes report.
+//! Decides the meta leader's next steps, as a pure function of the catalog and the nodes' reports.
 //!
-//! Where replicas should be is [`super::balance`]'s decision; here it becomes operations with moves, and each move the next
-//! step of its way. All that was decided is in the catalog, so that a new meta leader decides the same.
+//! [`super::balance`] decides where replicas belong. This module turns that into operations with moves, and
+//! picks each move's next step. Every decision is recorded in the catalog, so a new meta leader continues the
+//! same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,62 +22,64 @@ mod steps;
 pub use outlook::{Outlook, listed, total};
 pub use steps::MOVES_PER_NODE_MAX;
 
-/// One thing to do.
+/// One action for the meta leader.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Record moves that are to be made.
+    /// Record planned moves in the catalog.
     Start(wire::StartOperation),
-    /// The next step of a move: `wait` tells why there is none to do now.
+    /// Take the next step of a move. `act` is `Wait` if there is none yet.
     Move { operation: u64, position: u32, group: GroupId, epoch: u64, act: Act },
     /// Record that an operation has ended.
     End { operation: u64 },
-    /// Move the leadership.
+    /// Transfer a group's leadership.
     Transfer { group: GroupId, epoch: u64, to: ReplicaId },
-    /// Bring the members of a group that is not being moved to what the map says.
+    /// Make the membership of a group that is not being moved match the map.
     Align { group: GroupId, epoch: u64, voters: BTreeMap<ReplicaId, NodeId> },
 }
 
 /// What a move needs next.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Act {
-    /// Record that it begins.
+    /// Record that the move has started.
     Begin,
-    /// Bring the group's voters to these, then record that it is done.
+    /// Change the group's voters to these, then record that the move is done.
     Switch { voters: BTreeMap<ReplicaId, NodeId> },
-    /// Record that it is taken back, or needs nothing more.
+    /// Record that the move is cancelled or no longer needed.
     TakeBack,
-    /// Bring the group's voters back to these, then record it.
+    /// Change the group's voters back to these, then record that.
     Undo { voters: BTreeMap<ReplicaId, NodeId> },
-    /// Nothing now.
+    /// Wait, for the given reason.
     Wait(String),
 }
 
 /// What the driver's settings and clock allow now.
 #[derive(Debug, Clone, Copy)]
 pub struct Allowed {
-    /// Judge nodes as gone and operations as over: not before every node could report in this term.
+    /// Whether nodes may be treated as gone and operations as finished. False until every node has had time
+    /// to report in this term.
     pub judge: bool,
-    /// Look for moves that are missing: where none were, none are until something changes.
+    /// Whether to look for missing moves. If there were none, there will be none until something changes.
     pub plan: bool,
-    /// Start a rebalance that nobody asked for.
+    /// Whether to start a rebalance automatically.
     pub rebalance: bool,
-    /// Move leaders.
+    /// Whether to rebalance leaders.
     pub leaders: bool,
-    /// Moves under way at once.
+    /// The most concurrent moves.
     pub moves_max: usize,
 }
 
 /// The operation to which moves belong: its kind, and the node for a drain.
 type Belongs = (OperationKind, u64);
 
-/// The next steps, and what all of them amount to: `None` when nothing was planned.
+/// Returns the next steps, and the operations' totals if a plan was made.
 pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (Vec<Step>, Option<Outlook>) {
     let Some(map) = &catalog.map else { return (Vec::new(), None) };
     let look = allowed.judge && allowed.plan;
     let missing = if look { all_missing(catalog, observed, Silent::Closed) } else { Missing::default() };
-    // What is even depends on who stays: while that is not known of somebody, nothing is moved for it.
+    // An even placement depends on which nodes stay, so do not rebalance while that is unknown for any node.
     let known = all_up(map, observed);
-    // With and without the nodes that have no room plans differ, so that one would take back what the other has planned.
+    // Plans with and without the nodes that lack disk space differ, and would keep cancelling each other's
+    // moves.
     let roomy = full_members(map, observed).is_empty();
     let anew = look && known && roomy && is_shorter_anew(catalog, observed, &missing.moves);
     let mut moves = steps::moves(catalog, map, observed, anew, allowed.moves_max);
@@ -86,7 +89,7 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     let acts = |which: fn(&Act) -> bool| {
         moves.iter().any(|step| matches!(step, Step::Move { act, .. } if which(act)))
     };
-    // What is about to be taken back is planned anew when it is.
+    // Moves that are about to be cancelled are replanned afterwards.
     let taking_back = acts(|act| matches!(act, Act::TakeBack));
     let (mut steps, outlook) = if look && !taking_back {
         let outlook =
@@ -110,12 +113,13 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     if allowed.judge {
         steps.extend(steps::misaligned(catalog, map, observed));
     }
-    // First: the moves under way ask the same leaders at every tick.
+    // These go first, because running moves send requests to the same leaders on every tick.
     steps.splice(..0, relief);
     (steps, outlook)
 }
 
-/// The operation that a move belongs to. A drain that is paused wants nothing: its node may be repaired like any other.
+/// The operation that a move belongs to. A paused drain claims no moves, so its node can be repaired like any
+/// other.
 fn belongs(
     step: &wire::Move,
     catalog: &wire::Catalog,
@@ -138,7 +142,7 @@ fn is_paused(catalog: &wire::Catalog, belongs: Belongs) -> bool {
     })
 }
 
-/// Moves that are missing from the operations.
+/// Builds the steps that record the missing moves in their operations.
 fn start(
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
@@ -151,8 +155,8 @@ fn start(
     let mut seen: BTreeSet<u32> = moving_groups(catalog).into_iter().map(GroupId::get).collect();
     for step in missing {
         let belongs = belongs(&step, catalog, map, observed);
-        // What a paused operation lacks is seen when it is resumed. A group has one move at a time, and the most urgent comes
-        // first.
+        // A paused operation gets its missing moves when it resumes. A group has one move at a time, the most
+        // urgent first.
         if !is_paused(catalog, belongs) && seen.insert(step.group) {
             wanted.entry(belongs).or_default().push(step);
         }
@@ -169,15 +173,14 @@ fn start(
     wanted.into_iter().map(start).collect()
 }
 
-/// What operations have in all, by what is missing now. It does not change with each silence: a node that may be down has
-/// neither lost its replicas nor the place for others until it is.
+/// The operations' totals, including the moves that are missing now. A silent node counts as up until it is
+/// declared down, so that the totals do not change with every brief silence.
 pub fn outlook(catalog: &wire::Catalog, observed: &Observed) -> Outlook {
     let missing = all_missing(catalog, observed, Silent::Open);
     catalog.map.as_ref().map(|map| Outlook::new(catalog, map, observed, &missing)).unwrap_or_default()
 }
 
-/// What is between where replicas will be, once all recorded moves are made, and where they should be, as far as it
-/// can be recorded now: a group that is being moved comes later.
+/// The moves still needed after all recorded moves are made. Groups that are being moved are left for later.
 pub fn missing_moves(catalog: &wire::Catalog, observed: &Observed) -> Vec<wire::Move> {
     let moving = moving_groups(catalog);
     let mut missing = all_missing(catalog, observed, Silent::Closed).moves;
@@ -185,28 +188,28 @@ pub fn missing_moves(catalog: &wire::Catalog, observed: &Observed) -> Vec<wire::
     missing
 }
 
-/// What a node counts as that is neither up nor down.
+/// How to treat a node that is neither up nor down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Silent {
-    /// It keeps what it has, and gets nothing.
+    /// It keeps its replicas and gets no new ones.
     Closed,
-    /// It will be up again.
+    /// It is assumed to come back.
     Open,
 }
 
-/// Whether every node is up, of those that stay.
+/// Whether every node that is staying in the cluster is up.
 fn all_up(map: &wire::ClusterMap, observed: &Observed) -> bool {
     map.nodes.iter().all(|node| {
         node.state() == NodeState::Removed || standing(node, observed, Silent::Closed) != Standing::Closed
     })
 }
 
-/// All that is missing.
+/// The moves that are needed but not yet recorded.
 #[derive(Debug, Default)]
 struct Missing {
     /// The most urgent first.
     moves: Vec<wire::Move>,
-    /// What can be made only once nodes have room on their disks.
+    /// Moves that must wait until nodes have disk space.
     held_up: Vec<wire::Move>,
 }
 
@@ -215,7 +218,7 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
     let mut cluster = cluster_with(catalog, map, observed, silent);
     let paused = |node: &&mut balance::Node| is_paused(catalog, (OperationKind::Drain, node.id.get()));
     for node in cluster.nodes.iter_mut().filter(paused) {
-        // It keeps what it has until the drain goes on, or its moves would stand in the way of repairs.
+        // The node keeps its replicas until the drain resumes, or its moves would block repairs.
         if observed.health(node.id) != Health::Down {
             node.standing = Standing::Closed;
         }
@@ -231,7 +234,7 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
     };
     let (plan, held_up) = within_room(&mut cluster, observed);
     let shards = plan.moves.into_iter().map(of_shard);
-    // The replica that a group has lost may be the one that its move takes away.
+    // Skip groups that are being moved, because the move may remove the lost replica anyway.
     let moving = moving_groups(catalog);
     let lost = lost_replicas(map, observed).filter(|step| !moving.contains(&GroupId(step.group)));
     let of_catalog = members::moves(map, &cluster, unfinished(catalog).get(&GroupId::META.get()));
@@ -241,12 +244,12 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
     }
 }
 
-/// Plans so that nodes without room on their disks get nothing, though they may give; and what groups lack for that. Such nodes
-/// are closed afterwards.
+/// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
+/// moves that are blocked for lack of space. Leaves such nodes closed in `cluster`.
 pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan, Vec<balance::Move>) {
     let wished = balance::plan(cluster);
     let mut plan = wished.clone();
-    // Only those that would get something are closed for the plan: closed nodes give nothing either.
+    // Close only the nodes that would receive a replica, because closed nodes do not give any up either.
     loop {
         let to: BTreeSet<NodeId> = plan.moves.iter().filter_map(|step| step.to).collect();
         if !close_full(cluster, observed, |node| to.contains(&node)) {
@@ -261,7 +264,7 @@ pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan
     (plan, held_up.collect())
 }
 
-/// Closes the nodes without room among `these`; whether there were any.
+/// Closes the nodes among `these` that lack disk space. Returns whether there were any.
 fn close_full(cluster: &mut Cluster, observed: &Observed, these: impl Fn(NodeId) -> bool) -> bool {
     let full = |node: &&mut balance::Node| {
         node.standing == Standing::Open && !observed.has_room(node.id) && these(node.id)
@@ -269,7 +272,7 @@ fn close_full(cluster: &mut Cluster, observed: &Observed, these: impl Fn(NodeId)
     cluster.nodes.iter_mut().filter(full).map(|node| node.standing = Standing::Closed).count() > 0
 }
 
-/// Voters whose data is gone: they leave, and the group gets another one in their place.
+/// Moves that remove voters whose data is lost. The group then gets a replacement.
 fn lost_replicas<'a>(
     map: &'a wire::ClusterMap,
     observed: &'a Observed,
@@ -322,7 +325,7 @@ fn cluster_with(
     }
 }
 
-/// What the leader says of the shard; without one, the replica that is furthest.
+/// The leader's report on the shard or, without a leader, that of the most advanced replica.
 fn furthest(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport> {
     let leader = observed.leader(shard);
     let reports = observed.replicas(shard);
@@ -368,13 +371,14 @@ fn settled(info: &wire::ShardInfo, step: Option<&&wire::Move>) -> Vec<NodeId> {
     nodes.into_iter().map(NodeId).collect()
 }
 
-/// Whether a replica of a shard goes from one node to another; one too few or too many is another matter.
+/// Whether the move takes a shard's replica from one node to another, as opposed to only adding or removing
+/// one.
 fn relocates(step: &wire::Move) -> bool {
     step.from != 0 && step.to != 0 && step.group != GroupId::META.get()
 }
 
-/// Whether fewer moves are left to make if those that have not begun are planned anew: better places may have come up since.
-/// What is paused is left as it is.
+/// Whether replanning the moves that have not started would leave fewer moves, because better targets have
+/// appeared. Nothing is replanned while an operation is paused.
 fn is_shorter_anew(catalog: &wire::Catalog, observed: &Observed, missing: &[wire::Move]) -> bool {
     let waits = |step: &wire::Move| step.step() == MoveStep::Pending && relocates(step);
     let waiting = unfinished(catalog).values().filter(|step| waits(step)).count();
@@ -410,14 +414,14 @@ fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> 
     ended.map(|operation| Step::End { operation: operation.id }).collect()
 }
 
-/// Transfers that bring the leaders per node within one of even, as far as the replicas allow.
+/// Transfers that balance the number of leaders per node to within one, as far as replica placement allows.
 fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let mut cluster = cluster(&wire::Catalog::default(), map, observed);
-    // They keep what nobody else can lead.
+    // Nodes that were full keep only the groups that no other node can lead.
     close_full(&mut cluster, observed, |node| observed.was_full(node));
     let replica_of = |group: GroupId, node: NodeId| {
         let info = group.shard().and_then(|shard| map.shards.iter().find(|info| info.id == shard.get()))?;
-        // One that is on its way has other members soon.
+        // Skip a group that is being moved, because its membership is about to change.
         info.replicas.iter().all(|replica| replica.role() == ReplicaRole::Voter).then_some(())?;
         let replica = info.replicas.iter().find(|replica| replica.node == node.get())?;
         Some((info.epoch, ReplicaId(replica.id)))
@@ -449,7 +453,7 @@ pub fn moving_groups(catalog: &wire::Catalog) -> BTreeSet<GroupId> {
     unfinished(catalog).into_keys().map(GroupId).collect()
 }
 
-/// Members that are neither up nor down: what becomes of them decides on moves.
+/// Members that are neither up nor down. Some moves depend on whether they return.
 pub fn silent_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId> {
     let members = map.nodes.iter().filter(|info| info.state() == NodeState::Member);
     let ids = members.map(|info| NodeId(info.id));
@@ -462,12 +466,12 @@ pub fn full_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId> 
     members.map(|info| NodeId(info.id)).filter(|&id| !observed.has_room(id)).collect()
 }
 
-/// Why a drain of `node` could not end.
+/// Explains why a drain of `node` could not finish, if it could not.
 pub fn cannot_drain(catalog: &wire::Catalog, observed: &Observed, node: NodeId) -> Option<String> {
     let map = catalog.map.as_ref()?;
     let mut replicas = map.shards.iter().flat_map(|info| &info.replicas);
     if !replicas.any(|replica| replica.node == node.get()) {
-        // The catalog's group does with fewer members, and of nothing else there is less without it.
+        // The meta group can run with fewer members, and the node holds no other replicas.
         return None;
     }
     let mut cluster = cluster(catalog, map, observed);

@@ -11,7 +11,7 @@ use super::observe::Observed;
 use super::plan;
 use crate::raft::CATCHING_UP;
 
-/// What an operation waits for that has yet to say how it goes on.
+/// The reason shown for an operation whose next moves are not known yet.
 const PLANNED: &str = "its moves are being planned";
 
 fn some(node: u64) -> Option<u64> {
@@ -36,7 +36,7 @@ fn move_status(step: &wire::Move) -> MoveStatus {
     }
 }
 
-/// An operation for people, with its moves or without.
+/// An operation's status for the admin API, optionally with its moves.
 pub fn status(
     catalog: &wire::Catalog,
     operation: &wire::Operation,
@@ -98,7 +98,7 @@ pub fn status(
     status
 }
 
-/// Why nothing of it moves, when nothing does.
+/// Why the operation is making no progress, if it is not.
 fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
     if !is_open(operation) {
         return Some(operation.reason.clone()).filter(|reason| !reason.is_empty());
@@ -143,7 +143,7 @@ fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: 
             cannot.unwrap_or_else(|| PLANNED.to_owned())
         });
     }
-    // Something moves as long as one of them does not wait.
+    // The operation is progressing as long as one of its moves is not waiting.
     let whys: Option<Vec<String>> = unfinished
         .map(|(position, step)| {
             waiting(observed, operation, position, step).filter(|why| !why.starts_with(CATCHING_UP))
@@ -152,7 +152,8 @@ fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: 
     whys.and_then(|whys| whys.into_iter().next())
 }
 
-/// Why a move waits. What a silent node lacks says nothing: it does not come nearer to it.
+/// Why a move is waiting. If its node is silent, that is reported instead of the replica's lag, which cannot
+/// shrink.
 fn waiting(
     observed: &Observed,
     operation: &wire::Operation,

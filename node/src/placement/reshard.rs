@@ -1,4 +1,5 @@
-//! Which shards to split or merge, on which nodes, and how far that has come. Pure.
+//! Pure functions that choose which shards to split or merge and on which nodes, and that report the
+//! progress.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::catalog::reshard::{is_reshard, obstacle};
 use super::observe::Observed;
 use super::plan::bytes_of;
 
-/// Disk space for each byte of documents that is copied: sled's overhead, which is the larger one.
+/// The disk space needed per byte of copied documents. It is sled's overhead, the larger of the two engines'.
 const DISK_PER_BYTE: u64 = 4;
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
@@ -70,7 +71,7 @@ pub enum Cause {
     Size,
     /// The cluster has too few shards to spread the leaders evenly over its nodes.
     IdleNodes,
-    /// It has to last before it counts.
+    /// The shard is hot. It is split only if the load persists.
     Load,
 }
 
@@ -91,7 +92,7 @@ pub fn due<'a>(
         Duration::from_millis(now_ms.saturating_sub(operation.ended_ms)) < RETRY_AFTER
     };
     let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
-    // Nor is a merge undone at once.
+    // A recently merged shard is not split again either.
     let rests = |info: &wire::ShardInfo| {
         recent().any(|operation| {
             operation.sources.contains(&info.id)

@@ -47,7 +47,7 @@ pub fn document(catalog: &wire::Catalog, observed: &Observed) -> ClusterStatus {
     }
 }
 
-/// Those under way, and the last that have ended; the newest first.
+/// The running operations and the most recently ended ones, newest first.
 fn operations(catalog: &wire::Catalog, observed: &Observed) -> Vec<OperationStatus> {
     let mut ended = 0;
     let shown = catalog.operations.iter().rev().filter(|operation| {
@@ -57,7 +57,7 @@ fn operations(catalog: &wire::Catalog, observed: &Observed) -> Vec<OperationStat
     shown.map(|operation| progress::status(catalog, operation, observed, false)).collect()
 }
 
-/// The node that leads the shard or did a moment ago, if it still is to have a replica.
+/// The node that leads the shard or did a moment ago, if the map still gives it a replica.
 fn leader(info: &wire::ShardInfo, observed: &Observed) -> Option<NodeId> {
     let holds = |node: &NodeId| info.replicas.iter().any(|replica| replica.node == node.get());
     observed.last_leader(ShardId(info.id)).filter(holds)
@@ -68,7 +68,8 @@ fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leader
     let report = observed.latest(id).cloned().unwrap_or_default();
     let state = match (info.state(), observed.health(id)) {
         (wire::NodeState::Removed, _) => "removed",
-        // Its operation tells that it is drained; that it is gone, nothing else does.
+        // A draining node that is silent shows its health instead, because its operation already shows the
+        // drain.
         (wire::NodeState::Draining, Health::Up) => "draining",
         (_, health) => health.name(),
     };
@@ -89,13 +90,13 @@ fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leader
     }
 }
 
-/// `target`: how many replicas a shard is to have.
+/// `target` is the desired number of replicas.
 fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> ShardStatus {
     let with_role = |role: wire::ReplicaRole| {
         let replicas = info.replicas.iter().filter(move |replica| replica.role() == role);
         replicas.map(|replica| replica.node).collect::<Vec<_>>()
     };
-    // One that leaves votes until its successor does.
+    // A leaving replica votes until its replacement does.
     let leaving = with_role(wire::ReplicaRole::Leaving);
     let voters = [with_role(wire::ReplicaRole::Voter), leaving.clone()].concat();
     let learners = with_role(wire::ReplicaRole::Learner);
@@ -111,7 +112,7 @@ fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> S
     } else {
         "healthy"
     };
-    // The leader's figures; without one, those of the replica that is furthest.
+    // Use the leader's figures or, without a leader, those of the most advanced replica.
     let report = observed
         .replicas(shard)
         .max_by_key(|(node, replica)| (Some(*node) == leader, replica.applied_index))

@@ -1,14 +1,14 @@
-//! Items that each need a number of distinct bins, and bins that should carry the same: which item goes where.
+//! Assigns items to bins so that each item gets its number of distinct bins and all bins carry equal loads.
 //!
-//! Used three times with different meanings: replicas over zones, replicas over the nodes of one zone, and
-//! leaders over nodes. It is a transport problem with a cost of one for every bin an item did not start in.
-//! [`Field::settle`] solves it exactly, by shortest augmenting paths with prices, so that the number of new bins
-//! is the smallest one for the loads asked for.
+//! It places replicas in zones, replicas on the nodes of one zone, and leaders on nodes. This is a
+//! transportation problem in which each bin that an item did not start in costs one. [`Field::settle`] solves
+//! it exactly, by shortest augmenting paths with vertex potentials (*prices*), so it reaches the target loads
+//! with the fewest new assignments.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
-/// What an item has to do with one bin.
+/// The relation between an item and one bin.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     bin: usize,
@@ -18,7 +18,7 @@ struct Entry {
     here: bool,
     /// The item may never be in the bin.
     barred: bool,
-    /// The bin's list names the item already.
+    /// The item is already in the bin's `on` list.
     listed: bool,
 }
 
@@ -35,11 +35,11 @@ struct Bin {
     count: usize,
     /// Sum of the weights of the items in the bin.
     load: f64,
-    /// Nodes behind the bin: what it carries is spread evenly over these.
+    /// The number of nodes that the bin stands for. Its items are spread evenly over them.
     span: usize,
     /// Items that are or once were in the bin, in the order they were put in.
     on: Vec<usize>,
-    /// The bin ends with `floor + slot` items, `slot` at most `room`.
+    /// The bin's target is `floor + slot` items, where `slot` is at most `room`.
     floor: usize,
     room: usize,
     slot: usize,
@@ -47,12 +47,12 @@ struct Bin {
 }
 
 impl Bin {
-    /// How high the fullest node behind the bin stands.
+    /// The number of items on the bin's fullest node.
     fn top(&self) -> usize {
         self.count.div_ceil(self.span.max(1))
     }
 
-    /// How high one more item would stand.
+    /// What `top` would be with one more item.
     fn next(&self) -> usize {
         (self.count + 1).div_ceil(self.span.max(1))
     }
@@ -66,7 +66,7 @@ impl Bin {
     }
 }
 
-/// Bins that share a number of slots: `want` of all their slots are used at the end.
+/// Bins that share a budget of slots. In the solution, `want` of their slots are used.
 #[derive(Debug, Clone, Default)]
 struct Pool {
     want: usize,
@@ -80,26 +80,26 @@ pub(super) struct Field {
     items: Vec<Item>,
     bins: Vec<Bin>,
     pools: Vec<Pool>,
-    /// Items may go to every bin that isn't barred, else only to those named.
+    /// If true, items may go to any bin that is not barred. Otherwise only to those allowed.
     anywhere: bool,
-    /// The weights decide between equal choices.
+    /// Whether weights break ties.
     weighted: bool,
 }
 
 impl Field {
-    /// Bins as (nodes behind the bin, what it carries that no item stands for).
+    /// Each bin is given as (its number of nodes, its fixed load that is not represented by items).
     pub(super) fn new(bins: impl Iterator<Item = (usize, usize)>, anywhere: bool, weighted: bool) -> Self {
         let bins = bins.map(|(span, count)| Bin { span, count, ..Bin::default() }).collect();
         Field { items: Vec::new(), bins, pools: Vec::new(), anywhere, weighted }
     }
 
-    /// Adds an item that needs `demand` bins. Where bins give, they give the items added first.
+    /// Adds an item that needs `demand` bins. Items that were added first are moved first.
     pub(super) fn item(&mut self, demand: usize, weight: f64) -> usize {
         self.items.push(Item { demand, here: 0, weight, entries: Vec::new() });
         self.items.len() - 1
     }
 
-    /// The item is in the bin.
+    /// Records that the item starts in the bin.
     pub(super) fn start(&mut self, item: usize, bin: usize) {
         self.put(item, bin, true);
         if let Some(entry) = self.entry_mut(item, bin) {
@@ -168,8 +168,8 @@ impl Field {
         }
     }
 
-    /// Asks for the same number of items in every bin, give or take one. Right when every item may go to every
-    /// bin.
+    /// Sets every bin's target to the same number of items, give or take one. Valid only if every item may go
+    /// to every bin.
     pub(super) fn level_all(&mut self) {
         let total: usize = self.items.iter().map(|item| item.demand).sum();
         let bins = self.bins.len().max(1);
@@ -181,8 +181,9 @@ impl Field {
         self.pools = vec![pool];
     }
 
-    /// Asks for the most even loads that the items allow: no chain of shifts can lower a high bin or raise a low
-    /// one. Bins that hinder each other form a pool, within which it is open who carries the odd ones.
+    /// Sets the most even targets that the items allow, so that no chain of moves can lower a high bin or
+    /// raise a low one. Bins that constrain each other form a pool, in which any of them may take the
+    /// remainder.
     pub(super) fn level(&mut self) {
         let mut trial = self.clone();
         trial.meet_demands();
@@ -207,8 +208,9 @@ impl Field {
                     }
                 }
                 Err(closed) => {
-                    // Bins of one height are one pool, also those that don't reach each other: a bin of this height
-                    // may give one to a bin one lower in a pool found before, at no change in evenness.
+                    // Bins of the same height form one pool, even if they cannot reach each other: such a bin
+                    // can give an item to a bin that is one lower, in a pool found earlier, without changing
+                    // the evenness.
                     let mut pool = match self.pools.pop() {
                         Some(pool) if last == top => pool,
                         before => {
@@ -235,7 +237,7 @@ impl Field {
         }
     }
 
-    /// Gives every item its number of bins, the lowest ones first.
+    /// Gives every item its number of bins, preferring the least loaded.
     fn meet_demands(&mut self) {
         let mut by_next: BTreeSet<(usize, usize)> = BTreeSet::new();
         if self.anywhere {
@@ -267,8 +269,8 @@ impl Field {
         }
     }
 
-    /// The shortest chain of shifts (item, from, to) that takes one item from the bin and ends at a bin where it
-    /// stands lower; or the bins that can be reached, none of which is lower.
+    /// Finds the shortest chain of moves (item, from, to) that takes one item out of `start` and ends in a
+    /// lower bin. If there is none, returns the reachable bins.
     fn relief(&self, start: usize, settled: &[bool]) -> Result<Vec<(usize, usize, usize)>, Vec<usize>> {
         let top = self.bins.get(start).map_or(0, Bin::top);
         let mut seen = settled.to_vec();
@@ -337,7 +339,7 @@ impl Field {
         Err(reached)
     }
 
-    /// Brings every item to its demand and every bin to its load, with the fewest new bins.
+    /// Meets every item's demand and every bin's target with the fewest new assignments.
     pub(super) fn settle(&mut self) {
         for bin in &mut self.bins {
             bin.slot = bin.count.saturating_sub(bin.floor).min(bin.room);
@@ -347,7 +349,8 @@ impl Field {
         }
         self.drop_direct();
         let mut walk = Walk::new(self);
-        // A price says how many new bins it takes at least to get there. None is further than all bins in a row.
+        // A price is a lower bound on the new assignments needed to reach a vertex. No path is longer than
+        // all the bins.
         for round in 0..self.bins.len() * 2 + 4 {
             let mut done = true;
             for at in 0..walk.vertices.len() {
@@ -369,7 +372,8 @@ impl Field {
         }
     }
 
-    /// More flows in than may: an item with too few bins, a bin with too many items, a pool with too many slots.
+    /// Whether the vertex has excess flow: an item with too few bins, a bin with too many items, or a pool
+    /// with too many used slots.
     fn has_excess(&self, vertex: Vertex) -> bool {
         match vertex {
             Vertex::Item(at) => self.items.get(at).is_some_and(|item| item.here < item.demand),
@@ -386,7 +390,8 @@ impl Field {
         }
     }
 
-    /// One step from the vertex to a place that lacks something, over edges that the prices call shortest.
+    /// Pushes one unit of flow from the vertex to one with a deficit, along edges that are shortest by the
+    /// prices.
     fn augment(&mut self, walk: &mut Walk, source: usize, vertex: Vertex) -> bool {
         if !walk.begin(source) {
             return false;
@@ -490,8 +495,8 @@ impl Field {
         }
     }
 
-    /// All that can be done with one new bin each and no detour, small items first. What is left over is for the
-    /// search.
+    /// Greedily makes the assignments that cost one new bin and need no chain of moves, small items first.
+    /// The search handles the rest.
     fn settle_direct(&mut self) {
         let mut takers = Takers::default();
         if self.anywhere {
@@ -528,7 +533,8 @@ impl Field {
                 }
             }
         }
-        // Who of a pool gives: the one with the smallest item to give, or the one with the most load.
+        // Within a pool, take from the bin with the smallest item, or from the most loaded bin if weights
+        // count.
         let mut queue = BinaryHeap::new();
         let offer = |field: &Field, offers: &mut Vec<Vec<usize>>, at: usize| {
             let item = offers.get_mut(at)?.pop()?;
@@ -552,8 +558,7 @@ impl Field {
         }
     }
 
-    /// Takes items that are in too many bins out of those that carry too much. It costs no new bin, so it comes
-    /// before all else.
+    /// Removes items that have too many bins from overloaded bins. That costs nothing, so it is done first.
     fn drop_direct(&mut self) {
         for at in 0..self.items.len() {
             while let Some(item) = self.items.get(at)
@@ -595,8 +600,8 @@ impl Field {
     }
 }
 
-/// Bins that still take items, the one that lacks most first. Equal ones are in an order that differs from level
-/// to level, so that the items of one bin are spread over many others and not always over the same two.
+/// The bins that can still take items, largest deficit first. Ties are ordered differently for each deficit,
+/// so that one bin's items are spread over many bins and not always the same two.
 #[derive(Default)]
 struct Takers {
     bins: BTreeSet<TakerKey>,
@@ -649,7 +654,7 @@ impl Takers {
     }
 }
 
-/// A number that looks random and depends on both.
+/// A pseudo-random hash of both arguments.
 fn scatter(bin: usize, level: usize) -> u64 {
     let mut mixed =
         (bin as u64).wrapping_mul(0xd6e8_feb8_6659_fd93) ^ (level as u64).wrapping_mul(0xa5a3_5625_e6f1_1d4b);
@@ -666,7 +671,7 @@ enum Vertex {
     Pool(usize),
 }
 
-/// The state of the search: prices stay, marks are of one search, the dead of one round.
+/// The state of the search. Prices persist, marks last for one search, and `dead` for one round.
 struct Walk {
     vertices: Vec<Vertex>,
     items: usize,
@@ -678,7 +683,7 @@ struct Walk {
     dead: Vec<bool>,
     queue: VecDeque<usize>,
     seen: Vec<usize>,
-    /// Bins by price that this search has not seen; built when first asked for.
+    /// The bins that this search has not visited, by price. Built on first use.
     unseen: Option<Vec<Vec<usize>>>,
 }
 
@@ -721,7 +726,7 @@ impl Walk {
         self.dead.get(at).copied().unwrap_or(true)
     }
 
-    /// Starts a search; false where one from there has failed in this round.
+    /// Starts a search. Returns `false` if a failed search has already visited `source` in this round.
     fn begin(&mut self, source: usize) -> bool {
         if self.is_dead(source) {
             return false;
@@ -744,7 +749,8 @@ impl Walk {
         self.seen.push(at);
     }
 
-    /// Takes the edge if it is a shortest one (the far end has that price) to a vertex not seen yet.
+    /// Follows the edge if its target is unvisited and has this price, which means that it is on a shortest
+    /// path.
     fn visit(&mut self, from: usize, to: Vertex, price: u32) -> bool {
         let at = self.index(to);
         if self.price(at) != price || self.marks.get(at) == Some(&self.mark) || self.is_dead(at) {
@@ -792,7 +798,7 @@ impl Walk {
         }
     }
 
-    /// The search has failed: nothing it saw leads anywhere before the prices change.
+    /// Marks what a failed search visited as dead, because it leads to no deficit until the prices change.
     fn bury(&mut self) {
         for at in self.seen.drain(..) {
             if let Some(dead) = self.dead.get_mut(at) {
@@ -801,7 +807,7 @@ impl Walk {
         }
     }
 
-    /// Every search has failed: all they did not reach is one new bin further away.
+    /// After all searches have failed, raises the price of every vertex that they did not reach by one.
     fn raise(&mut self) {
         for (price, dead) in self.prices.iter_mut().zip(&mut self.dead) {
             if !*dead {

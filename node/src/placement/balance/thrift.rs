@@ -1,32 +1,31 @@
-//! Makes a placement the cheapest there is: as even over zones and nodes as before, with the fewest moves, and of those
-//! with the fewest bytes.
+//! Minimizes the cost of a placement: first its moves and then its bytes, while keeping it as even over zones
+//! and nodes.
 //!
-//! The placement is a flow: from each group through its zones to nodes. Where some change of it lowers the cost there is
-//! a circle of changes that does (each takes one replica from a node or a zone and gives it to the next), and where no
-//! circle does, none can be cheaper (Klein 1967, "A primal method for minimal cost flows"). The circles are found by
-//! Bellman and Ford's algorithm.
+//! A placement is a flow from each group through its zones to nodes. It has minimum cost exactly if there is
+//! no negative-cost cycle of changes, each of which passes one replica from a node or zone to the next (Klein
+//! 1967, "A primal method for minimal cost flows"). Such cycles are found with Bellman-Ford and cancelled.
 
-/// Order of what counts: a zone with one more of a group, a node with one more, a move; below them are bytes.
+/// Cost weights, in order of priority: a group's zone balance, node balance, and moves. Bytes come last.
 const ZONE: i128 = 1 << 100;
 const NODE: i128 = 1 << 80;
 const MOVE: i128 = 1 << 60;
 /// Elementary steps that may be spent, some hundredths of a second: what is larger is placed well, not always best.
 const STEPS_MAX: usize = 10_000_000;
 
-/// A group: nodes are numbered.
+/// One group's placement, with nodes given by number.
 #[derive(Debug, Clone)]
 pub(super) struct Placed {
     /// Bytes of a replica.
     pub size: u64,
-    /// Where it has been.
+    /// The nodes that held it before planning.
     pub start: Vec<usize>,
-    /// Where it is to be.
+    /// The nodes that are planned to hold it.
     pub here: Vec<usize>,
-    /// Zones of replicas that stay where they are, on nodes that are not counted here.
+    /// The zones of fixed replicas, on nodes that are not part of this problem.
     pub kept: Vec<usize>,
 }
 
-/// One replica more at `to` and one fewer at `from`.
+/// An arc that moves one replica from vertex `from` to vertex `to`.
 #[derive(Debug, Clone, Copy)]
 struct Arc {
     from: usize,
@@ -34,7 +33,7 @@ struct Arc {
     cost: i128,
 }
 
-/// Vertices in this order: groups, each group's zones, nodes, and one behind all nodes.
+/// Numbers the vertices in this order: groups, each group's zones, nodes, and the sink.
 struct Numbers {
     groups: usize,
     zones: usize,
@@ -64,12 +63,12 @@ impl Numbers {
     }
 }
 
-/// Changes `placed`, on nodes whose zones are given, as long as that makes it cheaper.
+/// Improves `placed` for as long as that lowers its cost. `zone_of` gives each node's zone.
 pub(super) fn cheapen(placed: &mut [Placed], zone_of: &[usize]) {
     let zones = zone_of.iter().max().map_or(0, |last| last + 1);
     let numbers = Numbers { groups: placed.len(), zones, nodes: zone_of.len() };
     let mut steps = 0;
-    // At least a few rounds, or there is no sense in beginning.
+    // Do not start unless the budget allows at least a few rounds.
     while placed.len() * zone_of.len() < STEPS_MAX / 8 {
         let arcs = arcs(placed, zone_of, &numbers);
         steps += arcs.len();
@@ -89,7 +88,7 @@ pub(super) fn cheapen(placed: &mut [Placed], zone_of: &[usize]) {
     }
 }
 
-/// All changes by one, with what they cost.
+/// The residual graph: every change by one replica, with its cost.
 fn arcs(placed: &[Placed], zone_of: &[usize], numbers: &Numbers) -> Vec<Arc> {
     let mut arcs = Vec::with_capacity(placed.len() * (zone_of.len() + numbers.zones * 2) + zone_of.len() * 2);
     let mut push = |from: usize, to: usize, cost: i128| arcs.push(Arc { from, to, cost });
@@ -102,7 +101,7 @@ fn arcs(placed: &[Placed], zone_of: &[usize], numbers: &Numbers) -> Vec<Arc> {
         for zone in &group.kept {
             held.get_mut(*zone).into_iter().for_each(|(_, kept)| *kept += 1);
         }
-        // One zone is no choice.
+        // With a single zone there is nothing to balance.
         let price = if numbers.zones > 1 { ZONE } else { 0 };
         for (zone, (open, kept)) in held.into_iter().enumerate() {
             push(at, numbers.zone(at, zone), (open + kept + 1) * price);
@@ -130,7 +129,7 @@ fn arcs(placed: &[Placed], zone_of: &[usize], numbers: &Numbers) -> Vec<Arc> {
     arcs
 }
 
-/// A circle of arcs that cost less than nothing together; `None` when there is none or the steps are used up.
+/// Finds a negative-cost cycle. Returns `None` if there is none or the budget is used up.
 fn cheaper(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -> Option<Vec<Arc>> {
     let mut distance = vec![0_i128; vertices];
     let mut arrived: Vec<Option<Arc>> = vec![None; vertices];
@@ -152,14 +151,14 @@ fn cheaper(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -
         if !changed {
             return None;
         }
-        // Where the ways by which the vertices were reached close, the circle is one that costs less than nothing.
+        // Any cycle among the predecessor arcs has a negative cost.
         if let Some(circle) = circle(&arrived) {
             return Some(circle);
         }
     }
 }
 
-/// A circle among the arcs by which vertices were reached.
+/// Finds a cycle among the predecessor arcs.
 fn circle(arrived: &[Option<Arc>]) -> Option<Vec<Arc>> {
     let mut seen = vec![usize::MAX; arrived.len()];
     for start in 0..arrived.len() {

@@ -1,7 +1,7 @@
 //! Which nodes have room on their disks for more replicas.
 //!
-//! A node that lacks it counts so until it has twice as much as it needs: what a copy that failed gives back, or a log that
-//! comes and goes, is not to bring the next copy there.
+//! A node that is short of space stays marked until it has twice what it needs. Otherwise the space freed by
+//! a failed copy or a log purge would attract the next copy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::placement::plan::MOVES_PER_NODE_MAX;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Room {
-    /// With less a node refuses what it is sent.
+    /// The free space below which a node refuses new data.
     pub(super) free_bytes_min: u64,
     lacking: BTreeMap<NodeId, Lack>,
 }
@@ -21,20 +21,20 @@ pub(super) struct Room {
 /// What is known of a node without room.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lack {
-    /// Since when the disk has been full, if it has.
+    /// When the disk became full, if it did.
     full_since: Option<Instant>,
-    /// The most bytes that were free while the node said that it is full: its own limit is at least this.
+    /// The most free bytes that the node reported while full. Its own limit is at least this.
     full_with: u64,
 }
 
 impl Room {
-    /// Looks at what the nodes that are up said last.
+    /// Updates the state from the latest reports of the nodes that are up.
     pub(super) fn look(&mut self, now: Instant, reports: &[&wire::NodeReport]) {
         let replicas = reports.iter().flat_map(|report| &report.replicas);
         let led = replicas.filter(|replica| replica.leader && !replica.meta);
         let mut sizes: Vec<u64> = led.map(|replica| replica.bytes).collect();
         sizes.sort_unstable_by_key(|bytes| Reverse(*bytes));
-        // The largest ones may be sent at once.
+        // In the worst case the largest replicas arrive at the same time.
         let arriving =
             sizes.iter().take(MOVES_PER_NODE_MAX).fold(0, |all: u64, one| all.saturating_add(*one));
         let needed = arriving.saturating_add(self.free_bytes_min);
@@ -51,7 +51,7 @@ impl Room {
                 }
             } else if let Some(lack) = self.lacking.get_mut(&node) {
                 if free <= lack.full_with {
-                    // Its limit is lower than it was.
+                    // The node's limit has been lowered.
                     lack.full_with = 0;
                 }
                 if free >= needed.max(lack.full_with).saturating_mul(2) {
@@ -74,8 +74,8 @@ impl Room {
         report.disk_full || report.disk_free_bytes < self.free_bytes_min
     }
 
-    /// Since when the node's disk has been full. That it took some for a moment does not count: a copy that fails gives its
-    /// room back.
+    /// When the node's disk became full. Brief recoveries do not reset this, because a failed copy frees its
+    /// space.
     pub(super) fn full_since(&self, node: NodeId) -> Option<Instant> {
         self.lacking.get(&node)?.full_since
     }

@@ -1,4 +1,4 @@
-//! Which nodes keep the catalog.
+//! Chooses the nodes of the meta group, which stores the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,13 @@ use borough_proto::{GroupId, NodeId};
 use super::settled;
 use crate::placement::balance::{Cluster, Standing};
 
-/// Most members of the meta group.
+/// The most members of the meta group.
 const META_REPLICAS_MAX: usize = 5;
-/// As long as fewer are alive, a dead member stays: with it the others are a quorum again once it is back, whoever dies
-/// meanwhile.
+/// A dead member is kept while fewer than this many are alive. When it returns it can then restore a quorum,
+/// even if another member has died meanwhile.
 const META_ALIVE_MIN: usize = 3;
 
-/// Members that the meta group should have: an even number above two only adds a node that can fail.
+/// The desired size of the meta group. An even number above two only adds a node that can fail.
 fn target(nodes: usize) -> usize {
     match nodes.min(META_REPLICAS_MAX) {
         4 => 3,
@@ -22,7 +22,7 @@ fn target(nodes: usize) -> usize {
     }
 }
 
-/// The meta group's moves, one after the other, once the one under way is made.
+/// The meta group's remaining moves, in order, after the one in progress.
 pub(super) fn moves(
     map: &wire::ClusterMap,
     cluster: &Cluster,
@@ -33,7 +33,7 @@ pub(super) fn moves(
     let stays = |node: &&wire::NodeInfo| node.state() == NodeState::Member;
     let expected: BTreeSet<NodeId> = map.nodes.iter().filter(stays).map(|node| NodeId(node.id)).collect();
     let mut moves = Vec::new();
-    // Each brings it nearer to where it should be: in no more steps than there are nodes to leave and to enter.
+    // Each move gets closer to the target, and each node leaves or joins at most once.
     while moves.len() <= map.nodes.len() * 2
         && let Some(step) = next(&members, cluster, &expected)
     {
@@ -44,8 +44,8 @@ pub(super) fn moves(
     moves
 }
 
-/// The meta group's next move: off nodes that leave, to as many members as there should be, over as many zones as there
-/// are. `expected`: the nodes that are to stay in the cluster, dead ones too.
+/// The meta group's next move. It moves members off leaving nodes, then reaches the target size, then spreads
+/// them over zones. `expected` has the nodes that are to stay in the cluster, including dead ones.
 fn next(members: &[NodeId], cluster: &Cluster, expected: &BTreeSet<NodeId>) -> Option<wire::Move> {
     let standing: BTreeMap<NodeId, (Standing, &str)> =
         cluster.nodes.iter().map(|node| (node.id, (node.standing, node.zone.as_str()))).collect();
@@ -59,7 +59,7 @@ fn next(members: &[NodeId], cluster: &Cluster, expected: &BTreeSet<NodeId>) -> O
     let zone_of = |node: &NodeId| standing.get(node).map(|(_, zone)| *zone);
     let in_zone =
         |zone: &str| members.iter().filter(|&node| !leaves(node) && zone_of(node) == Some(zone)).count();
-    // Of a zone that has none if possible, then the one with the fewest replicas.
+    // Prefer the zone with the fewest members, then the node with the fewest replicas.
     let newcomer = standing
         .iter()
         .filter(|(node, (standing, _))| *standing == Standing::Open && !members.contains(node))
@@ -67,7 +67,7 @@ fn next(members: &[NodeId], cluster: &Cluster, expected: &BTreeSet<NodeId>) -> O
         .map(|(node, _)| *node);
     let in_zone_of = |node: &NodeId| zone_of(node).map_or(0, in_zone);
     let fullest = members.iter().max_by_key(|node| (in_zone_of(node), **node)).copied();
-    // The dead first: those that are drained may be needed for a quorum until then.
+    // Replace dead members first, because draining ones may be needed for a quorum until then.
     let leaving = || members.iter().filter(|node| leaves(node));
     let gone = leaving().min_by_key(|node| !expected.contains(node)).copied();
     let drained = leaving().any(|node| !expected.contains(node));

@@ -1,4 +1,4 @@
-//! What operations have in all, as people are told: moves and bytes, those that have yet to be recorded included.
+//! The totals of operations for progress reports: moves and bytes, including those not yet recorded.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use super::{Belongs, Missing, belongs, bytes_of};
 use crate::placement::catalog::operations::is_unfinished;
 use crate::placement::observe::Observed;
 
-/// Moves and bytes of operations from the first to the last, as of the last plan. A group has one recorded move at a
-/// time, and what it needs besides is recorded when that is made: this counts both.
+/// The total moves and bytes of each operation, as of the last plan. A group has only one recorded move at a
+/// time, so this also counts the moves that will be recorded later.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outlook(BTreeMap<Belongs, (u64, u64)>);
 
@@ -37,33 +37,34 @@ impl Outlook {
         Self(totals)
     }
 
-    /// Moves and bytes that the operation has in all.
+    /// The operation's total moves and bytes.
     pub fn total(&self, operation: &wire::Operation) -> (u64, u64) {
         let planned = self.0.get(&(operation.kind(), operation.node)).filter(|_| goes_on(operation));
         most(recorded(operation), planned.copied().unwrap_or_default())
     }
 
-    /// Whether moves of the operation have yet to be recorded. What is even is known when replicas that are missing are made.
+    /// Whether the operation has moves that are not recorded yet. A rebalance cannot be complete until
+    /// repairs are done.
     pub fn has_more(&self, operation: &wire::Operation) -> bool {
         let repairs = || operation.kind() == OperationKind::Rebalance && self.repairs();
         self.total(operation).0 > recorded(operation).0 || (goes_on(operation) && repairs())
     }
 
-    /// Whether replicas are being made anew, or are to be.
+    /// Whether a repair is running or needed.
     pub fn repairs(&self) -> bool {
         self.0.keys().any(|(kind, _)| *kind == OperationKind::Repair)
     }
 }
 
-/// Moves and bytes that the operation has in all, as far as that is known.
+/// The operation's total moves and bytes, as far as they are known.
 pub fn total(map: &wire::ClusterMap, observed: &Observed, operation: &wire::Operation) -> (u64, u64) {
     let planned = observed.outlook().map_or_else(|| recorded(operation), |outlook| outlook.total(operation));
     if operation.kind() != OperationKind::Drain || !goes_on(operation) {
         return planned;
     }
-    // What is still there has to go, whether a place for it is known now or not.
+    // Every replica still on the node must move, whether or not it has a target yet.
     let made = operation.moves.iter().filter(|step| step.step() == MoveStep::Moved).map(count);
-    // One that is on its way there is taken back.
+    // A move of a learner onto the node is cancelled instead.
     let leaves = |replica: &wire::ReplicaInfo| {
         replica.node == operation.node && replica.role() != ReplicaRole::Learner
     };
@@ -100,8 +101,8 @@ fn recorded(operation: &wire::Operation) -> (u64, u64) {
     sum(listed(operation).map(|(_, step)| count(step)))
 }
 
-/// The operation's moves with their positions, without those that were dropped, as what is still missing is planned anew. Of
-/// a cancelled operation the last of each group is what became of it; those before it had been planned anew.
+/// The operation's moves with their positions. Dropped moves are omitted, because they get replanned. A
+/// cancelled operation also lists each group's last move, which shows its outcome.
 pub fn listed(operation: &wire::Operation) -> impl Iterator<Item = (u32, &wire::Move)> {
     let cancelled = matches!(operation.state(), OperationState::Cancelling | OperationState::Cancelled);
     let mut last: BTreeMap<u32, u32> = BTreeMap::new();

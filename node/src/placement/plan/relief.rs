@@ -1,4 +1,4 @@
-//! Leaderships that nodes with full disks give away: they refuse writes, which others would take.
+//! Moves leadership away from nodes with full disks, which refuse writes that another leader could accept.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,13 @@ use super::{Step, groups_of};
 use crate::placement::observe::Observed;
 use crate::raft::CAUGHT_UP_LAG_MAX;
 
-/// Transfers from full nodes to such as have room. The catalog's group comes last: its leader asks for the others.
+/// Transfers from full nodes to nodes with space. The meta group comes last, because its leader requests the
+/// other transfers.
 pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     if !map.nodes.iter().any(|node| observed.is_full(NodeId(node.id))) {
         return Vec::new();
     }
-    // Whoever would soon have to give them away again leads more than all others.
+    // Count a node that would soon have to hand over again as the busiest, so that it is chosen last.
     let soon =
         |node: &&wire::NodeInfo| node.state() == NodeState::Draining || observed.was_full(NodeId(node.id));
     let mut led: BTreeMap<u64, usize> =
@@ -32,8 +33,9 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
     transfers.collect()
 }
 
-/// The voter to lead a group instead of a full node, of those whose nodes have room and that have its log: the one whose node leads
-/// the least. None where these are no quorum: nobody could commit a write, and a full node refuses them at once.
+/// Picks the voter to take over from a full node. Among those that have disk space and are caught up, it is
+/// the one whose node leads the fewest groups. Returns `None` if they do not form a quorum: no leader could
+/// commit a write then, and a full one at least refuses it at once.
 fn heir<'a>(
     info: &'a wire::ShardInfo,
     applied: u64,

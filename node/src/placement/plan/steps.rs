@@ -1,4 +1,4 @@
-//! How far each move may go now.
+//! Decides the next step of each move, within the concurrency limits.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use super::{Act, Step, belongs, groups_of, is_paused, relocates, unfinished};
 use crate::placement::catalog::operations::{is_open, is_unfinished};
 use crate::placement::observe::{Health, Observed};
 
-/// A node's moves under way at once.
+/// The most concurrent moves per node.
 pub const MOVES_PER_NODE_MAX: usize = 2;
 /// Concurrent additions of replicas to unwritten shards. They copy no data, so the other limits do not count them.
 const EMPTY_ADDITIONS_MAX: usize = 64;
 /// The log of an unwritten shard holds only elections and membership changes: at most this many entries.
 const UNWRITTEN_ENTRIES_MAX: u64 = 32;
 
-/// Moves under way, all and those that each node has a part in: one that is down has none. The catalog's is small, and
-/// everything else hangs on it: it waits for none, and none for it.
+/// Counts running moves, in total and per node, ignoring nodes that are down. Meta group moves are exempt
+/// from the limits and not counted, because the catalog is small and everything else depends on it.
 struct Traffic<'a> {
     observed: &'a Observed,
     empty_additions: usize,
@@ -92,7 +92,8 @@ pub(super) fn moves(
                 {
                     Act::TakeBack
                 }
-                // The group has another need, which is not to wait until somebody resumes this. It is planned anew then.
+                // The group needs a repair, which must not wait for this operation to resume. The move is
+                // replanned when it does.
                 MoveStep::Pending
                     if operation.state() == OperationState::Paused
                         && is_to_be_repaired(info, catalog, map, observed) =>
@@ -106,7 +107,8 @@ pub(super) fn moves(
                         Act::Begin
                     }
                 },
-                // A replica that is gone does not come back to a group that has parted from it.
+                // Do not cancel if the old replica is gone and already out of the group, because it could not
+                // rejoin.
                 MoveStep::Copying
                     if fails(step, map, observed) && parted(group, info, observed).is_none() =>
                 {
@@ -142,19 +144,19 @@ fn held_up(
     }
 }
 
-/// All replicas but those of that role.
+/// All replicas except those with the role `without`.
 fn voters(info: &wire::ShardInfo, without: ReplicaRole) -> BTreeMap<ReplicaId, NodeId> {
     let stay = info.replicas.iter().filter(|replica| replica.role() != without);
     stay.map(|replica| (ReplicaId(replica.id), NodeId(replica.node))).collect()
 }
 
-/// Whether a move that is under way cannot be expected to end any more.
+/// Whether a running move can no longer be expected to finish.
 fn fails(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let to = NodeId(step.to);
     lost(step.to, map, observed) || observed.has_lost(to, step.learner) || observed.stays_full(to)
 }
 
-/// The replica that was to leave, where it is gone and its group has changed its members already.
+/// The departing replica, if it is gone and its group has already removed it from the voters.
 fn parted(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option<ReplicaId> {
     let old = info.replicas.iter().find(|replica| replica.role() == ReplicaRole::Leaving)?;
     let voters = &observed.told_of(group)?.1.voters;
@@ -162,8 +164,9 @@ fn parted(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option
     parted.then_some(ReplicaId(old.id))
 }
 
-/// The voters of before a move. One that is gone would have to catch up to vote again: if the others are a quorum of them all
-/// and up, the group does without it, and [`misaligned`] brings it back once it can be.
+/// The voters from before a move. One that is gone would have to catch up before it could vote again. It is
+/// therefore left out if the others are up and form a quorum of the full set, and [`misaligned`] adds it back
+/// when that is possible.
 fn voters_before(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> BTreeMap<ReplicaId, NodeId> {
     let all = voters(info, ReplicaRole::Learner);
     let Some(gone) = parted(group, info, observed) else { return all };
@@ -173,12 +176,12 @@ fn voters_before(group: GroupId, info: &wire::ShardInfo, observed: &Observed) ->
     if suffice { others } else { all }
 }
 
-/// Groups whose members are not what the map says although nothing moves, and can be.
+/// Finds groups that are not being moved, whose membership differs from the map and can be corrected now.
 pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let moving = unfinished(catalog);
     let align = |(info, group): (&wire::ShardInfo, GroupId)| {
         let (epoch, told) = observed.told_of(group)?;
-        // A leader that has yet to see the newest map may tell of what was before.
+        // A leader that has not seen the newest map may report an outdated membership.
         if epoch < map.epoch || told.voters.is_empty() {
             return None;
         }
@@ -195,14 +198,14 @@ pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observ
     groups.filter(|(_, group)| !moving.contains_key(&group.get())).filter_map(align).collect()
 }
 
-/// Whether a node that was to get a replica cannot be expected to any more.
+/// Whether a move's target node is down or no longer a member.
 fn lost(node: u64, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let member = map.nodes.iter().any(|info| info.id == node && info.state() == NodeState::Member);
     node != 0 && (!member || observed.health(NodeId(node)) == Health::Down)
 }
 
-/// Whether a move that has not begun is not worth it any more: its target is lost or has no room, or the node that was down is
-/// back.
+/// Whether a move that has not started should be dropped: its target is lost or lacks disk space, or the node
+/// whose replica it replaces is back.
 fn pointless(
     operation: &wire::Operation,
     step: &wire::Move,
@@ -216,13 +219,13 @@ fn pointless(
     lost(step.to, map, observed) || !observed.has_room(NodeId(step.to)) || back
 }
 
-/// Whether the replica is gone, with its node or without.
+/// Whether the replica is gone, because its node is down or has lost it.
 fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
     let node = NodeId(replica.node);
     observed.health(node) == Health::Down || observed.has_lost(node, replica.id)
 }
 
-/// Whether the group lacks a replica that is gone, and an operation that is not paused sees to it.
+/// Whether the group has a replica that is gone, and the operation that would replace it is not paused.
 fn is_to_be_repaired(
     info: &wire::ShardInfo,
     catalog: &wire::Catalog,

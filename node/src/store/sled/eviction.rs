@@ -43,8 +43,9 @@ impl Eviction {
     pub(super) fn new(cache_bytes: u64) -> Self {
         // sled counts a page's size in its log. Pages of small values take a third more in memory.
         let bound = usize::try_from(cache_bytes).unwrap_or(usize::MAX / 2) / 4 * 3;
-        // Eviction shrinks a cache shard to half its limit. A whole limit's worth of pages enters during one
-        // rotation through the trees, so on average half of that is cached, which fills the other half.
+        // sled is configured with half of the limit, and evicts down to that. A whole limit's worth of pages
+        // enters during one rotation through the trees. On average half of those are cached, which makes up
+        // the other half.
         let step = (bound / TREES).max(1);
         Self { bound, step, used: AtomicUsize::new(0), trees: OnceLock::new() }
     }
