@@ -1,4 +1,4 @@
-//! That Raft's runtime keeps what Raft asks of one, and that nobody misses a change.
+//! Checks that the runtime meets Raft's requirements and that no receiver misses a change.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,7 +28,8 @@ async fn nobody_misses_a_change() {
             }
         });
     }
-    // The next is sent while some have gone back to wait and others are about to: whoever misses it is told of no other.
+    // Each value is sent while some receivers are waiting and others are about to. A missed wakeup would
+    // hang.
     for value in 1..=CHANGES {
         sender.send(value).expect("there are receivers");
         for _ in 0..4 {

@@ -1,4 +1,4 @@
-//! The suite that every engine must pass, and tests of what only one has.
+//! The suite that every engine must pass, and engine-specific tests.
 
 mod buffer;
 mod damage;
@@ -20,7 +20,7 @@ use super::{Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Space, SpaceI
 use crate::config::EngineKind;
 
 const CACHE_BYTES: u64 = 64 << 20;
-/// So little that layers are sealed and written all the time.
+/// Small enough that layers are constantly sealed and written.
 const BUFFER_BYTES: u64 = 16 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -62,7 +62,8 @@ impl Fixture {
         self.crash(0);
     }
 
-    /// Opens it again without what a buffer held, and, in memory, with so many of the batches since the last flush.
+    /// Reopens the engine without its buffered data. The in-memory engine keeps `kept` of the batches since
+    /// the last flush.
     fn crash(&mut self, kept: usize) {
         self.engine = None;
         self.memory.crash(kept);
@@ -78,7 +79,7 @@ impl Fixture {
     }
 }
 
-/// Tells threads to end when it goes, also by a failure: a scope waits for its threads, and would without end.
+/// Tells threads to stop when it is dropped, even by a panic. A scope would otherwise wait for them forever.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -322,7 +323,7 @@ fn dropped_space_gives_its_bytes_back(fixture: Fixture) {
     engine.reclaim().unwrap();
     let after = engine.disk_bytes().unwrap();
     let allowed = match fixture.kind {
-        // Journals stay until their bound.
+        // Journals are kept until they reach their size limit.
         Kind::Disk(EngineKind::Fjall) | Kind::BufferedDisk(EngineKind::Fjall) => full * 3 / 4 + (64 << 20),
         Kind::Memory
         | Kind::BufferedMemory
@@ -500,7 +501,7 @@ fn scan_meets_every_untouched_key_while_others_change(fixture: Fixture) {
     });
 }
 
-/// Files shrink and grow in the midst of writes: sled's own threads once waited for one another then, for ever.
+/// Files shrink and grow during writes, which can deadlock sled's threads.
 #[test]
 fn writers_that_outrun_the_disk_are_held_up_and_not_stopped() {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
@@ -511,7 +512,7 @@ fn writers_that_outrun_the_disk_are_held_up_and_not_stopped() {
     for writer in 0..WRITERS {
         let space = fixture.engine().open_space(id(writer, 0)).unwrap();
         let progress = progress.clone();
-        // Not in a scope, which would wait for them for ever, too.
+        // Not in a scope, which would hang with them.
         thread::spawn(move || {
             for length in [10, 5_000, 70_000, 300].into_iter().cycle().take(ROUNDS) {
                 space.apply(batch(["a", "b"].map(|key| put(key, vec![1; length])))).unwrap();

@@ -63,8 +63,8 @@ fn read_all(log: &GroupLog) -> Vec<Record> {
     out
 }
 
-/// What a killed process leaves: the files as they are now. Copying takes time in which the writer may still
-/// free segments; then it starts over.
+/// Copies the files as a killed process would leave them. Starts over if the writer frees a segment
+/// meanwhile.
 fn copy_dir(wal: &Wal, from: &Path) -> tempfile::TempDir {
     loop {
         let before = wal.stats();

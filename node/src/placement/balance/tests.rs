@@ -1,4 +1,5 @@
-//! Every rule as a property over random clusters, against a slow reference where there is an optimum to reach.
+//! Property tests of every rule on random clusters. Optimal results are compared with a slow reference
+//! solver.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -100,7 +101,8 @@ fn node_range(cluster: &Cluster) -> usize {
     range(of_standing(cluster, Standing::Open).into_iter().map(|id| replicas_on(cluster, id)))
 }
 
-/// Replicas a group must have in the end on nodes that stay, and those of them on closed nodes with one zone.
+/// How many replicas a group must end with on nodes that stay, and how many of those are on closed nodes if
+/// there is one zone.
 fn wanted(cluster: &Cluster, group: &Group) -> (usize, usize) {
     let present: BTreeSet<NodeId> = group.replicas.iter().copied().collect();
     let on = |s: Standing| present.iter().filter(|id| standing(cluster, **id) == s).count();
@@ -113,7 +115,7 @@ fn wanted(cluster: &Cluster, group: &Group) -> (usize, usize) {
     (wanted, closed - closed.min(above))
 }
 
-/// Smallest-cost flow by shortest paths, one unit at a time: slow and simple.
+/// Minimum-cost flow by shortest paths, one unit at a time. Slow and simple.
 #[derive(Default)]
 struct Flow {
     edges: Vec<(usize, usize, i64, i128)>,
@@ -159,7 +161,8 @@ impl Flow {
     }
 }
 
-/// A new replica, a step of evenness of nodes, one of zones: each more than all there can be of those before.
+/// The costs of a new replica, of node imbalance and of zone imbalance. Each outweighs any total of the
+/// earlier ones.
 const NEW: i128 = 1 << 20;
 const STEP: i128 = 1 << 40;
 const ZONE: i128 = 1 << 80;
@@ -272,7 +275,7 @@ fn clusters(zones: std::ops::Range<usize>, closed: u32) -> impl Strategy<Value =
             1 => Just(Standing::Leaving)
         ];
         let nodes = proptest::collection::vec((0..zones.max(1), standing), count);
-        // Some groups are new, some have too many replicas, some are on nodes nobody knows.
+        // Some groups are new, some have too many replicas, and some are on unknown nodes.
         let replicas = proptest::collection::vec(prop_oneof![60 => 0..count, 1 => Just(99)], 0..=6);
         let group = (replicas, any::<prop::sample::Index>(), 0..5u8, 1..50u64, 0..100u32);
         // Shifting all to the first nodes makes clusters that are far from even.
@@ -365,7 +368,7 @@ proptest! {
         prop_assert_eq!(plan.moves.len() - dropped, best.2 as usize);
         prop_assert_eq!(plan.moves.iter().map(|m| i128::from(m.bytes)).sum::<i128>(), best.3);
         prop_assert!(bound <= plan.moves.len());
-        // Only a group that has to find a new place, or to drop a replica, can stand in the way.
+        // The bound can be missed only if a group must place or drop a replica.
         let placed = cluster.groups.iter().any(|group| {
             let (wanted, closed) = wanted(&cluster, group);
             let open: BTreeSet<&NodeId> =
@@ -375,7 +378,7 @@ proptest! {
         prop_assert!(bound == plan.moves.len() || placed);
     }
 
-    /// Nothing is missing, nothing leaves: the bound is always met.
+    /// With no missing replicas and no leaving nodes, the bound is always met.
     #[test]
     fn evening_out_meets_the_bound(cluster in clusters(0..1, 0)) {
         let mut cluster = planned(&cluster).1;
@@ -449,7 +452,7 @@ proptest! {
                 Standing::Leaving => prop_assert!(!open),
             }
         }
-        // The transfers are those of spread_leaders for the replicas after the moves, but for leaders that moved.
+        // The transfers match `spread_leaders` after the moves, except for leaders that moved.
         prop_assert_eq!(leader_cost(&after), best_leaders(&after).0);
         let moved = |g: &Group| plan.moves.iter().any(|m| m.group == g.id && m.from == g.leader);
         if !cluster.groups.iter().any(moved) {
@@ -544,7 +547,7 @@ fn a_dead_node_with_no_room_leaves_groups_short() {
     cluster.nodes[0].standing = Standing::Closed;
     cluster.nodes.push(node(4, "", Standing::Closed));
     let reason = cannot_leave(&cluster, NodeId(2)).unwrap();
-    // The test's first group is the one with that id.
+    // The test's first group has the meta group's id.
     let told = "The meta group has a replica on node 2 and no other node can take it: all eligible nodes already hold one \
                 (it is on 1, 3). The same applies to 31 more.";
     assert_eq!(reason, told);
@@ -584,7 +587,7 @@ fn zones_of_unequal_size() {
     let count = counts(&shards(nodes.clone(), 3));
     assert_eq!((&count[..3], count[3..].iter().sum()), (&[32, 16, 16][..], 32));
     assert_eq!(range(count[3..].iter().copied()), 1);
-    // The fourth replica: one in a, it has one node; the other four even out what b and c carry.
+    // With four replicas, zone a still holds one because it has one node. The rest are balanced over b and c.
     let count = counts(&shards(nodes, 4));
     assert_eq!((count[0], count[1..].iter().sum()), (32, 96));
     assert_eq!(range(count[1..].iter().copied()), 1);
@@ -646,7 +649,7 @@ fn small_groups_move_first() {
     assert_eq!((plan.moves.len(), moved), (8, BTreeSet::from([4, 5, 6, 7])));
 }
 
-/// Node 4 has room, but every group that must move is there: one more move makes room elsewhere.
+/// Node 4 has room but already holds every group that must move, so one more move makes room elsewhere.
 #[test]
 fn a_chain_of_moves_where_no_direct_one_is_possible() {
     let mut nodes = open_nodes(4);
@@ -667,7 +670,8 @@ fn leaders_go_where_the_load_is_low() {
     let mut groups: Vec<Group> = (0..3).map(|id| group(id, 1, &[1, 2, 3])).collect();
     groups.extend([group(3, 1, &[2, 1, 3]), group(4, 1, &[3, 1, 2])]);
     groups[3].load = 50.0;
-    // Node 1 leads three of five, 2 and 3 lead one each; either may get one more, node 3 carries less.
+    // Node 1 leads three of five groups, and nodes 2 and 3 one each. Either could take one, but node 3 has
+    // less load.
     let cluster = Cluster { replication_factor: 3, nodes: open_nodes(3), groups };
     assert_eq!(range(lead(&cluster).into_iter()), 2);
     let transfers = spread_leaders(&cluster);

@@ -9,7 +9,8 @@
 const ZONE: i128 = 1 << 100;
 const NODE: i128 = 1 << 80;
 const MOVE: i128 = 1 << 60;
-/// Elementary steps that may be spent, some hundredths of a second: what is larger is placed well, not always best.
+/// The work budget, a few hundredths of a second. Larger clusters get a good placement that may not be
+/// optimal.
 const STEPS_MAX: usize = 10_000_000;
 
 /// One group's placement, with nodes given by number.

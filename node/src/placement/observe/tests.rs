@@ -23,7 +23,7 @@ fn report(observed: &mut Observed, nodes: &[u64]) {
     }
 }
 
-/// Time passes in which these nodes report, as often as they do.
+/// Advances time while these nodes report at their normal interval.
 async fn go_on(observed: &mut Observed, map: &wire::ClusterMap, nodes: &[u64], seconds: u32) {
     for _ in 0..seconds * 2 {
         advance(SECOND / 2).await;
@@ -61,7 +61,7 @@ async fn who_was_silent_before_a_term_is_so_after_it_began() {
     assert_eq!(healths(&second), [Health::Suspect, Health::Up, Health::Down]);
     go_on(&mut second, &map, &[2, 3], 1).await;
     assert_eq!(healths(&second), [Health::Suspect, Health::Up, Health::Up], "it is back");
-    // A late answer of an older leader says nothing.
+    // A late reply from an older leader is ignored.
     second.hear_of(1, NodeId(1), &[wire::Silence { node: 2, ms: 90_000 }]);
     assert_eq!(second.health(NodeId(2)), Health::Up);
 }
@@ -98,7 +98,7 @@ async fn in_a_new_term_who_was_up_is_not_down_before_their_time() {
     report(&mut observed, &[1, 2, 3]);
     observed.lose(NodeId(3));
     assert_eq!(healths(&observed), [Health::Up, Health::Up, Health::Down]);
-    // Another one led for two minutes, and nothing was heard of it.
+    // Another node led for two minutes, and this one heard nothing from it.
     advance(2 * DOWN_AFTER).await;
     observed.lead(7).tick(&map);
     assert_eq!(healths(&observed), [Health::Up, Health::Up, Health::Down]);
@@ -195,10 +195,10 @@ async fn a_leader_that_hands_over_and_goes_leaves_a_led_shard() {
         observed.report(leads(1, true));
         observed.report(leads(2, false));
     }
-    // Its replica is off the shard before the new leader's next report.
+    // Its replica is removed from the shard before the new leader's next report.
     observed.report(wire::NodeReport { node: 1, ..Default::default() });
     assert_eq!((observed.leader(SHARD), observed.is_leaderless(SHARD)), (None, false));
-    // But if that says for long enough that it does not lead, nobody does.
+    // If the other node denies leading for long enough, the shard is leaderless.
     for second in 1..=3 {
         advance(SECOND).await;
         observed.report(wire::NodeReport { node: 1, ..Default::default() });
@@ -219,7 +219,7 @@ async fn a_node_without_room_needs_twice_as_much_to_count_again() {
         replicas,
         ..Default::default()
     });
-    // Two of the largest may come at once.
+    // The two largest replicas may arrive at once.
     for (free, has_room) in
         [(1100, true), (1099, false), (1100, false), (2199, false), (2200, true), (1100, true)]
     {

@@ -48,12 +48,12 @@ fn commit(catalog: &mut wire::Catalog, change: Change) -> wire::CatalogReply {
     catalog::apply(catalog, wire::CatalogCommand { change: Some(change) })
 }
 
-/// The next steps, whatever is to follow them.
+/// The next steps, without the totals.
 fn decided(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> Vec<Step> {
     next(catalog, observed, allowed).0
 }
 
-/// The moves that people are told of each operation under way: first and last.
+/// The first and last total of moves that was reported for each running operation.
 #[derive(Debug, Default)]
 struct Told {
     outlook: Outlook,
@@ -115,7 +115,8 @@ fn seen(catalog: &wire::Catalog, nodes: &[u64]) -> Observed {
     observed
 }
 
-/// Carries the steps out as the driver does, until nothing is left but leaders and waiting; what was told meanwhile.
+/// Carries out steps as the driver does, until only leader transfers and waits remain. Returns the reported
+/// totals.
 fn run(catalog: &mut wire::Catalog, nodes: &[u64]) -> Told {
     run_allowed(catalog, nodes, ALL)
 }
@@ -144,8 +145,8 @@ fn groups(catalog: &wire::Catalog) -> impl Iterator<Item = &wire::ShardInfo> {
     map.shards.iter().chain(&map.meta)
 }
 
-/// No step takes a voter away without putting one in its place, but where there are more than the factor; nor does
-/// any step leave a group with fewer voters that are up.
+/// Checks that no step removes a voter without replacing it, unless the group exceeds the replication factor,
+/// and that none reduces the number of live voters.
 fn sound(before: &wire::Catalog, after: &wire::Catalog, up: &[u64]) {
     let votes = |info: &wire::ShardInfo, counts: &dyn Fn(u64) -> bool| {
         let voters = info.replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
@@ -216,7 +217,8 @@ proptest! {
         prop_assert!(catalog.operations.iter().all(|operation| operation.state() == OperationState::Done));
     }
 
-    /// What an operation will take is told when it begins, although a group's second move is recorded after its first.
+    /// An operation's total is right from the start, although a group's second move is recorded only after
+    /// its first.
     #[test]
     fn the_moves_told_first_are_those_made(
         first in 1_u64..5, joins in 0_u64..5, drains in 0_u64..3, shards in 1_u32..40,
@@ -267,8 +269,8 @@ proptest! {
         prop_assert!(most - least <= 1, "{least}..{most}");
     }
 
-    /// Nodes come, drain, die and come back, operations are paused and cancelled, records get lost: once that is over, the
-    /// cluster comes to rest with all replicas where they should be and nothing half done.
+    /// Nodes join, drain, die and return, operations are paused and cancelled, and records are lost.
+    /// Afterwards the cluster converges, with every replica in place and nothing half done.
     #[test]
     fn whatever_happens_it_comes_to_rest(
         first in 1_u64..5,
@@ -305,7 +307,8 @@ proptest! {
             }
             let steps = decided(&catalog, &seen(&catalog, &up(&down, &catalog)), ALL);
             for (index, change) in steps.into_iter().filter_map(recorded).enumerate() {
-                // A third of what is decided is not recorded: the leader died, or the group was not ready.
+                // A third of the decisions are not recorded, as when the leader dies or the group is not
+                // ready.
                 if !(lost >> (index % 60)).is_multiple_of(3) {
                     let before = catalog.clone();
                     commit(&mut catalog, change);
@@ -446,7 +449,7 @@ fn a_drain_that_cannot_end_is_refused() {
     let mut catalog = cluster(4, 4);
     run(&mut catalog, &[1, 2, 3, 4]);
     assert_eq!(cannot_drain(&catalog, &seen(&catalog, &[1, 2, 3, 4]), NodeId(2)), None);
-    // The fourth has not been heard for a moment, or for long.
+    // The fourth node is silent, first briefly and then for long.
     let why = cannot_drain(&catalog, &observed(&[1, 2, 3], &[]), NodeId(2)).unwrap();
     assert!(why.ends_with(" Not up: 4."), "{why}");
     assert!(cannot_drain(&catalog, &seen(&catalog, &[1, 2, 3]), NodeId(2)).is_some());
@@ -472,7 +475,7 @@ fn a_node_that_is_down_is_replaced_and_one_that_comes_back_is_left_alone() {
     let mut catalog = cluster(4, 16);
     run(&mut catalog, &[1, 2, 3, 4]);
     let whole = catalog.clone();
-    // Back before anything begins.
+    // The node returns before any move starts.
     let steps = tick(&mut catalog, &[1, 2, 3]);
     assert!(
         matches!(&steps[..], [Step::Start(start), ..] if start.kind() == OperationKind::Repair),
@@ -608,14 +611,14 @@ fn a_dead_node_is_replaced_while_other_operations_are_paused() {
     }
 }
 
-/// What people are told of an operation by one leader, whose last look for moves counts until the next.
+/// What one meta leader reports about an operation. Each plan's totals hold until the next plan.
 #[derive(Default)]
 struct Leader {
     outlook: Option<Outlook>,
 }
 
 impl Leader {
-    /// The operation's moves in all.
+    /// The operation's total number of moves.
     fn tells(&mut self, catalog: &wire::Catalog, mut observed: Observed, id: u64) -> u64 {
         self.outlook = next(catalog, &observed, ALL).1.or(self.outlook.take());
         if let Some(outlook) = self.outlook.clone() {
@@ -657,7 +660,7 @@ fn what_an_operation_has_in_all_does_not_change_with_a_silence() {
         assert!(first >= 16, "{first} moves");
         while state_of(&catalog, id) == OperationState::Running {
             for silent in 1..=6 {
-                // It has not been heard, nor for long enough to be down.
+                // The node is silent, but not yet down.
                 let heard: Vec<u64> = up.iter().copied().filter(|&node| node != silent).collect();
                 let told = leader.tells(&catalog, observed(&heard, &leaders_in(&catalog, &heard)), id);
                 assert_eq!(told, first, "while node {silent} is silent");
@@ -691,7 +694,7 @@ fn a_silence_makes_no_moves_and_a_cancelled_operation_tells_each_group_once() {
     let steps = decided(&catalog, &observed(&heard, &leaders_in(&catalog, &heard)), ALL);
     let plans = |step: &Step| matches!(step, Step::Start(_) | Step::Move { act: Act::TakeBack, .. });
     assert!(!steps.iter().any(plans), "{steps:?}");
-    // Planned anew again and again, as when somebody else is down each time, and then cancelled.
+    // The operation is replanned repeatedly, with a different node down each time, and then cancelled.
     for down in [1, 2, 3] {
         let left: Vec<u64> = up.iter().copied().filter(|&node| node != down).collect();
         for nodes in [&left[..], &up[..]] {
@@ -728,7 +731,7 @@ fn a_rebalance_is_not_over_before_what_is_missing_is_made() {
     let asked =
         wire::StartOperation { kind: OperationKind::Rebalance.into(), asked: true, ..Default::default() };
     let id = commit(&mut catalog, Change::StartOperation(asked)).operation;
-    // A node dies at once: what it held is to be made on the new one, so that nothing is uneven for now.
+    // A node dies at once. Its replicas are rebuilt on the new node, so there is no imbalance for now.
     for _ in 0..3 {
         let steps = decided(&catalog, &seen(&catalog, &[1, 2, 4]), allowed);
         for change in steps.into_iter().filter_map(recorded) {

@@ -1,4 +1,4 @@
-//! Which answers prove that nobody else was elected, and which do not.
+//! Which replies prove that no other leader was elected, and which do not.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn round(configs: &[&[u64]], own: bool) -> Round {
     Round::new(leadership, Electorate { configs, others }, move || own)
 }
 
-/// Asks as many as are asked at first; which they are.
+/// Asks the initial set of voters and returns their nodes.
 fn begin(round: &Round) -> Vec<u64> {
     let count = round.electorate.asked_at_first(LEADER);
     let mut state = round.state.lock();
@@ -107,7 +107,7 @@ fn a_read_that_comes_after_the_question_has_left_needs_another() {
     answer(&left, 2, true);
     assert_eq!(before.try_recv(), Ok(true));
 
-    // Nor can one that has ended without leaving be joined: nobody would tell.
+    // A round that ended without being sent cannot be joined either, because no outcome would follow.
     let failed = round(&[&[1, 2]], true);
     let mut before = failed.join().unwrap();
     begin(&failed);

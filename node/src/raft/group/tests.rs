@@ -1,4 +1,4 @@
-//! What a leader may say of its group's members, and whom reads may believe, while the members change.
+//! What a leader reports about membership, and which voters confirm reads, during a membership change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::raft::tests::growth::until;
 use crate::raft::tests::quorum::{Five, LEADER};
 use crate::raft::tests::runtime;
 
-/// How long something is given to happen that must not.
+/// How long to wait for something that must not happen.
 const HALT: Duration = Duration::from_millis(300);
 
 fn members(voters: impl IntoIterator<Item = u64>) -> BTreeMap<ReplicaId, NodeId> {
@@ -29,7 +29,7 @@ fn members_that_only_the_leader_has_in_its_log_are_no_members_yet() {
         let group = five.group(LEADER);
         until_voters_are(&group, &members(1..=5)).await;
         let wanted = members(1..=4);
-        // The joint membership is committed, what is to follow it is not.
+        // The joint membership commits, but the final one does not.
         let joint = five.last() + 1;
         five.hold_followers_at(joint);
         tokio::select! {
@@ -38,7 +38,7 @@ fn members_that_only_the_leader_has_in_its_log_are_no_members_yet() {
         }
         let view = group.view();
         assert!(view.voters.len() == 4 && !view.joint, "{view:?}");
-        // Whoever asks again is told the same as who was given up.
+        // A repeated call must not succeed where the cancelled one was still waiting.
         assert!(group.reconfigure(&wanted).await.is_err());
         five.hold_followers_at(u64::MAX);
         until_voters_are(&group, &wanted).await;
@@ -67,7 +67,8 @@ fn a_leader_that_was_cut_off_does_not_speak_for_the_members() {
     });
 }
 
-/// Another leader may have gone on from the same joint membership in another way: its entries come first, or never.
+/// Another leader may have continued from the same joint membership differently. Its entries must commit
+/// first or never.
 #[test]
 fn a_leader_changes_no_members_before_it_has_committed_anything() {
     runtime().block_on(async {
@@ -86,7 +87,7 @@ fn a_leader_changes_no_members_before_it_has_committed_anything() {
     });
 }
 
-/// A leader that waits for its heir takes no writes.
+/// A leader accepts no writes while it waits for its successor.
 #[test]
 fn leadership_is_not_handed_to_a_voter_that_lags() {
     runtime().block_on(async {
@@ -111,7 +112,7 @@ fn voters_that_were_asked_before_the_members_changed_confirm_nothing() {
         let five = Five::start().await;
         let group = five.group(LEADER);
         until_voters_are(&group, &members([LEADER])).await;
-        // One voter is its own quorum, so that each question is answered when it leaves.
+        // A single voter is its own quorum, so each round completes as soon as it starts.
         let ask = || {
             let round = Arc::new(group.new_round().unwrap());
             let outcome = round.join().unwrap();

@@ -1,4 +1,4 @@
-//! A node that stays away, in a cluster that has no other to take its place: its replicas remain members, and need snapshots.
+//! A node stays down and no other can replace it. Its replicas remain members and later need snapshots.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use super::growth::{Caller, Running, boxed, config, until};
 use super::*;
 
 const BODY_BYTES: usize = 32 << 10;
-/// Documents of a round: some MiB.
+/// Documents per round, a few MiB in total.
 const ROUND: u64 = 128;
 const ROUNDS: u64 = 8;
-/// What the log of a node takes that lets it go: some files are kept for what comes next.
+/// The size limit of a log that is being purged, including its spare files.
 const LOG_BYTES_MAX: u64 = 12 << 20;
 
 fn log_bytes(data: &Path) -> u64 {
@@ -23,7 +23,7 @@ fn log_bytes(data: &Path) -> u64 {
     files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
 }
 
-/// The logs of the others would grow until their disks are full.
+/// Without purging, the other nodes' logs would grow until their disks are full.
 #[test]
 fn logs_are_let_go_while_a_node_is_away_and_it_catches_up_afterwards() {
     runtime().block_on(boxed(write_without_the_third()));

@@ -1,4 +1,4 @@
-//! What a voter says of a leader is what its log holds, from the moment on at which it votes for another.
+//! A voter confirms a leader from the vote in its log, and stops as soon as it votes for another.
 
 use std::sync::mpsc;
 

@@ -1,4 +1,4 @@
-//! Equal replicas have equal hashes, whatever keeps them; others have not.
+//! Equal replicas have equal hashes on every engine, and different replicas do not.
 
 use borough_proto::replicas::ContentHash;
 
@@ -108,7 +108,7 @@ fn the_hash_is_of_one_moment_while_writes_go_on() {
     let before = hash(&state);
     let written = std::cell::Cell::new(0_u32);
     let meanwhile = state.content_hash(|| {
-        // Ahead of where the scan is, by far.
+        // Write far ahead of the scan.
         let number = 3_999 - written.get();
         write(&state, &number.to_be_bytes(), Some(b"new"));
         written.set(written.get() + 1);

@@ -1,5 +1,5 @@
-//! What a crash may take: never what was acknowledged (I1), because the log behind the engine's last flush is
-//! still there (I2), and applying it again gives the same bytes (I5).
+//! A crash never loses an acknowledged write (I1), because the log after the engine's last flush still exists
+//! (I2) and applying it again gives the same bytes (I5).
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +31,7 @@ use crate::store::{Batch, KeyRange, Scan, Space, SpaceId};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A group with this replica as its only voter. Everything behind a flush is purged at once.
+/// Starts a group with this replica as its only voter. Every flushed entry is purged at once.
 async fn start(
     engine: &Arc<dyn Engine>,
     wal: &Wal,
@@ -70,9 +70,9 @@ async fn start(
 
 #[derive(Debug, Clone)]
 enum Event {
-    /// Flush, and purge the log behind.
+    /// Flush, and purge the flushed entries.
     Compact,
-    /// Power loss; of the batches since the last flush the first so many survive.
+    /// A power loss, which this many of the batches since the last flush survive.
     Crash(usize),
 }
 
@@ -91,12 +91,13 @@ async fn survives(log: &[wire::Command], events: &[(usize, Event)], dir: &Path) 
     let (mut raft, mut state, _) = start(&engine, &wal).await;
     let mut acknowledged: Vec<(u64, wire::Command)> = Vec::new();
     let mut events = events.iter().peekable();
-    // One crash at the end in any case.
+    // Always end with a crash.
     for at in 0..=log.len() {
         while let Some((_, event)) = events.next_if(|(when, _)| *when <= at || at == log.len()) {
             match event {
                 Event::Compact => {
-                    // Something new: what a restart has flushed already is not flushed and purged again.
+                    // Write a new entry, because what a restart has already flushed is not flushed and purged
+                    // again.
                     let new = wire::Command { stamp_ms: 1, ..Default::default() };
                     let applied = raft.client_write(proposal(&new)).await.unwrap().log_id.index;
                     acknowledged.push((applied, new));
@@ -132,7 +133,7 @@ async fn survives(log: &[wire::Command], events: &[(usize, Event)], dir: &Path) 
     state.applied_index().wait_for(|&applied| applied >= told).await.unwrap();
     raft.shutdown().await.unwrap();
     let expected = MemoryView::default();
-    // A leader's first entry is no command, and still writes the header.
+    // A leader's first entry is not a command, but it still writes the header.
     apply_group(&expected, &|batch| expected.write(batch), &[]);
     for entry in &acknowledged {
         apply_group(&expected, &|batch| expected.write(batch), std::slice::from_ref(entry));
@@ -155,12 +156,12 @@ fn any_crash_leaves_what_was_acknowledged() {
         .unwrap();
 }
 
-/// Asked before every flush, with the space's generation.
+/// Called before every flush, with the space's generation.
 type OnFlush = Box<dyn Fn(u64) -> Result<(), StoreError> + Send + Sync>;
-/// Asked before every batch.
+/// Called before every batch.
 type OnApply = Box<dyn Fn() -> Result<(), StoreError> + Send + Sync>;
 
-/// The engine in memory with a flush that can be held or fail, and batches that can fail.
+/// The in-memory engine, with flushes that can block or fail and batches that can fail.
 struct Hooked {
     memory: MemoryEngine,
     on_flush: Arc<OnFlush>,
@@ -273,7 +274,7 @@ fn failed_flush_stops_the_group_and_purges_nothing() {
     });
 }
 
-/// A layer of the buffer that the engine did not take is found by a later apply, or by the flush that would let the log go.
+/// A failed drain is detected by a later apply, or by the flush that would allow the log to be purged.
 #[test]
 fn failed_drain_stops_the_group_and_purges_nothing() {
     for by_flush in [false, true] {
@@ -285,7 +286,7 @@ fn failed_drain_stops_the_group_and_purges_nothing() {
             let engine = failing(
                 |_| Ok(()),
                 move || {
-                    // Once: from then on the engine would take everything.
+                    // Fail only once, so that the engine would accept later batches.
                     if failing_once.fetch_add(1, Ordering::Relaxed) > 0 {
                         return Ok(());
                     }
@@ -335,7 +336,8 @@ fn failed_drain_stops_the_group_and_purges_nothing() {
     }
 }
 
-/// Its replica is rebuilt from its peers, as nothing here has what is missing; Raft would refuse to start.
+/// The missing data exists only on its peers, so the replica must be rebuilt from them. Raft would refuse to
+/// start.
 #[test]
 fn engine_that_lacks_what_the_log_was_let_go_for_is_damaged() {
     runtime().block_on(async {
@@ -436,7 +438,7 @@ async fn propose(group: &Group, n: u64, bytes: usize) {
     let body = format!(r#"{{"x":"{}"}}"#, "x".repeat(bytes));
     let command = command(n, vec![unit(vec![put(&format!("u{n}"), &body)])]);
     while let Err(error) = group.propose(proposal(&command)).await {
-        // Initialised, and about to be elected.
+        // The group is initialised but has not elected its leader yet.
         assert!(matches!(error, ProposeError::NotLeader { .. }), "{error}");
         tokio::task::yield_now().await;
     }
@@ -451,7 +453,7 @@ async fn until_flushed(flushes: &AtomicUsize, times: usize) {
     tokio::time::timeout(PATIENCE, flushed).await.expect("a log that grew is compacted");
 }
 
-/// The entries kept behind a flush are larger than the bound here; without the log growing nothing is flushed again.
+/// The entries kept after a flush exceed the limit here, but nothing is flushed again unless the log grows.
 #[test]
 fn log_that_does_not_grow_is_not_compacted_again() {
     runtime().block_on(with_counted_flushes(async |groups, group, flushes| {
@@ -468,7 +470,7 @@ fn log_that_does_not_grow_is_not_compacted_again() {
     }));
 }
 
-/// Nobody looks between a purge and what is written next, which may come before that purge has taken effect, too.
+/// No check runs between a purge and the next writes, which may even arrive before the purge takes effect.
 #[test]
 fn log_that_grows_again_before_anybody_looks_is_compacted_again() {
     runtime().block_on(with_counted_flushes(async |groups, group, flushes| {
@@ -480,7 +482,7 @@ fn log_that_grows_again_before_anybody_looks_is_compacted_again() {
     }));
 }
 
-/// What a burst of writes leaves in a log is let go though it is below the bound, once nothing more comes.
+/// What a burst of writes leaves in a log is purged once the log is idle, even below the limit.
 #[test]
 fn log_that_rests_is_compacted_below_its_bound() {
     runtime().block_on(with_counted_flushes(async |groups, group, flushes| {

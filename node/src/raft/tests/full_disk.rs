@@ -1,4 +1,4 @@
-//! What a replica's log takes while the disk is full.
+//! Which entries a replica's log accepts while the disk is full.
 
 use wire::append_reply::Kind;
 use wire::raft_frame::Body;
@@ -9,7 +9,8 @@ use crate::raft::types::{encode_payload, vote_to_wire};
 
 const FOLLOWER: u64 = 2;
 
-/// A new leader's first entry travels with what was sent before it, to find out how far the follower is, and with the first writes.
+/// A new leader's first entry is sent together with earlier entries, which probe the follower's position, and
+/// with the first writes.
 #[test]
 fn a_new_leaders_first_entry_is_taken_and_the_writes_behind_it_are_not() {
     runtime().block_on(async {
@@ -40,7 +41,7 @@ fn a_new_leaders_first_entry_is_taken_and_the_writes_behind_it_are_not() {
         let [first, second] = writes;
         let all = append(last, vec![blank, first.clone(), second.clone()]);
         let taken = wire::LogId { term: vote.term, index: last.index + 1 };
-        // The second time it is there already.
+        // The second time, the entry is already in the log.
         for _ in 0..2 {
             let Body::AppendReply(reply) = follower.handle_on_full_disk(all.clone(), || true).await else {
                 panic!()

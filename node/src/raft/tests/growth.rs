@@ -1,5 +1,5 @@
-//! Whole nodes in one process: a cluster grows from one to three replicas while writes go on. The log is
-//! purged, so the new replicas live by snapshots; one transfer is cut and goes on where it stood.
+//! Runs whole nodes in one process. A cluster grows from one to three replicas under writes. The log is
+//! purged, so the new replicas need snapshots, and one transfer is interrupted and resumes.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,10 +26,11 @@ use crate::state::tests::{put, unit};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const SHARD: ShardId = ShardId(0);
-/// More than are kept behind a flush.
+/// More entries than are kept after a flush.
 const LOADED: u64 = 1_500;
 const BODY_BYTES: usize = 4_000;
-/// The first connection to carry so many bytes to the second node, which only a snapshot does, is cut.
+/// The first connection that carries this many bytes to the second node is cut. Only a snapshot is that
+/// large.
 const CUT_AFTER_BYTES: u64 = 4 << 20;
 
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -141,7 +142,7 @@ impl Caller {
         Self { forwarder, collection }
     }
 
-    /// Writes until it is acknowledged: the log index.
+    /// Retries a write until it is acknowledged, and returns its log index.
     async fn write(&self, id: &str, body: &str) -> u64 {
         let op = wire::Op { collection: self.collection, ..put(id, body) };
         let give_up = Instant::now() + PATIENCE;
@@ -176,7 +177,7 @@ impl Caller {
         .await;
     }
 
-    /// All documents that `node` answers with from its own replica, which has applied `min_index`.
+    /// Reads all documents from the replica on `node`, once it has applied `min_index`.
     pub async fn documents_on(&self, node: NodeId, min_index: u64) -> Documents {
         let mut found = Documents::new();
         let mut after = None;
@@ -226,7 +227,7 @@ impl Caller {
     }
 }
 
-/// Whether the stopped node's log of the shard begins later than it once did.
+/// Whether the stopped node has purged part of the shard's log.
 fn is_purged(data: &Path) -> bool {
     let wal = open_wal(&data.join("log"));
     let purged = wal.groups().into_iter().any(|replica| {
@@ -237,7 +238,7 @@ fn is_purged(data: &Path) -> bool {
     purged
 }
 
-/// Spaces of a node on sled, as their directories are named.
+/// The generations of a sled node's spaces, from their directory names.
 pub fn generations(data: &Path) -> Vec<String> {
     let names = std::fs::read_dir(data.join("engine")).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter_map(|name| Some(name.to_str()?.split_once("-g")?.1.to_owned())).collect()
@@ -270,7 +271,7 @@ async fn grow() {
         Caller::new(address, collection, &tasks, &loading).load("old", LOADED, BODY_BYTES).await;
     loading.cancel();
 
-    // The restart shows that the log is purged, and makes a leader that has flushed nothing itself.
+    // Stopping the node lets us inspect its log, and restarts it as a leader that has flushed nothing itself.
     until("the log is purged", async || {
         let running = std::mem::replace(
             &mut first,
@@ -301,8 +302,8 @@ async fn grow() {
                 if writing.is_cancelled() {
                     break;
                 }
-                // New documents and overwritten old ones, before and behind the scan. The old ones stay as large as
-                // they were: writes must not shrink the snapshot below what the cut waits for.
+                // Write new documents and overwrite old ones, on both sides of the scan's position. The old
+                // ones keep their size, so that the snapshot stays large enough to be cut.
                 let id = if n % 2 == 0 { format!("new{n}") } else { format!("old{}", n * 37 % LOADED) };
                 let padding = if n % 2 == 0 { 0 } else { BODY_BYTES };
                 let body = format!(r#"{{"meanwhile":{n},"x":"{}"}}"#, "x".repeat(padding));
@@ -351,10 +352,10 @@ async fn grow() {
     }
 }
 
-/// What a new replica lacks of the log when it comes.
+/// How many log entries a new replica lacks when it joins.
 const BACKLOG: u64 = 300;
 const BACKLOG_BYTES_PER_SECOND: u64 = 512 << 10;
-/// What is written meanwhile, three times as much: this many at a time, with pauses.
+/// Concurrent writes run at three times that rate: this many at a time, with pauses.
 const ROUND: u64 = 8;
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
@@ -406,7 +407,7 @@ async fn catch_up_by_log() {
     writing.cancel();
     let (written, last) = meanwhile.await.unwrap();
     let backlog = Duration::from_secs(BACKLOG * BODY_BYTES as u64 / BACKLOG_BYTES_PER_SECOND);
-    // The last piece leaves when those before it have.
+    // The last piece is sent as soon as the earlier ones are paid for.
     assert!(took >= backlog - Duration::from_millis(250), "{took:?}, at most so fast: {backlog:?}");
     expected.extend(written);
     assert!(caller.documents_on(NodeId(2), last).await == expected, "node 2 holds other documents");
@@ -417,7 +418,7 @@ async fn catch_up_by_log() {
     }
 }
 
-/// I6: what an older meta leader still asks for, or one that knows an older map, is not done any more.
+/// Requests from an older meta leader, or based on an older map, are refused (I6).
 #[test]
 fn members_do_not_change_for_an_older_term_or_another_epoch() {
     runtime().block_on(boxed(async {
@@ -455,8 +456,8 @@ fn members_do_not_change_for_an_older_term_or_another_epoch() {
     }));
 }
 
-/// A node with one replica is sent a snapshot that ends after `data`, again until the last answer is `enough`. Nothing of it
-/// stays staged; what is refused goes `at_once`.
+/// Sends a node with one replica a snapshot that ends after `data`, until the last reply satisfies `enough`.
+/// Nothing may stay staged, and a refused snapshot must be removed `at_once`.
 fn send_broken_snapshot(data: &'static [u8], enough: impl Fn(&wire::SnapshotAck) -> bool, at_once: bool) {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
@@ -502,7 +503,7 @@ fn malformed_snapshot_is_refused_and_leaves_nothing_staged() {
     send_broken_snapshot(&[0, 0, 0, 9, 1], refused, true);
 }
 
-/// Where the snapshot stands that ended in its midst, the replica was at its beginning.
+/// The interrupted snapshot is at a position that the replica has already reached.
 #[test]
 fn a_broken_transfer_leaves_nothing_to_a_replica_that_is_further() {
     let taken = |ack: &wire::SnapshotAck| ack.next == 1;

@@ -1,5 +1,5 @@
-//! A snapshot's installation is a switch of generations: a crash before it leaves the old data whole, a crash
-//! after it the new, and what is left over is swept away.
+//! Installing a snapshot switches generations. A crash before the switch keeps the old data, a crash after it
+//! keeps the new, and the other generation is deleted.
 
 use borough_proto::exchange::channel::ChannelSettings;
 use openraft::storage::RaftStateMachine;
@@ -31,12 +31,12 @@ fn groups(wal: &Wal, engine: &Arc<dyn Engine>) -> Arc<Groups> {
     Groups::new(&Config::default(), wal.clone(), Arc::clone(engine), peers).unwrap()
 }
 
-/// What a start does before it opens replicas.
+/// Does what a node's startup does before it opens replicas.
 fn sweep(wal: &Wal, engine: &Arc<dyn Engine>) {
     groups(wal, engine).sweep_spaces().unwrap();
 }
 
-/// A replica with a few entries of its own, durable, and a snapshot of many staged for it.
+/// A replica with a few durable entries of its own, and a staged snapshot of many more.
 struct Staged {
     dir: tempfile::TempDir,
     wal: Wal,
@@ -78,7 +78,7 @@ async fn stage(kind: Option<EngineKind>) -> Staged {
 }
 
 impl Staged {
-    /// Drops everything as a power loss would as far as this engine can show it, and starts again.
+    /// Simulates a power loss, as far as this engine can, and restarts.
     fn restart(self) -> (Wal, Arc<dyn Engine>, Arc<ReplicaState>, tempfile::TempDir) {
         drop((self.state, self.staged));
         self.wal.close();
@@ -121,7 +121,7 @@ fn crash_before_the_switch_finds_the_old_after_it_the_new(kind: Option<EngineKin
         assert_eq!(bytes_of(&state), new);
         assert_eq!(generations(&engine), [1]);
         assert_eq!(*state.applied_index().borrow(), 299);
-        // The log goes on behind it, and the next snapshot takes a generation that was never used.
+        // The log continues after the snapshot, and the next snapshot gets an unused generation.
         apply(&state, &entries(300..310)).await;
         assert_eq!(state.stage().unwrap().0, 2);
         wal.close();
@@ -198,7 +198,7 @@ fn giving_one_replica_up_leaves_what_is_staged_for_another() {
         assert_eq!(kept, [space(1, 0), space(1, generation)]);
         staged.get(b"k").unwrap();
 
-        // The next start finds nobody to whom it belongs.
+        // The next start finds that it belongs to no replica.
         groups.shutdown().await;
         sweep(&wal, &engine);
         assert_eq!(engine.spaces().unwrap(), [space(1, 0)]);

@@ -1,4 +1,4 @@
-//! How a node that hears nothing more of the catalog's group comes by the map.
+//! How a node gets the cluster map after it has lost contact with the meta group.
 
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::{ClusterMap, NodeId};
@@ -14,7 +14,7 @@ use crate::lifecycle;
 use crate::node::Node;
 use crate::rpc::cluster::ClusterService;
 
-/// Tells the others its map, as every node does.
+/// A node that serves its map to others.
 struct Told {
     node: Arc<Node>,
     address: String,
@@ -62,7 +62,7 @@ fn a_node_that_follows_one_which_hears_nothing_new_asks_others() {
     runtime().block_on(boxed(async {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let current = tells(3, &[], &tasks, &stop).await;
-        // Where the map says the catalog's group is; it was taken out of it, and follows nobody here.
+        // The map places the meta group on this node, but the node was removed from it and follows no leader.
         let behind = tells(2, &[], &tasks, &stop).await;
         let node = tells(1, std::slice::from_ref(&current.address), &tasks, &stop).await;
         let addresses = [node.address.as_str(), &behind.address, &current.address];
@@ -73,7 +73,7 @@ fn a_node_that_follows_one_which_hears_nothing_new_asks_others() {
         tasks.spawn(map_sync::watch(Arc::clone(&node.node)));
         until("the newer map comes", async || node.node.map.get().epoch() == 2).await;
 
-        // Who is known to have a newer one is asked at once, wherever the map says the group is.
+        // A node that is known to have a newer map is asked at once, wherever the map places the group.
         assert!(current.node.map.offer(map(3, addresses)));
         until("changes are followed", async || node.node.map.get().epoch() >= 3).await;
         node.node.newer_map.send_replace(Some(NodeId(3)));

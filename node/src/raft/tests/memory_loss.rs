@@ -1,4 +1,5 @@
-//! A replica is never opened without the memory it had: lost logs, maps from the past, gaps in what a peer sends.
+//! A replica is never opened without its earlier state, despite lost logs, outdated maps or gaps in a peer's
+//! entries.
 
 use std::path::Path;
 
@@ -71,10 +72,10 @@ fn a_node_whose_log_is_gone_is_refused() {
         until("the replicas are kept", async || dir.path().join("replicas.json").exists()).await;
         drop(cluster);
         running.stop().await;
-        // As an unmounted volume leaves it: the directory is there and empty.
+        // An unmounted volume leaves an empty directory.
         std::fs::remove_dir_all(dir.path().join("log")).unwrap();
         std::fs::create_dir(dir.path().join("log")).unwrap();
-        // Nor does the map have to be there for the loss to be noticed.
+        // The loss is detected even without the map.
         std::fs::remove_file(dir.path().join("map.bin")).unwrap();
         let config = config(dir.path(), EngineKind::Sled, &[]);
         let ended = Box::pin(lifecycle::run(config, CancellationToken::new())).await;
@@ -84,7 +85,7 @@ fn a_node_whose_log_is_gone_is_refused() {
     }));
 }
 
-/// Only the log's end is left of it then, which is no reason to remove that, too.
+/// Only the end of its log is left, and that must not be deleted too.
 #[test]
 fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_let_go() {
     runtime().block_on(boxed(async {
@@ -117,7 +118,7 @@ fn a_replica_is_given_up_only_for_a_newer_map_and_then_for_good() {
         node.reconcile(&map(5, Some(REPLICA))).await.unwrap();
         let held = || node.groups.replica(REPLICA).is_some();
         assert!(held());
-        // What a catalog that is behind says after a restart.
+        // A lagging catalog publishes such maps after a restart.
         node.reconcile(&map(4, None)).await.unwrap();
         node.reconcile(&map(5, None)).await.unwrap();
         assert!(held(), "an older map says nothing about the replica");
@@ -153,7 +154,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
         let node = node(dir.path()).await;
-        // Not the first of its group: it waits for a leader.
+        // It is not its group's first replica, so it waits for a leader.
         node.open(GROUP, REPLICA, None, 1).await.unwrap();
         let group = node.groups.replica(REPLICA).unwrap();
         let payload = encode_payload(&EntryPayload::Blank);
@@ -189,7 +190,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
 fn of_two_that_create_a_cluster_at_once_one_does() {
     runtime().block_on(boxed(async {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        // Another loopback address has the ports free that these hold.
+        // These listeners reserve ports, which are then free on another loopback address.
         let held = [0; 2].map(|port| std::net::TcpListener::bind(("127.0.0.1", port)).unwrap());
         let listen = held
             .each_ref()

@@ -1,5 +1,4 @@
-//! Raft's parts over the real log and real engines: what the storage contract, a crash, a snapshot and a
-//! quorum ask of them.
+//! Tests the Raft layer on the real log and engines: the storage contract, crashes, snapshots and quorums.
 
 mod away;
 mod confirm;
@@ -39,7 +38,7 @@ use crate::wal::Wal;
 
 const GROUP: GroupId = GroupId(1);
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;
-/// So little that engines are written beside what goes on, besides at flushes.
+/// Small enough that the buffer drains in the background, and not only at flushes.
 const BUFFER_BYTES: u64 = 64 << 10;
 
 fn log_config() -> LogConfig {
@@ -52,7 +51,7 @@ fn open_wal(dir: &Path) -> Wal {
     wal
 }
 
-/// A new engine with its buffer, as a node has it; `None` for the one in memory.
+/// A new engine with a write buffer, as in a node. `None` selects the in-memory engine.
 fn engine(kind: Option<EngineKind>, dir: &Path) -> Arc<dyn Engine> {
     buffered(match kind {
         None => Arc::new(MemoryEngine::new()),
@@ -73,7 +72,7 @@ fn try_open_replica(id: u64, engine: &Arc<dyn Engine>, wal: &Wal) -> Result<Arc<
     open_replica_remembering(id, engine, wal, OVERLAY_BYTES_MAX)
 }
 
-/// One whose scans may remember so much of what is written meanwhile.
+/// Opens a replica whose scans may keep `overlay_bytes_max` of overwritten data.
 fn open_replica_remembering(
     id: u64,
     engine: &Arc<dyn Engine>,
@@ -108,14 +107,14 @@ fn bytes_of(state: &ReplicaState) -> Vec<(Bytes, Bytes)> {
     dump::<VersionedSpace>(&state.space().space)
 }
 
-/// Writes a replica's point in time into the next generation of another, through the form it has on the wire.
+/// Copies a point-in-time scan into another replica's next generation, through the wire encoding.
 fn copy_into(mut scan: PointInTime, to: &ReplicaState, chunk_bytes: usize) -> SnapshotData {
     let (generation, space) = to.stage().unwrap();
     while copy_chunk(&mut scan, &*space, chunk_bytes) {}
     SnapshotData::Staged { generation }
 }
 
-/// Whether there was a chunk.
+/// Copies one chunk. Returns whether there was one.
 fn copy_chunk(scan: &mut PointInTime, into: &dyn Space, chunk_bytes: usize) -> bool {
     let Some(pairs) = scan.next_chunk(chunk_bytes).unwrap() else { return false };
     into.apply(decode_pairs(encode_pairs(&pairs)).unwrap()).unwrap();

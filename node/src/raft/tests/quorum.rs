@@ -1,5 +1,5 @@
-//! The commit index never passes what a quorum has: openraft's issue 1802, for five voters and joint
-//! memberships, in the crate that counts and in a group of five replicas with real logs.
+//! The commit index never passes what a quorum has (openraft issue 1802). Tests five voters and joint
+//! memberships, both in the crate that computes the index and in a group of five replicas with real logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -33,7 +33,7 @@ use crate::wal::Options;
 
 type Configs = Vec<BTreeSet<u64>>;
 
-/// The largest index that a majority of every configuration has, counted the plain way.
+/// The largest index that a majority of every configuration has, computed naively.
 fn counted(configs: &Configs, matching: &BTreeMap<u64, u64>) -> u64 {
     let of = |voters: &BTreeSet<u64>| {
         let mut have: Vec<u64> = voters.iter().map(|voter| matching[voter]).collect();
@@ -74,13 +74,13 @@ proptest! {
 
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 
-/// Calls the replicas of this process; a follower is given no entry beyond its gate.
+/// An in-process network. A follower receives no entry beyond its gate.
 #[derive(Clone, Default)]
 struct Gated {
     from: u64,
     rafts: Arc<Mutex<BTreeMap<u64, GroupRaft>>>,
     gates: Arc<Mutex<BTreeMap<u64, watch::Sender<u64>>>>,
-    /// These hear nobody, and nobody hears them.
+    /// Replicas that can neither send nor receive.
     cut_off: Arc<Mutex<BTreeSet<u64>>>,
 }
 
@@ -98,7 +98,7 @@ impl Gated {
         self.rafts.lock()[&voter].clone()
     }
 
-    /// For a message.
+    /// The target of a message, unless either end is cut off.
     fn reach(&self, voter: u64) -> Result<GroupRaft, RPCError<TypeConfig>> {
         let cut_off = self.cut_off.lock();
         let is_lost = cut_off.contains(&voter) || cut_off.contains(&self.from);
@@ -160,7 +160,7 @@ impl RaftNetworkV2<TypeConfig> for Wire {
     }
 }
 
-/// Whether the leader's disk answers.
+/// Lets a test block the leader's disk.
 #[derive(Default)]
 struct Disk {
     held: Mutex<bool>,
@@ -194,7 +194,7 @@ pub struct Five {
 pub const LEADER: u64 = 1;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Nobody's address is known: Raft's messages have a way of their own.
+/// An empty address book, because Raft's messages use the in-process network.
 struct Nowhere;
 
 impl AddressBook for Nowhere {
@@ -207,7 +207,7 @@ impl Five {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (gated, disk) = (Gated::default(), Arc::<Disk>::default());
-        // Nothing happens by itself: no ticks, so no heartbeats and no elections.
+        // Ticks are off, so there are no automatic heartbeats or elections.
         let settings = RaftSettings {
             heartbeat_interval: 20_000,
             election_timeout_min: 100_000,
@@ -248,7 +248,7 @@ impl Five {
         self.gated.raft(voter).metrics().borrow_watched().clone()
     }
 
-    /// That replica as a node has it.
+    /// Wraps that replica in a `Group`, as a node does.
     pub fn group(&self, voter: u64) -> Group {
         let state = self.states.iter().find(|state| state.id.get() == voter).unwrap();
         let tasks = TaskTracker::new();
@@ -269,7 +269,7 @@ impl Five {
     pub async fn elect_without_the_leader(&self, next: u64) {
         self.gated.cut_off.lock().insert(LEADER);
         let (vote, raft) = (self.leader().metrics().borrow_watched().vote, self.gated.raft(next));
-        // As if it was asked to: the others would refuse while they have heard a leader.
+        // Use a leadership transfer, because the others would refuse to vote so soon after hearing a leader.
         raft.handle_transfer_leader(TransferLeaderRequest::new(vote, next, None)).await.unwrap().unwrap();
         raft.wait(Some(PATIENCE)).current_leader(next, "elected").await.unwrap();
     }
@@ -304,7 +304,7 @@ impl Five {
         self.leader().wait(Some(PATIENCE)).log_index_at_least(Some(appended), "appended").await.unwrap();
     }
 
-    /// What the leader takes to be granted by a quorum.
+    /// The leader's commit index.
     fn committed(&self) -> u64 {
         self.leader().metrics().borrow_watched().cluster_committed.as_ref().map_or(0, |id| id.index)
     }
@@ -321,8 +321,8 @@ impl Five {
     }
 }
 
-/// The leader's own disk is behind, one follower is far ahead of it, and the others follow: with the order of the
-/// issue, a leader that forgets to re-sort would commit what only two of five have.
+/// The leader's own disk lags, one follower is far ahead of it, and the others follow. In the order of the
+/// openraft issue, a leader that forgets to re-sort would commit what only two of five have.
 #[test]
 fn five_voters_commit_nothing_that_only_two_have() {
     runtime().block_on(async {

@@ -55,7 +55,8 @@ async fn apply_in_groups(state: &Arc<ReplicaState>, mut rest: &[Entry], sizes: &
     }
 }
 
-/// `before` on one engine, a snapshot of it into another while `during` is applied there, then the rest on the other.
+/// Applies `before` on one engine, snapshots it into another while applying `during`, and applies the rest on
+/// the other.
 async fn through_snapshot(
     (from, to): (&mut Bed, &mut Bed),
     (before, during, after): (&[Entry], &[Entry], &[Entry]),

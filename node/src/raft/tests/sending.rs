@@ -1,4 +1,5 @@
-//! A replica is sent while writes replace more of it than the sender may remember, and the connection breaks.
+//! Sends a snapshot while writes overwrite more than the sender's overlay can hold, and the connection
+//! breaks.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,9 +26,9 @@ const DOCUMENTS: u32 = 4_000;
 const DOCUMENT_BYTES: usize = 4_000;
 /// A fifth of what the writes replace.
 const REMEMBERED_BYTES_MAX: u64 = 3 << 20;
-/// Documents that are written again with each chunk that arrives.
+/// How many documents are overwritten for each chunk that arrives.
 const WRITTEN: u32 = 60;
-/// This chunk goes with the first connection, and all that are behind it.
+/// This chunk and all later ones are lost with the first connection.
 const LOST: u64 = 20;
 
 fn document(n: u32) -> Bytes {
@@ -48,7 +49,7 @@ struct Staged {
     broken: bool,
 }
 
-/// Stages chunks, and writes to the sender's replica meanwhile: from its end, where the scan comes last.
+/// Stages chunks while it overwrites the sender's replica from the end, which the scan reaches last.
 struct Receiver {
     from: Arc<ReplicaState>,
     staged: Arc<Mutex<Staged>>,

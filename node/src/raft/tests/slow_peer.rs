@@ -27,7 +27,7 @@ use crate::raft::types::{Member, Vote};
 
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
-/// Takes whatever it is sent, and says so many heartbeats later.
+/// A peer that accepts everything, and replies many heartbeats later.
 struct Slow(Arc<AtomicUsize>);
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -81,7 +81,7 @@ impl AddressBook for At {
     }
 }
 
-/// Sent again, they would keep a busy peer busier still.
+/// Resending would add load to a peer that is already busy.
 #[test]
 fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
     runtime().block_on(async {

@@ -1,4 +1,4 @@
-//! openraft's own suite of the storage contract, over the real log and each engine.
+//! Runs openraft's storage test suite on the real log and each engine.
 
 use std::io;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use super::*;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::types::{LogId, StoredMembership, TypeConfig};
 
-/// Our state machine, with the replica itself as the snapshot's data: installing it copies it over as the
-/// network would, because ours are only scanned when they are sent.
+/// Our state machine, with the replica itself as the snapshot's data. Our snapshots are scanned only when
+/// they are sent, so installing one copies the replica as the network would.
 struct Sending(StateMachine);
 struct SendingBuilder(Arc<ReplicaState>);
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl RaftStateMachine<TypeConfig> for Sending {
 
 struct Builder(Option<EngineKind>);
 
-/// Closes the log before its directory goes.
+/// Closes the log before its directory is deleted.
 struct Guard {
     wal: Wal,
     _dir: TempDir,

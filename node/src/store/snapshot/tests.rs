@@ -1,4 +1,5 @@
-//! A reader that takes what writes replace reads the state at its beginning, too, whatever the room for the rest.
+//! A reader that takes overwritten values early still sees the state at the start of the scan, with a much
+//! smaller overlay.
 
 use borough_proto::ReplicaId;
 use proptest::prelude::*;
@@ -26,7 +27,7 @@ fn content(space: &VersionedSpace) -> Map {
     space.scan((Bound::Unbounded, Bound::Unbounded), false).map(Result::unwrap).collect()
 }
 
-/// The next chunk as a sender of snapshots reads it.
+/// Reads the next chunk as a snapshot sender does.
 fn next_of_any(scan: &mut PointInTime, chunk_bytes: usize) -> Result<Option<Items>, StoreError> {
     match scan.take_replaced(chunk_bytes)? {
         Some(taken) => Ok(Some(taken)),
@@ -46,7 +47,7 @@ fn what_is_taken_needs_room_for_its_keys_alone() {
         let expected = content(&space);
         let mut scan = space.begin_scan(room);
         let mut read_all = Map::new();
-        // From the end, so that the scan does not come to them.
+        // Overwrite from the end, ahead of the scan.
         for n in (0..KEYS).rev() {
             put(&space, [n], &Bytes::from_static(b"new"));
             if n % 10 == 0 {
@@ -87,10 +88,10 @@ fn keys_that_were_taken_make_room_once_they_are_passed() {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Keys, and the length of what they hold then.
+    /// Keys, with the lengths of their new values.
     Apply(Vec<(u32, Option<usize>)>),
     Read(usize),
-    /// The reader has so many of its chunks for good, and loses the others.
+    /// The reader keeps this many of its recent chunks and loses the others.
     Lose(usize),
 }
 
@@ -103,7 +104,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a reader was given and may lose: chunks of the scan are read again, taken ones it has to keep.
+/// The chunks that a reader has received. It can read scanned chunks again, but must keep taken ones.
 #[derive(Default)]
 struct Reader {
     kept: Map,

@@ -1,4 +1,5 @@
-//! A buffered space holds what an unbuffered one would, and a crash leaves what whole batches give.
+//! A buffered space holds what an unbuffered one would, and a crash leaves the result of a prefix of the
+//! batches.
 
 mod below;
 
@@ -49,7 +50,7 @@ fn bound(edge: Option<(u8, bool)>) -> Bound<Bytes> {
     }
 }
 
-/// Whether `key` lies in the range, said without the range's own order of bounds, which may be inverted.
+/// Whether `key` is in the range. Each bound is checked separately, because the range may be inverted.
 fn within((low, high): &KeyRange, key: &Bytes) -> bool {
     let above = match low {
         Bound::Unbounded => true,
@@ -64,7 +65,7 @@ fn within((low, high): &KeyRange, key: &Bytes) -> bool {
     above && below
 }
 
-/// Every batch also counts itself, so that what a crash left says where in their order it stands.
+/// Every batch also writes its number, so that the state after a crash shows which batch it ends with.
 const COUNT: &str = "count";
 
 fn change(map: &mut Map, changes: &[(Bytes, Option<Bytes>)]) {
@@ -78,7 +79,7 @@ fn change(map: &mut Map, changes: &[(Bytes, Option<Bytes>)]) {
 
 fn matches_a_model(mut fixture: Fixture, steps: Vec<Step>) {
     let mut space = fixture.space();
-    // The state after each batch; as many of them are durable at least.
+    // The state after each batch, and how many batches are known to be durable.
     let mut states = vec![Map::new()];
     let mut flushed = 0;
     for step in steps {
@@ -151,7 +152,7 @@ proptest! {
     }
 }
 
-/// One thread applies, one drains; what readers see never goes back, and is never a part of a batch.
+/// One thread applies and one drains. Readers never see older data than before, nor part of a batch.
 fn readers_beside_drains(kind: Kind, batches_per_scan: u64) {
     let fixture = Fixture::new(kind);
     let space = fixture.space();

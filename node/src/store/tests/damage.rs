@@ -10,7 +10,7 @@ use super::{Fixture, Kind, batch, content, id, noise, open, put};
 use crate::config::EngineKind;
 use crate::store::StoreError;
 
-/// A space with small and large values, flushed, partly recovered before, and its content.
+/// Fills a space with small and large values over several flushes and restarts, and returns its contents.
 fn filled(fixture: &mut Fixture) -> BTreeMap<Bytes, Bytes> {
     for round in 0..3 {
         let space = fixture.space();
@@ -77,7 +77,7 @@ fn flipped_bytes(kind: EngineKind, flips: u64) {
         if data.is_empty() {
             continue;
         }
-        // Files are zero behind their data: most flips there would prove nothing.
+        // Files end in zeros, where most flips would prove nothing.
         let used = data.iter().rposition(|byte| *byte != 0).map_or(data.len(), |last| last + 1);
         let at = number(8) % used;
         data[at] ^= 1 << (seed % 8);
@@ -103,7 +103,7 @@ fn flipped_byte_in_fjall_is_named_as_damage_or_harmless() {
     let mut fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
     let expected = filled(&mut fixture);
     fixture.engine = None;
-    // Not in its journals, of which it cuts off what is damaged.
+    // Skip the journals, where fjall truncates corruption.
     let is_journal = |path: &Path| path.extension().is_some_and(|extension| extension == "jnl");
     let mut refused = 0;
     for file in files(fixture.dir.path()).into_iter().filter(|path| !is_journal(path)) {

@@ -1,4 +1,4 @@
-//! A point-in-time scan equals a copy of the state at its beginning, whatever is written meanwhile.
+//! A point-in-time scan equals a copy of the state at its start, despite concurrent writes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,7 +74,7 @@ fn matches_a_copy(fixture: &Fixture, steps: Vec<Step>) {
                 let mut changed = Batch::default();
                 for (key, value) in changes {
                     let key = bytes(format!("{key:02}"));
-                    // Now and then one that sled cuts into chunks.
+                    // Occasionally use a value that sled splits into chunks.
                     let value =
                         value.map(|n| noise(u64::from(n), if n == 0 { 9_000 } else { usize::from(n) }));
                     match &value {
@@ -216,7 +216,7 @@ fn acknowledged_keys_take_no_room_and_are_not_given_again() {
     let mut scan = space.begin_scan(2_000);
     assert_eq!(scan.next_chunk(50 * 102).unwrap().unwrap().len(), 50);
     scan.acknowledge(bytes("99"));
-    // Half of the keys many times over would not fit, were they remembered.
+    // These overwrites would overflow the overlay if the acknowledged keys were kept.
     for _ in 0..10 {
         space.apply(batch((0..50).map(|n| put(format!("{n:02}"), "new")))).unwrap();
     }

@@ -33,7 +33,7 @@ fn tables(dir: &Path) -> BTreeSet<std::path::PathBuf> {
     found
 }
 
-/// A database of a hundred gigabytes must not be written anew for each replica that moves away.
+/// A database of a hundred gigabytes must not be rewritten for each replica that moves away.
 #[test]
 fn fjall_writes_nothing_anew_for_a_short_space() {
     let fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
@@ -41,7 +41,7 @@ fn fjall_writes_nothing_anew_for_a_short_space() {
     let (short, long) = (engine.open_space(id(1, 0)).unwrap(), engine.open_space(id(2, 0)).unwrap());
     fill(&*short, 10);
     fill(&*long, LONG);
-    // What fjall does by itself is done before.
+    // Let fjall's own background work finish first.
     engine.drop_space(id(3, 0)).unwrap();
     engine.reclaim().unwrap();
     let settled = |before: &mut BTreeSet<_>| {
@@ -58,11 +58,11 @@ fn fjall_writes_nothing_anew_for_a_short_space() {
     engine.reclaim().unwrap();
     let after = tables(fixture.dir.path());
     assert!(after.is_superset(&before), "{before:?} became {after:?}");
-    // Its removals are in a table of their own, and hide what is left of it in those of the other one.
+    // Its tombstones are in a table of their own, and hide its keys in the other space's tables.
     let again = engine.open_space(id(1, 0)).unwrap();
     assert_eq!(content(&*again).unwrap().len(), 0);
 
-    // The other one is nearly all of it.
+    // The other space is nearly the whole database.
     let full = engine.disk_bytes().unwrap();
     let last = engine.open_space(id(4, 0)).unwrap();
     fill(&*last, 10);
@@ -73,7 +73,8 @@ fn fjall_writes_nothing_anew_for_a_short_space() {
     assert_eq!(content(&*last).unwrap().len(), 10);
 }
 
-/// fjall's journal may have what its tables no longer do, and number 1 of a replica's generations is used again after a restart.
+/// fjall's journal may still hold data that its tables have dropped, and a replica reuses generation 1 after
+/// a restart.
 #[test]
 fn what_fjall_has_dropped_does_not_come_back() {
     for reclaimed in [false, true] {
@@ -91,7 +92,8 @@ fn what_fjall_has_dropped_does_not_come_back() {
     }
 }
 
-/// The log is let go beside removals: that is no failure of the disk, for which the next start would write all files again.
+/// A flush for a log purge can race with a removal. That is not a disk failure, so the next start must not
+/// rewrite all files.
 #[test]
 fn flush_of_a_dropped_space_leaves_no_marker() {
     for kind in [EngineKind::Sled, EngineKind::Fjall] {

@@ -1,4 +1,4 @@
-//! Torn tails are cut, damage before them is refused or stops the one replica it hit (I10).
+//! Torn tails are truncated. Corruption before them refuses the log or stops the affected replica (I10).
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -9,7 +9,7 @@ use super::*;
 
 const SEGMENT_BYTES: u64 = 4096;
 
-/// A log left by a crash: two replicas, records of one byte more each, in several batches.
+/// A log left by a crash: two replicas, with records that grow by one byte each, in several batches.
 struct Left {
     dir: tempfile::TempDir,
     segment: PathBuf,
@@ -67,7 +67,7 @@ impl Left {
         Ok((counts.to_vec(), recovered))
     }
 
-    /// Every offset that is used and some behind.
+    /// Every used offset, and a sample of those after them.
     fn offsets(&self) -> impl Iterator<Item = usize> {
         let used = self.ends[self.ends.len() - 1] + 40;
         (0..used).chain((used..self.bytes.len()).step_by(97))
@@ -94,7 +94,7 @@ fn any_tear_of_the_batch_in_flight_is_cut_and_nothing_else_lost() {
     assert_eq!(left.reopen(&left.bytes).unwrap().0, whole);
     let torn = Left::counts(RECORDS - 1);
     for cut in start..end {
-        // What reached the disk is the part before the cut, or, reordered, the part behind it.
+        // The disk has the part before the cut or, with reordered writes, the part after it.
         let (mut before, mut behind) = (left.bytes.clone(), left.bytes.clone());
         before[cut..end].fill(0);
         behind[start..=cut].fill(0);
@@ -171,7 +171,7 @@ fn a_cut_tail_does_not_come_back_after_more_is_written() {
     let (counts, recovered) = left.reopen(&bytes).unwrap();
     assert_eq!(counts, Left::counts(RECORDS - 1));
     assert!(recovered.truncated_tail.is_some());
-    // The byte heals, as if the torn batch had been whole: it stays cut.
+    // Restore the byte so that the torn batch is valid again. It must stay truncated.
     let file = fs::File::options().write(true).open(&left.segment).unwrap();
     file.write_all_at(&left.bytes[end - 1..end], end as u64 - 1).unwrap();
     let (wal, recovered) = open(left.dir.path(), SEGMENT_BYTES);
@@ -233,7 +233,7 @@ fn damage_of_one_replica_is_remembered_until_it_is_removed() {
     bytes[left.ends[1] - 1] ^= 1;
     let (counts, _) = left.reopen(&bytes).unwrap();
     assert_eq!(counts, [3, usize::MAX]);
-    // Much is written and freed: the damaged segment is long gone, the refusal stays.
+    // The replica stays refused long after the corrupt segment has been freed.
     let (wal, recovered) = open(left.dir.path(), SEGMENT_BYTES);
     assert_eq!(recovered.damaged.len(), 1);
     let log = wal.group(ReplicaId(1)).unwrap();
@@ -265,7 +265,7 @@ fn damage_found_while_running_stops_the_replica_and_frees_its_space() {
     let at = bytes.windows(5).position(|window| window == b"to be").unwrap();
     let file = fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(b"X", at as u64).unwrap();
-    // Until the writer has let go of what it has just written, that is read.
+    // Reads come from the cache until the writer evicts the record.
     let give_up = Instant::now() + Duration::from_secs(30);
     while hit.read(1..2, 100).is_ok() {
         assert!(Instant::now() < give_up, "what is on the disk is not read");

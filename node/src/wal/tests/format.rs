@@ -1,4 +1,4 @@
-//! The bytes on disk: a change of them must be meant.
+//! Checks the on-disk format against a golden file, so that it cannot change by accident.
 
 use super::*;
 

@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Debug, Default, Clone)]
 struct Model {
     state: GroupState,
-    /// The committed position that went along with something.
+    /// The last committed position that was written with a submission.
     durable_committed: Option<Position>,
     records: BTreeMap<u64, Record>,
     term: u64,

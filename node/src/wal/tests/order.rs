@@ -58,7 +58,7 @@ fn a_record_is_readable_before_it_is_durable_and_answered_only_after_the_flush()
     log.append(vec![record(1, 1, "a")], done);
     assert_eq!(log.read(1..2, u64::MAX).unwrap(), [record(1, 1, "a")]);
     entered.recv().unwrap();
-    // While the flush runs: more is queued, goes into one batch, and nothing is answered yet.
+    // Submissions during the flush are queued for one batch, and none completes yet.
     let queued: Vec<_> = (2..=5)
         .map(|index| {
             let (done, answer) = super::answer();
@@ -104,7 +104,7 @@ fn answers_come_in_the_order_of_submissions() {
 fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
     const SUBMITTERS: u64 = 4;
     const EACH: u64 = 30;
-    // Of 1 MiB each with their frames: what the queue holds while the writer is away, and far from all.
+    // How many 1 MiB records the queue can hold while the writer is blocked. Far fewer than are submitted.
     const HELD_MAX: u64 = 64;
     let dir = tempfile::tempdir().unwrap();
     let (enter, entered) = bounded::<()>(0);
@@ -118,7 +118,7 @@ fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
         }
         file.sync_data()
     };
-    // Nobody hurries the flush that is held.
+    // Keep the watchdog from firing on the blocked flush.
     let patient = Options { flush_deadline: Duration::from_secs(600), ..options(1 << 20) };
     let (wal, _) = Wal::open_with(dir.path(), Options { sync: Arc::new(sync), ..patient }).unwrap();
     armed.store(true, Ordering::SeqCst);
@@ -133,7 +133,7 @@ fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
             let log = wal.group(ReplicaId(replica)).unwrap();
             let (submitted, answered, ended) = (&submitted, &answered, ended.clone());
             scope.spawn(move || {
-                // Dropped at the end: nothing is ever sent.
+                // Signals the end by being dropped. Nothing is ever sent.
                 let _ended = ended;
                 let payload = Bytes::from(vec![7; 1 << 20]);
                 for index in 1..=EACH {
@@ -149,14 +149,14 @@ fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
             });
         }
         drop(ended);
-        // Until the queue is as good as full: who wants in then has to wait for the flush.
+        // Wait until the queue is nearly full, after which submitters must wait for the flush.
         let begun = Instant::now();
         while submitted.load(Ordering::SeqCst) < HELD_MAX - SUBMITTERS
             && begun.elapsed() < Duration::from_secs(60)
         {
             std::thread::yield_now();
         }
-        // Submitters that do not wait are done with the rest in a moment.
+        // Submitters that were not blocked would finish almost at once.
         let waited = all_ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout);
         let while_held = submitted.load(Ordering::SeqCst);
         leave.send(()).unwrap();
@@ -199,8 +199,8 @@ fn a_closed_log_and_a_removed_replica_refuse() {
     wal.close();
 }
 
-/// Not a property but a figure. As in a node, submitters are tasks on few threads: each thread drives 32 of
-/// them, of which each submits its next record when the last one is answered.
+/// A benchmark. As in a node, submitters are tasks on a few threads. Each thread drives 32 of them, and each
+/// submits its next record when the previous one completes.
 /// `cargo test --release -p borough-node -- --ignored --nocapture throughput`
 #[test]
 #[ignore = "a measurement"]

@@ -1,7 +1,8 @@
-//! Power loss at every flush: bytes not yet flushed are gone, or there in any mixture of sectors.
+//! Simulates a power loss at every flush: any mixture of the unflushed sectors may survive.
 //!
-//! The flush hook runs while the writer waits, so the files stand still. It remembers what each file held when
-//! it was last flushed; an image of the disk after a power loss is that, or a mixture of that and of now.
+//! The flush hook runs while the writer waits, so the files do not change. It remembers each file's contents
+//! at its last flush. A disk image after a power loss has those contents, or a mixture of them and the
+//! current ones.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -23,7 +24,7 @@ type Model = BTreeMap<u64, (BTreeMap<u64, (u64, Bytes)>, Option<Position>)>;
 
 struct Image {
     files: Vec<(PathBuf, Vec<u8>)>,
-    /// Submissions answered when it was taken, and submitted.
+    /// How many submissions had completed, and had been made, when the image was taken.
     answered: usize,
     submitted: usize,
 }
@@ -57,7 +58,7 @@ impl Disk {
 
     fn image(&self, flush: usize, torn: bool) -> io::Result<Image> {
         let mut files = Vec::new();
-        // Answers first: what is answered must be in the image.
+        // Read the count first, because every completed submission must be in the image.
         let answered = self.answered.load(Ordering::SeqCst);
         let flushed = self.flushed.lock();
         for entry in std::fs::read_dir(&*self.dir.lock())? {
@@ -98,7 +99,7 @@ fn recovered(image: &Image) -> (Model, bool) {
     (model, recovered.truncated_tail.is_some())
 }
 
-/// Submits step `number` and tells the model.
+/// Submits step `number` and applies it to the model.
 fn submit(wal: &Wal, model: &mut Model, number: usize, (kind, replica, n): (u8, u64, u64), done: Done) {
     let (records, purged) = model.entry(replica).or_default();
     let next = records.last_key_value().map(|(index, _)| index + 1).or(purged.map(|(_, index)| index + 1));
@@ -134,7 +135,7 @@ fn submit(wal: &Wal, model: &mut Model, number: usize, (kind, replica, n): (u8, 
 #[test]
 fn after_power_loss_the_log_is_a_prefix_with_all_that_was_answered() {
     const CASES: u32 = 8;
-    // Over all cases: how often a single one flushes, and is torn, is up to the machine.
+    // Counted over all cases, because the flushes and tears of a single case depend on timing.
     let (torn, fsyncs) = (AtomicUsize::new(0), AtomicU64::new(0));
     let config = ProptestConfig { cases: CASES, ..ProptestConfig::default() };
     let steps = proptest::collection::vec((0..10u8, 1..4u64, 0..12u64), 60..160);
@@ -154,7 +155,7 @@ fn after_power_loss_the_log_is_a_prefix_with_all_that_was_answered() {
             submit(&wal, &mut model, number, step, Box::new(move |result| {
                 result.unwrap();
                 counter.answered.fetch_add(1, Ordering::SeqCst);
-                // Nobody may be waiting.
+                // The receiver may already be gone.
                 let _ = answer.send(());
             }));
             history.push(model.clone());
@@ -176,7 +177,7 @@ fn after_power_loss_the_log_is_a_prefix_with_all_that_was_answered() {
         }
         fsyncs.fetch_add(wal.stats().fsyncs, Ordering::Relaxed);
     });
-    // Or the test shows nothing.
+    // Without tears and flushes the test would prove nothing.
     let (torn, fsyncs) = (torn.into_inner(), fsyncs.into_inner());
     assert!(torn > 0 && fsyncs > 10 * u64::from(CASES), "{torn} torn, {fsyncs} flushes");
 }

@@ -83,8 +83,8 @@ fn a_burst_leaves_no_more_files_than_a_small_log_needs() {
     wal.close();
 }
 
-/// A copy that was not taken in the middle of a batch: those of the writer's own chores, which nobody waits for, are under way
-/// at any time. What stale frames cut would be cut in every copy.
+/// Takes a copy that is not in the middle of a batch, since the writer may be cleaning at any time. A
+/// truncation caused by stale frames would appear in every copy.
 fn copy_without_torn_tail(wal: &Wal, dir: &Path) -> (Wal, tempfile::TempDir) {
     let mut cut = None;
     for _ in 0..100 {
@@ -109,7 +109,7 @@ fn a_recycled_segment_brings_nothing_back() {
     }
     wait(|done| wal.remove_group(ReplicaId(1), done)).unwrap();
     let new = wal.group(ReplicaId(2)).unwrap();
-    // Same frame sizes, so stale frames would stand exactly where new ones end.
+    // Use the same frame sizes, so that stale frames start exactly where new ones end.
     for index in 1..=300 {
         append(&new, index, 1, "a record that is to be forgotten");
         if index % 50 == 0 {
@@ -135,7 +135,7 @@ fn a_log_of_nothing_keeps_no_files_for_more() {
         let group = wal.group(ReplicaId(round)).unwrap();
         for index in 1..=200 {
             append(&group, index, 1, vec![1; 200]);
-            // What is live takes a few segments, so some that were freed are kept.
+            // The live data spans a few segments, so some freed ones are kept as spares.
             if let Some(through) = index.checked_sub(100).filter(|through| *through > 0) {
                 wait(|done| group.purge((1, through), done)).unwrap();
             }
@@ -143,7 +143,7 @@ fn a_log_of_nothing_keeps_no_files_for_more() {
         let stats = wal.stats();
         assert!(stats.disk_bytes > stats.segments * SEGMENT_BYTES, "nothing is kept for reuse: {stats:?}");
         wait(|done| wal.remove_group(ReplicaId(round), done)).unwrap();
-        // The chores that follow free what is left; what was ordered may come later still.
+        // The writer frees the rest in the background, and a requested spare may still arrive later.
         let begin = std::time::Instant::now();
         while wal.stats().disk_bytes > 2 * SEGMENT_BYTES || files() > 2 {
             assert!(begin.elapsed() < Duration::from_secs(30), "{:?}, {} files", wal.stats(), files());
@@ -240,7 +240,7 @@ fn the_cache_keeps_within_its_bound_and_prefers_the_recent() {
     for index in 1..=500 {
         append(&log, index, 1, vec![1; 136]);
     }
-    // The answer comes before the eviction; the answer to something later comes after it.
+    // Eviction follows the callback, so wait for a later submission.
     wait(|done| log.truncate_after(Some(500), done)).unwrap();
     let segment = last_segment(dir.path());
     std::fs::write(&segment, vec![0; 1 << 20]).unwrap();

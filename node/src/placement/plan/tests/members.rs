@@ -1,4 +1,4 @@
-//! Who is in the catalog's group.
+//! Membership of the meta group.
 
 use super::*;
 

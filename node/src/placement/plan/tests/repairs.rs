@@ -1,4 +1,4 @@
-//! Replicas that are made anew, whatever else is under way or held up.
+//! Lost replicas are rebuilt even while other operations are running or blocked.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_repair_that_is_paused_is_left_as_it_is() {
         tick(&mut catalog, &left);
     }
     assert_eq!(catalog, paused);
-    // Another one dies: what that takes is seen later, too.
+    // Another node dies. Its repair also waits for the operation to resume.
     for _ in 0..4 {
         tick(&mut catalog, &[1, 3, 4]);
     }
@@ -67,7 +67,8 @@ fn seen_voting(catalog: &wire::Catalog, nodes: &[u64], shard: ShardId, voters: &
     observed
 }
 
-/// A shard whose replica on node 2, which is dead, is being replaced: the shard, and the node that gets a replica.
+/// Sets up a shard whose replica on the dead node 2 is being replaced. Returns the catalog, the shard and the
+/// target node.
 pub(super) fn replacing() -> (wire::Catalog, ShardId, u64) {
     let mut catalog = cluster(5, 4);
     run(&mut catalog, &[1, 2, 3, 4, 5]);
@@ -86,7 +87,7 @@ fn replicas(catalog: &wire::Catalog, shard: ShardId, without: &[ReplicaRole]) ->
     info.replicas.iter().filter(|replica| !without.contains(&replica.role())).map(|it| it.id).collect()
 }
 
-/// What is to be done with the shard: the voters that it is to have, if any.
+/// The next move or alignment step for the shard, if any.
 fn act(catalog: &wire::Catalog, observed: &Observed, shard: ShardId) -> Option<Step> {
     let mut steps = decided(catalog, observed, Allowed { leaders: false, ..ALL }).into_iter();
     steps.find(|step| match step {
@@ -135,7 +136,7 @@ fn a_move_taken_back_too_late_ends_without_the_dead_replica_which_may_return() {
     };
     assert_eq!(brought_to(&catalog, &up, &all), all, "nothing had changed yet");
     assert_eq!(brought_to(&catalog, &up, &after), left);
-    // A quorum of those would need each of them.
+    // A quorum of the remaining voters would need all of them.
     let map = catalog.map.as_ref().unwrap();
     let replicas = &map.shards[shard.get() as usize].replicas;
     let other = replicas.iter().rfind(|replica| left.contains(&replica.id)).unwrap().node;

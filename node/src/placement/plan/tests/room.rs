@@ -9,7 +9,7 @@ use crate::placement::progress;
 const FREE_MIN: u64 = 1000;
 const PLENTY: u64 = 1 << 40;
 
-/// Every node of `up` says again what it said, and what replicas it has, with so many bytes free.
+/// Repeats the report of every node in `up`, with its replicas and the given free bytes.
 fn say(observed: &mut Observed, map: &wire::ClusterMap, up: &[u64], free: impl Fn(u64) -> u64) {
     for &node in up {
         let mut report = observed.latest(NodeId(node)).unwrap().clone();
@@ -36,7 +36,7 @@ fn seen_full(catalog: &wire::Catalog, up: &[u64], full: &[u64]) -> Observed {
     observed
 }
 
-/// As [`run`], where full nodes refuse what they are sent. How many moves were under way at once.
+/// Like [`run`], but full nodes refuse new replicas. Returns the highest number of concurrent moves.
 fn run_full(catalog: &mut wire::Catalog, up: &[u64], full: &[u64]) -> usize {
     let mut most = 0;
     for _round in 0..1000 {
@@ -104,7 +104,7 @@ fn full_nodes_give_to_one_that_joins() {
     assert_eq!(counts(&catalog).into_values().collect::<Vec<_>>(), [24; 4]);
 }
 
-/// One of the full nodes has fewest of all, so that the best plan would give to it.
+/// One of the full nodes has the fewest replicas, so the best plan would give it more.
 #[test]
 fn full_nodes_give_to_one_that_joins_though_another_lacks_more() {
     let mut catalog = cluster(3, 32);
@@ -128,7 +128,7 @@ async fn a_copy_to_a_node_that_stays_full_is_made_elsewhere() {
             back && matches!(step, Step::Move { group, .. } if *group == GroupId::from(shard))
         })
     };
-    // Whenever it is full the copy fails, which gives room back.
+    // Each time the disk fills, the copy fails and frees its space.
     for round in 0..6 {
         let free = if round % 2 == 0 { FREE_MIN - 1 } else { FREE_MIN + 30 };
         say(&mut observed, &map, &up, |node| if node == to { free } else { PLENTY });
@@ -155,7 +155,7 @@ fn heirs(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> BTre
     heirs
 }
 
-/// Whatever else is not to be done for evenness yet.
+/// Disables leader balancing, so that only urgent transfers remain.
 const URGENT: Allowed = Allowed { leaders: false, ..ALL };
 
 #[test]
@@ -174,7 +174,7 @@ fn others_lead_instead_of_a_full_node_where_they_can_commit() {
     }
 }
 
-/// Those that have room must be a quorum that has the log, or nobody could commit a write soon.
+/// The nodes with space must form a quorum that is caught up, or no leader could commit a write soon.
 #[test]
 fn a_voter_that_lags_is_not_counted_on() {
     let (mut catalog, up) = (cluster(3, 12), [1, 2, 3]);
@@ -189,7 +189,7 @@ fn a_voter_that_lags_is_not_counted_on() {
             ..Default::default()
         });
         let replicas = replicas.collect();
-        // It says so itself: its limit may be another one than the meta leader's.
+        // The node itself reports that it is full, because its limit may differ from the meta leader's.
         observed.report(wire::NodeReport { node, disk_full: node == 1, replicas, ..Default::default() });
         heirs(&catalog, &observed, URGENT)
     };
@@ -218,7 +218,7 @@ fn a_node_that_called_itself_full_leads_again_with_twice_the_bytes_that_it_had_t
     for (free, leaderships) in [(limit - 1, 0), (limit, 0), (2 * limit - 3, 0), (2 * limit - 2, 4)] {
         assert_eq!(gets(limit, free), leaderships, "{free} free");
     }
-    // Started anew with a lower one.
+    // The node restarts with a lower limit.
     assert_eq!(gets(limit, limit - 1), 0);
     assert_eq!(gets(FREE_MIN, limit - 1), 4);
 }
@@ -240,7 +240,8 @@ fn a_node_that_was_full_leads_again_when_it_has_had_room() {
 }
 
 proptest! {
-    /// Some are full, one is dead, one is drained, some have just joined: whoever is full gets nothing, and it ends.
+    /// Some nodes are full, one is dead, one is draining and some have just joined. Full nodes get nothing,
+    /// and planning converges.
     #[test]
     fn full_nodes_get_nothing_and_it_comes_to_rest(
         first in 2_u64..6, joins in 0_u64..4, zones in 1_u64..4, shards in 1_u32..24, full in any::<u8>(),

@@ -1,4 +1,4 @@
-//! What the engine below is given, how much and when, and that no failure of it is passed over.
+//! Checks what the buffer writes to the engine and when, and that no engine failure is ignored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +14,17 @@ use super::Map;
 use crate::store::{Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long something is given to happen that must not.
+/// How long to wait for something that must not happen.
 const HALT: Duration = Duration::from_millis(200);
-/// One space's layers are as long as they can be.
+/// Enough for one space's layers to reach their full size.
 const AMPLE_BYTES: u64 = 1 << 20;
-/// What a layer may hold then, and what it costs more than the bytes of its keys and values.
+/// A layer's size limit in that case, and the overhead of each entry.
 const LAYER_BYTES_MAX: usize = 96 << 10;
 const ENTRY_BYTES: usize = 96;
 const LONG_LAYER_BYTES_MAX: usize = 512 << 10;
 const LAYER_BATCHES_MAX: u32 = 4096;
 
-/// What is asked of the engine below.
+/// A call to the underlying engine.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Call {
     Got,
@@ -127,7 +127,7 @@ impl Space for HookedSpace {
     }
 }
 
-/// What a layer takes that is given as `batch`.
+/// The size of the layer that was written as `batch`.
 fn weight(batch: &Batch) -> usize {
     let bytes = |(key, value): &(Bytes, Option<Bytes>)| {
         key.len() + value.as_ref().map_or(0, Bytes::len) + ENTRY_BYTES
@@ -197,8 +197,8 @@ fn what_is_replaced_before_a_flush_is_never_written() {
 
 #[test]
 fn a_layer_grows_while_it_merges_well_or_the_engine_takes_long_ones() {
-    // 300 documents of 1,000 B do not fit into a layer of the usual length. Of long ones few do, and then the key that every batch
-    // has is one of few: that alone is no merging.
+    // 300 documents of 1,000 B do not fit in a normal layer. With large documents a layer has few keys, and
+    // the one key that every batch writes must not count as merging well.
     for (documents, length, merges, takes_long_batches) in [
         (300_u64, 1_000, true, false),
         (300_000, 1_000, false, false),
@@ -282,7 +282,7 @@ fn reads_and_batches_do_not_wait_for_a_layer_that_is_written() {
     let (all, a, b) = doing.recv_timeout(PATIENCE).expect("held up by the engine");
     assert_eq!((all, a, b), (Map::from([(bytes("b"), bytes("2"))]), None, Some(bytes("2"))));
 
-    // Whoever drops the space waits, or it would be written to when it is made anew.
+    // Dropping the space must wait, or the layer could be written into a recreated space.
     let (dropped, dropping) = mpsc::channel();
     thread::spawn(move || {
         engine.drop_space(id(1, 0)).unwrap();
@@ -370,7 +370,8 @@ fn a_batch_past_a_full_buffer_goes_to_the_engine_and_its_failure_is_kept_in_mind
     other.flush().unwrap();
 }
 
-/// I4: what goes past the buffer comes after everything in it, also where other spaces have only just filled the node.
+/// A batch that bypasses the buffer follows everything in it, even if other spaces have just filled the node
+/// (I4).
 #[test]
 fn nothing_goes_past_what_is_buffered_when_others_fill_the_node_meanwhile() {
     const NODE_BYTES: u64 = 1 << 20;
@@ -408,7 +409,7 @@ fn buffers_stay_within_the_bound_of_the_node_and_layers_within_theirs() {
             Ok(())
         });
         let engine = BufferedEngine::new(Arc::new(hooked), bytes_max);
-        // Spaces come one after the other: the first ones fill a larger part than is theirs in the end.
+        // Spaces open one at a time, so the first ones fill more than their final share.
         let mut opened: Vec<Arc<dyn Space>> = Vec::new();
         for n in 0..spaces * 300_u64 {
             if n % 300 == 0 {
@@ -427,7 +428,7 @@ fn buffers_stay_within_the_bound_of_the_node_and_layers_within_theirs() {
         assert_eq!(engine.held_bytes(), 0, "{bytes_max} for {spaces}");
         let (weight, batches) = *longest.lock();
         assert!(batches > 0 && weight <= LAYER_BYTES_MAX, "{weight} in one of {batches}");
-        // What is open no longer takes no part.
+        // Dropped spaces no longer count towards the shares.
         for n in 0..spaces {
             engine.drop_space(id(n, 0)).unwrap();
         }
