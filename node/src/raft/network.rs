@@ -159,7 +159,7 @@ impl Network {
         let pace = self.snapshots.pace();
         pace.wait(0).await;
         let (piece, mut bytes) = (pace.piece(), 0);
-        // Always send at least one entry, however large.
+        // One at least, however large.
         let fits = entries.iter().take_while(|entry| {
             let fits = bytes == 0 || bytes + entry.payload.len() <= piece;
             bytes += entry.payload.len().max(1);

@@ -129,8 +129,7 @@ impl BufferedSpace {
         StoreError::Engine { operation, space: self.id.to_string(), detail }
     }
 
-    /// Writes layers until `bytes` more fit within the limits of this space and the node (I8). Returns
-    /// whether they fit.
+    /// Writes layers until `bytes` more are within the bounds, of this space and of the node (I8); whether they are.
     fn make_room(&self, bytes: u64) -> Result<bool, StoreError> {
         if !self.share.is_full(bytes) {
             if self.layers.read().have_room(bytes, self.share.space_bytes_max()) {
@@ -193,8 +192,7 @@ impl BufferedSpace {
 
 impl Space for BufferedSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        // Data moves only from the layers to the engine, so for a key in no layer the engine has this or a
-        // newer value.
+        // Layers go to the engine, never back: what is in none of them is in the engine, or was replaced since.
         if let Some(change) = self.layers.read().get(key) {
             return Ok(change);
         }
@@ -205,8 +203,7 @@ impl Space for BufferedSpace {
         if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
-        // Copy the buffer first. Otherwise a layer written to the engine between the two reads would be
-        // missed.
+        // The buffer first. The other way round, what is written to the engine between the two looks would be in neither.
         let buffered = self.layers.read().copy(&range);
         Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse))
     }

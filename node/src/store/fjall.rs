@@ -333,7 +333,7 @@ impl Store {
             let tree = &self.data.tree;
             let disk = statvfs(&self.dir).map_err(|error| fjall::Error::Io(error.into()))?;
             if disk.blocks_available().saturating_mul(disk.fragment_size()) / 2 < tree.disk_space() {
-                // Try again when there is room.
+                // Once there is.
                 return Ok(());
             }
             self.littered.store(false, Ordering::Relaxed);

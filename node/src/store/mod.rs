@@ -190,7 +190,7 @@ pub enum StoreError {
     ScanOverrun { limit_bytes: u64 },
 }
 
-/// Whether `range` can contain no key. Engines differ in how they treat such a range.
+/// Whether `range` holds no key at all; engines differ in what they make of such a range.
 fn is_empty_range((low, high): &KeyRange) -> bool {
     match (low, high) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
