@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::fence::FencedChannel;
+use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
@@ -14,8 +15,6 @@ use crate::node::Node;
 use crate::placement::catalog::format;
 use crate::raft::{Group, ProposeError, Reply, proposal};
 
-/// Between rounds over all members of the meta group.
-const PAUSE: Duration = Duration::from_millis(50);
 /// One member's time to answer.
 const CALL_MAX: Duration = Duration::from_secs(2);
 /// For a quorum to say that this node leads: well within `CALL_MAX`, with what is done after it.
@@ -55,41 +54,24 @@ pub async fn ask<T, F>(
 where
     F: Future<Output = Option<Asked<T>>>,
 {
-    let mut hint = None;
-    loop {
-        let map = node.map.get();
-        let Some(meta) = map.meta() else { return Err(MetaError::NoCluster) };
-        let local = node.meta().and_then(|group| group.leader_node());
-        let members = meta.replicas.iter().map(|replica| NodeId(replica.node));
-        let candidates: Vec<NodeId> = hint.take().or(local).into_iter().chain(members).collect();
-        for candidate in candidates {
-            let target = if candidate == node.node_id() {
-                Target::Local
-            } else {
-                let client = node.peers.client(candidate);
-                match client {
-                    Ok(client) => Target::Remote(Box::new(client)),
-                    Err(_) => continue,
-                }
-            };
-            let until = deadline.min(Instant::now() + CALL_MAX);
-            match tokio::time::timeout_at(until, call(target)).await {
-                Ok(Some(Asked::Done(answer))) => return Ok(answer),
-                Ok(Some(Asked::Elsewhere(Some(leader)))) if leader != candidate => {
-                    hint = Some(leader);
-                    break;
-                }
-                Ok(Some(Asked::Elsewhere(_)) | None) | Err(_) => {}
-            }
-            if Instant::now() >= deadline {
-                return Err(MetaError::NoLeader);
+    node.map.get().meta().ok_or(MetaError::NoCluster)?;
+    let members = |_| candidates(node.map.get().meta(), node.meta().and_then(|group| group.leader_node()));
+    let attempt = |member| {
+        let asking = if member == node.node_id() {
+            Some(call(Target::Local))
+        } else {
+            node.peers.client(member).ok().map(|client| call(Target::Remote(Box::new(client))))
+        };
+        let until = deadline.min(Instant::now() + CALL_MAX);
+        async move {
+            match tokio::time::timeout_at(until, async { asking?.await }).await? {
+                Some(Asked::Done(answer)) => Ok(answer),
+                Some(Asked::Elsewhere(leader)) => Err(Failure::Refused(wire::Fault::not_leader(leader))),
+                None => Err(Failure::NoReply("the call failed".to_owned())),
             }
         }
-        if Instant::now() + PAUSE >= deadline {
-            return Err(MetaError::NoLeader);
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
+    };
+    call_leader(deadline, members, attempt).await.map_err(|_| MetaError::NoLeader)
 }
 
 /// Puts a command into the catalog, wherever its leader is.

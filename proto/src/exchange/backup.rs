@@ -9,8 +9,7 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::Forwarder;
-use super::backoff::Backoff;
-use crate::error::Retry;
+use super::leader::{Failure, call_leader};
 use crate::key::hash_id;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::secret::Secret;
@@ -31,7 +30,8 @@ pub const FILL_ENDED: u64 = u64::MAX;
 /// How long a node may work on one call.
 pub const CALL_MAX: Duration = Duration::from_secs(10);
 
-const PAUSES: Backoff = Backoff { first: Duration::from_millis(20), max: Duration::from_secs(1) };
+/// How long a new map, or a reply after [`CALL_MAX`], may take to arrive.
+const DELIVERY_MAX: Duration = Duration::from_secs(1);
 /// Shards that are called at once.
 const PARALLEL_MAX: usize = 32;
 
@@ -93,7 +93,7 @@ impl BackupClient {
 
     async fn map_at(&self, epoch: u64) -> Result<Arc<ClusterMap>, BackupError> {
         let (watch, deadline) = (self.forwarder.watch(), Instant::now() + self.patience);
-        while !watch.reached(epoch, Instant::now() + PAUSES.max).await {
+        while !watch.reached(epoch, Instant::now() + DELIVERY_MAX).await {
             if Instant::now() >= deadline {
                 return Err(BackupError::Unavailable("no node sent the current cluster map".to_owned()));
             }
@@ -145,67 +145,50 @@ impl BackupClient {
 
     /// Calls the leader of the shard with these hashes or, without any, of the meta group.
     async fn call(&self, hashes: Option<(u64, u64)>, call: Call) -> Result<wire::BackupReply, BackupError> {
-        let (watch, deadline) = (self.forwarder.watch(), Instant::now() + self.patience);
-        let (first, last) = hashes.unwrap_or_default();
-        let mut request = wire::BackupRequest { epoch: 0, first, last, call: Some(call) };
-        let (mut hint, mut failures, mut last_error) = (None, 0_u32, String::new());
-        // The last reason that a node gave, and `failures` at that time.
-        let mut refusal = None;
-        loop {
-            let map = self.map().await?;
-            crate::format::check_nodes(map.wire()).map_err(BackupError::Refused)?;
-            request.epoch = map.epoch();
-            let shard = hashes.and_then(|_| map.shard_of_hash(first));
-            if shard.is_some_and(|info| info.last < last) {
-                return Err(BackupError::Split);
+        let (deadline, hash) = (Instant::now() + self.patience, hashes.map(|(first, _)| first));
+        let map = self.map().await?;
+        let nodes = |round| self.forwarder.candidates(hash, round);
+        call_leader(deadline, nodes, |node| self.attempt(node, hashes, &call)).await.map_err(|fault| {
+            BackupError::Unavailable(match hash.and_then(|hash| map.shard_of_hash(hash)) {
+                Some(info) => format!("shard {}: {}", info.id, fault.detail),
+                None if fault.code() == FaultCode::NotLeader => format!("meta group: {}", fault.detail),
+                None => fault.detail,
+            })
+        })?
+    }
+
+    /// The inner error is final.
+    async fn attempt(
+        &self,
+        node: NodeId,
+        hashes: Option<(u64, u64)>,
+        call: &Call,
+    ) -> Result<Result<wire::BackupReply, BackupError>, Failure> {
+        let (map, (first, last)) = (self.forwarder.watch().map(), hashes.unwrap_or_default());
+        if let Err(reason) = crate::format::check_nodes(map.wire()) {
+            return Ok(Err(BackupError::Refused(reason)));
+        }
+        let shard = hashes.and_then(|_| map.shard_of_hash(first));
+        if shard.is_some_and(|info| info.last < last) {
+            return Ok(Err(BackupError::Split));
+        }
+        let request = wire::BackupRequest { epoch: map.epoch(), first, last, call: Some(call.clone()) };
+        match self.send(node, request).await {
+            Ok(wire::BackupReply { chain_lost: true, .. }) => Ok(Err(BackupError::ChainLost)),
+            Ok(wire::BackupReply { fault: Some(fault), .. }) if fault.code() == FaultCode::Invalid => {
+                Ok(Err(BackupError::Refused(fault.detail)))
             }
-            let known =
-                shard.filter(|_| failures == 0).and_then(|info| watch.topology().leader(ShardId(info.id)));
-            let replicas = shard.or(map.meta()).map_or(&[][..], |info| &info.replicas);
-            let next = replicas.get(failures as usize % replicas.len().max(1));
-            let redirected = hint.is_some();
-            let node = hint.take().or(known).unwrap_or(NodeId(next.map_or(0, |replica| replica.node)));
-            match self.send(node, request.clone()).await {
-                Ok(wire::BackupReply { chain_lost: true, .. }) => return Err(BackupError::ChainLost),
-                Ok(wire::BackupReply { fault: Some(fault), .. }) => match (fault.code(), fault.retry()) {
-                    (FaultCode::Invalid, _) => return Err(BackupError::Refused(fault.detail)),
-                    (_, Retry::At(leader)) if !redirected => {
-                        hint = Some(leader);
-                        continue;
-                    }
-                    (FaultCode::NotLeader, _) => {}
-                    _ => refusal = Some((fault.detail, failures)),
-                },
-                Ok(reply) => {
-                    if let Some(info) = shard {
-                        watch.topology().set_leader(ShardId(info.id), node);
-                    }
-                    return Ok(reply);
+            Ok(wire::BackupReply { fault: Some(fault), .. }) => Err(Failure::Refused(fault)),
+            Ok(reply) => {
+                if let Some(info) = shard {
+                    self.forwarder.watch().topology().set_leader(ShardId(info.id), node);
                 }
-                Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
-                    return Err(BackupError::Denied(status.message().to_owned()));
-                }
-                Err(status) => last_error = format!(" (node {}: {})", node.get(), status.message()),
+                Ok(Ok(reply))
             }
-            if Instant::now() >= deadline {
-                let place = shard.map(|info| format!("shard {}: ", info.id));
-                // A reason from this round says more than the error of a node that is down.
-                let message = match refusal.filter(|&(_, at)| (failures - at) as usize <= replicas.len()) {
-                    Some((reason, _)) => place.unwrap_or_default() + &reason,
-                    None => {
-                        format!(
-                            "{}no leader responded{last_error}",
-                            place.as_deref().unwrap_or("meta group: ")
-                        )
-                    }
-                };
-                return Err(BackupError::Unavailable(message));
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
+                Ok(Err(BackupError::Denied(status.message().to_owned())))
             }
-            if failures as usize >= replicas.len() {
-                watch.refresh();
-            }
-            tokio::time::sleep(PAUSES.pause(failures)).await;
-            failures += 1;
+            Err(status) => Err(status.into()),
         }
     }
 
@@ -223,7 +206,7 @@ impl BackupClient {
             value.set_sensitive(true);
             request.metadata_mut().insert_bin(TOKEN_HEADER, value);
         }
-        let reply = tokio::time::timeout(CALL_MAX + PAUSES.max, client.call(request)).await;
+        let reply = tokio::time::timeout(CALL_MAX + DELIVERY_MAX, client.call(request)).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("timed out"))??.into_inner())
     }
 }

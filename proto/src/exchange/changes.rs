@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
-use super::backoff::Backoff;
-use super::route::Route;
+use super::leader::{Failure, call_leader};
 use super::{ForwardError, Forwarder, Why};
 use crate::error::Outcome;
 use crate::positions::{HashRange, Positions};
@@ -19,7 +18,6 @@ use crate::{NodeId, ShardId, format, limits};
 
 /// The longest single poll. A replica that is cut off from its peers is noticed after this long.
 const POLL_MAX: Duration = Duration::from_secs(2);
-const PAUSES: Backoff = Backoff { first: Duration::from_millis(10), max: Duration::from_millis(250) };
 /// Shards that one call asks at a time.
 const PARALLEL_MAX: usize = 32;
 
@@ -209,79 +207,68 @@ impl Forwarder {
         call: &(dyn Fn(HashRange) -> Call + Sync),
         deadline: Instant,
     ) -> Result<(HashRange, wire::ChangesPage), ChangesError> {
-        let (mut route, mut rounds, mut error) = (Route::new(false), 0, no_response());
-        while Instant::now() < deadline {
-            let map = self.watch.map();
-            if let Err(detail) = format::check_nodes(map.wire()) {
-                return Err(
-                    ForwardError { why: Why::OutdatedNode, detail, retry_after: None, ..error }.into()
-                );
+        let (mut node, mut attempts) = (None, 0);
+        let attempt = |to| {
+            (node, attempts) = (Some(to), attempts + 1);
+            self.attempt_changes(to, range, call, deadline)
+        };
+        let nodes = |round| self.candidates(Some(range.first), round);
+        let fault = match call_leader(deadline, nodes, attempt).await {
+            Ok((range, Reply::Page(page))) => {
+                let last = page.last.unwrap_or(u64::MAX).clamp(range.first, range.last);
+                return Ok((HashRange { last, ..range }, page));
             }
-            let info = map.shard_of_hash(range.first);
-            error.shard = ShardId(info.map_or(0, |info| info.id));
-            let next = route.next(&self.watch.topology(), error.shard, |_| None);
-            let (Some(info), Some((node, _))) = (info, next) else {
-                self.watch.refresh();
-                tokio::time::sleep_until(deadline.min(Instant::now() + PAUSES.pause(rounds))).await;
-                rounds += 1;
-                continue;
-            };
-            route.fail(node);
-            let range = HashRange { last: range.last.min(info.last), ..range };
-            let request = wire::ChangesRequest {
-                range: Some(range),
-                settings_version: map.change_settings().version,
-                timeout_ms: 0,
-                call: Some(call(range)),
-            };
-            error.attempts += 1;
-            match self.attempt_changes(error.shard, node, request, deadline).await {
-                Some(Reply::Page(page)) => {
-                    let last = page.last.unwrap_or(u64::MAX).clamp(range.first, range.last);
-                    return Ok((HashRange { last, ..range }, page));
-                }
-                Some(Reply::Expired(expired)) => {
-                    return Err(ChangesError::Expired { oldest_ms: expired.oldest_ms });
-                }
-                Some(Reply::NotRecorded(_)) => return Err(ChangesError::NotRecorded),
-                Some(Reply::Fault(fault)) => {
-                    error =
-                        ForwardError { node: Some(node), why: why(&fault), detail: fault.detail, ..error };
-                    if !matches!(error.why, Why::Unavailable | Why::Overloaded) {
-                        break;
-                    }
-                }
-                None => {}
-            }
-        }
-        Err(error.into())
+            Ok((_, Reply::Expired(gone))) => return Err(ChangesError::Expired { oldest_ms: gone.oldest_ms }),
+            Ok((_, Reply::NotRecorded(_))) => return Err(ChangesError::NotRecorded),
+            Ok((_, Reply::Fault(fault))) | Err(fault) => fault,
+        };
+        Err(ChangesError::Failed(ForwardError {
+            shard: ShardId(self.watch.map().shard_of_hash(range.first).map_or(0, |info| info.id)),
+            node,
+            why: why(&fault),
+            outcome: Outcome::NotApplied,
+            retry_after: (fault.code() != FaultCode::OutdatedNode).then_some(Duration::from_secs(1)),
+            detail: fault.detail,
+            attempts,
+        }))
     }
 
-    /// `None` if the node does not respond.
+    /// Returns the part of `range` that was requested, and a final reply.
     async fn attempt_changes(
         &self,
-        shard: ShardId,
         node: NodeId,
-        mut request: wire::ChangesRequest,
+        range: HashRange,
+        call: &(dyn Fn(HashRange) -> Call + Sync),
         deadline: Instant,
-    ) -> Option<Reply> {
-        let wait_ms = if let Some(Call::Read(read)) = &request.call { read.wait_ms } else { 0 };
+    ) -> Result<(HashRange, Reply), Failure> {
+        let (map, unknown) = (self.watch.map(), || Failure::NoReply("not in the cluster map".to_owned()));
+        if let Err(detail) = format::check_nodes(map.wire()) {
+            return Ok((range, Reply::Fault(Fault::new(FaultCode::OutdatedNode, detail))));
+        }
+        let info = map.shard_of_hash(range.first).ok_or_else(unknown)?;
+        let range = HashRange { last: range.last.min(info.last), ..range };
+        let call = call(range);
+        let wait_ms = if let Call::Read(read) = &call { read.wait_ms } else { 0 };
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout = left.min(self.attempt + Duration::from_millis(wait_ms.into()));
-        // The node gives up first, so that its reason arrives.
-        request.timeout_ms = millis(timeout.saturating_sub(self.attempt.min(timeout) / 10));
-        let mut client = self.pool.changes_client(node)?;
-        let reply = match tokio::time::timeout(timeout, client.call(request)).await.ok()? {
-            Ok(reply) => reply.into_inner(),
-            Err(status) => {
-                let detail = format!("node {}: {}", node.get(), status.message());
-                return Some(Reply::Fault(Fault::new(FaultCode::NotFresh, detail)));
-            }
+        let request = wire::ChangesRequest {
+            range: Some(range),
+            settings_version: map.change_settings().version,
+            // The node gives up first, so that its reason arrives.
+            timeout_ms: millis(timeout.saturating_sub(self.attempt.min(timeout) / 10)),
+            call: Some(call),
         };
+        let mut client = self.pool.changes_client(node).ok_or_else(unknown)?;
+        let reply = tokio::time::timeout(timeout, client.call(request)).await??.into_inner();
         if reply.leader_node != 0 {
-            self.watch.topology().set_leader(shard, NodeId(reply.leader_node));
+            self.watch.topology().set_leader(ShardId(info.id), NodeId(reply.leader_node));
         }
-        reply.result
+        match reply.result.ok_or_else(|| Failure::NoReply("the reply is empty".to_owned()))? {
+            Reply::Fault(fault) if matches!(why(&fault), Why::Unavailable | Why::Overloaded) => {
+                Err(Failure::Refused(fault))
+            }
+            reply => Ok((range, reply)),
+        }
     }
 }
 
@@ -306,17 +293,5 @@ fn why(fault: &Fault) -> Why {
         FaultCode::DiskFull => Why::DiskFull,
         FaultCode::Busy => Why::Overloaded,
         _ => Why::Unavailable,
-    }
-}
-
-fn no_response() -> ForwardError {
-    ForwardError {
-        shard: ShardId(0),
-        node: None,
-        why: Why::Unavailable,
-        outcome: Outcome::NotApplied,
-        detail: "no replica of the shard responded".to_owned(),
-        retry_after: Some(Duration::from_secs(1)),
-        attempts: 0,
     }
 }

@@ -12,6 +12,7 @@ pub mod channel;
 mod data;
 pub mod fence;
 pub mod forward;
+pub mod leader;
 pub mod mux;
 pub mod pool;
 pub mod reader;
