@@ -8,7 +8,8 @@ use crate::cli::{LogArgs, LogFormat};
 use crate::exit::Failure;
 
 /// What services log. openraft warns of every message to a peer that is away; what a person can act on is logged above it.
-pub const SERVICE: &str = "info,openraft=error";
+/// Its API and heartbeats log an error for each message to a replica that was just removed, which callers handle.
+pub const SERVICE: &str = "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
 /// What `borough sink` logs. It reports the Kafka client's errors itself.
 pub const SINK: &str = "info,rskafka=off";
 /// What other commands log.

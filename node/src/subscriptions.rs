@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::state::subscriptions::{self as state, Entry, Queue, Selection};
 use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
-use crate::transactions::{Host, Leader, unreadable};
+use crate::transactions::{Host, Leader, scan};
 
 /// How long a subscription without workers keeps an event, unless it refuses writes when full.
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
@@ -48,7 +48,9 @@ impl Subscription<'_> {
             Some(Call::Peek(max)) => reply.backlog = Some(self.backlog(&map, max).await?),
             Some(Call::Pull(pull)) if allowed(pull.lease_ms) => {
                 let outcome = self.propose(Task::Pull(pull), call.session).await?;
-                reply.records = self.records(outcome.leases.clone()).await?;
+                // The events are leased by now, and a resend gets the same ones.
+                let records = self.records(outcome.leases.clone()).await;
+                reply.records = records.map_err(|fault| fault.with_outcome(wire::Outcome::Unknown))?;
                 reply.outcome = Some(outcome);
             }
             Some(Call::Update(update))
@@ -202,11 +204,7 @@ impl Subscription<'_> {
         &self,
         read: impl FnOnce(&VersionedSpace) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Fault> {
-        let storage = self.leader.storage();
-        let result = crate::blocking::spawn(move || read(&storage.space)).await;
-        result
-            .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?
-            .map_err(|error| unreadable(&error))
+        scan(self.leader, move |storage| read(&storage.space)).await
     }
 
     async fn propose(&self, task: Task, session: Option<wire::Session>) -> Result<LeaseOutcome, Fault> {

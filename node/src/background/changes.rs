@@ -81,7 +81,9 @@ async fn trim_once(shard: Shard, retention: Duration) -> bool {
 async fn is_due(shard: &Shard, time_ms: u64, before_ms: u64) -> bool {
     let (storage, header) = (shard.group.state.space(), Header { time_ms, ..shard.machine.header() });
     let due = blocking::spawn(move || changes::is_trim_due(&storage.space, header, before_ms)).await;
-    if let Ok(Err(error)) = &due {
+    if let Ok(Err(error)) = &due
+        && !error.is_dropped()
+    {
         tracing::error!(group = %shard.group.group, %error, "failed to read the change records");
     }
     matches!(due, Ok(Ok(true)))

@@ -503,7 +503,9 @@ pub(super) fn read_failed(error: ShardReadError) -> Fault {
         error @ ShardReadError::Interrupted(_) => Fault::new(FaultCode::NotFresh, error.to_string()),
         ShardReadError::Time(detail) => Fault::new(FaultCode::NotFresh, detail),
         ShardReadError::Store(error) => {
-            tracing::error!(%error, "engine read failed");
+            if !error.is_dropped() {
+                tracing::error!(%error, "engine read failed");
+            }
             unreadable(&error)
         }
     }

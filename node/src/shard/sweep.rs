@@ -71,6 +71,7 @@ impl Shard {
         let sweep = match looking.await {
             Ok(Ok(Some(sweep))) => sweep,
             Ok(Ok(None)) | Err(_) => return false,
+            Ok(Err(error)) if error.is_dropped() => return false,
             Ok(Err(error)) => {
                 tracing::error!(group = %self.group.group, %error, "expiry sweep failed to read the shard");
                 return false;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use borough_proto::ReplicaId;
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use self::layers::{Layers, Share, weight};
 use self::merged::Merged;
@@ -124,6 +124,12 @@ impl BufferedSpace {
         StoreError::Engine { operation, space: self.id.to_string(), detail }
     }
 
+    /// Fails once the layers are discarded: the engine is still open then, but has only older values.
+    fn readable(&self, operation: &'static str) -> Result<RwLockReadGuard<'_, Layers>, StoreError> {
+        let open = Some(self.layers.read()).filter(|layers| !layers.is_dropped());
+        open.ok_or_else(|| StoreError::Dropped { operation, space: self.id.to_string() })
+    }
+
     /// Writes layers until `bytes` more are within the bounds, of this space and of the node (I8); whether they are.
     fn make_room(&self, bytes: u64) -> Result<bool, StoreError> {
         if !self.share.is_full(bytes) {
@@ -188,7 +194,7 @@ impl BufferedSpace {
 impl Space for BufferedSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         // Layers go to the engine, never back: what is in none of them is in the engine, or was replaced since.
-        if let Some(change) = self.layers.read().get(key) {
+        if let Some(change) = self.readable("get")?.get(key) {
             return Ok(change);
         }
         self.inner.get(key)
@@ -199,8 +205,10 @@ impl Space for BufferedSpace {
             return Box::new(std::iter::empty());
         }
         // The buffer first. The other way round, what is written to the engine between the two looks would be in neither.
-        let buffered = self.layers.read().copy(&range);
-        Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse))
+        match self.readable("scan").map(|layers| layers.copy(&range)) {
+            Ok(buffered) => Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse)),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

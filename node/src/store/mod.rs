@@ -188,6 +188,13 @@ pub enum StoreError {
     ScanOverrun { limit_bytes: u64 },
 }
 
+impl StoreError {
+    /// Whether the space was removed while it was in use, which is no failure of the engine.
+    pub(crate) fn is_dropped(&self) -> bool {
+        matches!(self, Self::Dropped { .. })
+    }
+}
+
 /// Whether `range` holds no key at all; engines differ in what they make of such a range.
 fn is_empty_range((low, high): &KeyRange) -> bool {
     match (low, high) {

@@ -423,7 +423,7 @@ impl Iterator for SledScan<'_> {
             return None;
         }
         let space = self.space;
-        let item = space.guard("scan", || self.step()).transpose();
+        let item = space.on_open("scan", |_| self.step()).transpose();
         self.ended = !matches!(item, Some(Ok(_)));
         item
     }

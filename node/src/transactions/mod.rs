@@ -95,9 +95,11 @@ fn background_deadline() -> Instant {
     Instant::now() + BACKGROUND_MAX
 }
 
-/// The engine cannot be read, and nothing was proposed.
+/// The engine cannot be read, and nothing was proposed. If the replica was moved away or replaced by a snapshot, the
+/// caller tries another one.
 pub fn unreadable(error: &StoreError) -> Fault {
-    Fault::new(FaultCode::Internal, error.to_string()).with_outcome(wire::Outcome::NotApplied)
+    let code = if error.is_dropped() { FaultCode::NotLeader } else { FaultCode::Internal };
+    Fault::new(code, error.to_string()).with_outcome(wire::Outcome::NotApplied)
 }
 
 /// Reads more of the shard than a thread that serves requests should.

@@ -20,13 +20,16 @@ use wire::data_reply::Result as Answer;
 use wire::data_request::Op;
 use wire::{FaultCode, OpStatus, Outcome};
 
-use super::serve_write;
+use super::{read_failed, serve_write};
 use crate::config::{Config, EngineKind};
+use crate::raft::proposal;
 use crate::raft::tests::growth::{Running, boxed, config, until};
 use crate::raft::tests::runtime;
-use crate::shard::Shard;
 use crate::shard::tests::Alone;
-use crate::state::tests::{merge, put, unit};
+use crate::shard::{Clock, Shard};
+use crate::state::tests::{command, merge, put, unit};
+use crate::state::txn::step_unit;
+use crate::transactions::{self, Leader};
 
 const SHARDS: u32 = 4;
 /// Of one shard in one message: more than are answered at once, and more than may be queued.
@@ -362,5 +365,33 @@ async fn a_full_disk_refuses_writes_only_where_the_shard_is_led() {
     let write = async |shard| written(&alone, shard, vec![put("a", BODY)]).await;
     assert_eq!(write(&alone.shard).await, Err(FaultCode::DiskFull));
     assert_eq!(write(&following).await, Err(FaultCode::NotLeader), "the leader may have room");
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_in_flight_on_a_replica_that_moves_away_are_sent_elsewhere() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let (shard, leader) = (&alone.shard, &Leader::new(&alone.node, alone.shard.clone()).unwrap());
+    // With a lock on its document, a write is planned by a coordinator, which reads the replica.
+    let prepare = step_unit(wire::Txn { nonce: 1, expires_ms: u64::MAX }, wire::step::Kind::Prepare(1));
+    let prepare = wire::Unit { ops: vec![put("locked", BODY)], ..prepare };
+    shard.group.propose(proposal(&command(1, vec![prepare]))).await.unwrap();
+    alone.node.groups.remove(ReplicaId(1)).await.unwrap();
+
+    let key = [wire::DocumentKey { collection: COLLECTION, id: "a".to_owned(), sort: None }];
+    let (other, deadline) = (COLLECTION + 1, Instant::now() + Duration::from_secs(60));
+    let scan = wire::Scan { collection: other, ..Default::default() };
+    let count = wire::IndexScan { collection: other, count: true, ..Default::default() };
+    let write = command(0, vec![unit(vec![put("locked", BODY)])]);
+    let faults = [
+        shard.read(&key, 1, Clock::Leader).await.map_err(read_failed).err(),
+        shard.scan(scan, 1, Clock::Leader).await.map_err(read_failed).err(),
+        shard.index_scan(&count, 1, Clock::Leader).await.map_err(read_failed).err(),
+        transactions::write(leader, write, deadline).await.err(),
+        // Pulls, backups and splits read this way.
+        transactions::scan(leader, |storage| crate::state::load_header(&storage.space)).await.err(),
+    ];
+    let faults = faults.map(|fault| fault.map(|fault| (fault.code(), fault.outcome())));
+    assert_eq!(faults, [Some((FaultCode::NotLeader, Outcome::NotApplied)); 5]);
     alone.end().await;
 }

@@ -151,6 +151,10 @@ impl Layers {
         }
     }
 
+    pub(super) fn is_dropped(&self) -> bool {
+        matches!(self.ended, Some(Ended::Dropped))
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -103,3 +103,17 @@ fn flush_of_a_dropped_space_leaves_no_marker() {
         assert!(!fixture.dir.path().join(unsynced::MARKER).exists(), "{kind:?}");
     }
 }
+
+/// Callers retry this error on another replica, and no other.
+#[test]
+fn a_scan_that_outlives_its_space_reports_the_removal() {
+    for kind in [EngineKind::Sled, EngineKind::Fjall] {
+        let fixture = Fixture::new(Kind::BufferedDisk(kind));
+        let space = fixture.engine().open_space(id(1, 0)).unwrap();
+        fill(&*space, 10);
+        let mut scan = space.scan(ALL, false);
+        scan.next().unwrap().unwrap();
+        fixture.engine().drop_space(id(1, 0)).unwrap();
+        assert!(scan.find_map(Result::err).is_some_and(|error| error.is_dropped()), "{kind:?}");
+    }
+}
