@@ -74,6 +74,11 @@ impl ShardMachine {
         *self.header.lock()
     }
 
+    /// Whether new transactions across shards are refused, so that the shard can be sealed.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.quiet_until.lock().is_some_and(|until| tokio::time::Instant::now() < until)
+    }
+
     /// Runs `read` once the transactions that may have committed are resolved (I12). `read` also returns the newest
     /// deadline among the documents that it left out as expired. `None` if the shard's time has yet to reach that.
     ///

@@ -13,12 +13,13 @@ use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::participant::{Wait, acquire, contended, merge_locks};
+use super::participant::{Wait, acquire, contended, merge_locks, quiet};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
 use crate::crash;
 use crate::shard::locks::{Purpose, Ticket};
+use crate::shard::sealed;
 use crate::state::Header;
 use crate::state::txn::{self, locks_of};
 
@@ -172,6 +173,10 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.plan()?;
         let distributed = self.attempts().filter(|attempt| !attempt.prepares.is_empty());
         let running = Running(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
+        // The commit would be refused, and its prepares would delay the transactions that the split waits for.
+        if !running.1.is_empty() && self.host.machine().is_quiet() {
+            return Err(quiet());
+        }
         self.host.machine().locks.running.lock().extend(&running.1);
         let result = self.prepare_and_commit().await;
         // When the commit is in doubt, the participants inquire and the log decides.
@@ -188,6 +193,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
     fn plan(&mut self) -> Result<(), Fault> {
         let (map, storage, machine) = (self.host.map(), self.host.storage(), self.host.machine());
         let header = Header { time_ms: self.host.now_ms(), ..machine.header() };
+        if header.is_closed() {
+            return Err(sealed());
+        }
         // The documents and claims of earlier units.
         let mut used = BTreeMap::new();
         for transaction in &mut self.transactions {
@@ -195,6 +203,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             if transaction.outcome.is_some() {
                 continue;
             }
+            transaction.follow_documents(&map);
             let mut keys = locks_of(&transaction.unit);
             if !keys.keys().any(|key| used.contains_key(key)) {
                 let own = transaction.share(self.host.id());

@@ -75,9 +75,8 @@ impl Leader {
             // Nobody else would take it before another one leads.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
-        let quiet = || self.shard.machine.quiet_until.lock().is_some_and(|until| Instant::now() < until);
-        if state::txn::spans_shards(command) && quiet() {
-            return Err(Fault::new(FaultCode::Contended, "the shard is about to be split or merged"));
+        if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
+            return Err(participant::quiet());
         }
         self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
         admit_session(&self.shard, command)?;

@@ -21,6 +21,10 @@ pub(super) fn contended() -> Fault {
     Fault::new(FaultCode::Contended, "a document is locked by another transaction")
 }
 
+pub(super) fn quiet() -> Fault {
+    Fault::new(FaultCode::Contended, "the shard is about to be split or merged")
+}
+
 pub(super) fn merge_locks<'u>(units: impl IntoIterator<Item = &'u wire::Unit>) -> LockSet {
     let mut merged = LockSet::new();
     for (key, writes) in units.into_iter().flat_map(locks_of) {

@@ -99,6 +99,13 @@ impl Transaction {
         Self { unit, home, parts, takeovers: Vec::new(), refusal: None, attempt: None, outcome }
     }
 
+    /// Starts over if a participant was split or merged. Call it only between attempts.
+    pub fn follow_documents(&mut self, map: &ClusterMap) {
+        if self.parts.keys().any(|&shard| shard != self.home && map.shard(shard).is_none()) {
+            *self = Self::new(map, self.home, std::mem::take(&mut self.unit), self.outcome.take());
+        }
+    }
+
     fn positions(&self, shard: ShardId) -> &[u32] {
         self.parts.get(&shard).map_or(&[], |part| &part.positions)
     }

@@ -138,6 +138,26 @@ async fn a_document_that_stays_locked_is_contended_and_nothing_is_applied() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transaction_follows_its_documents_when_a_participant_is_replaced() {
+    let cluster = Cluster::new(0);
+    let ops = [0, 1, 2].map(|shard| put(&cluster.id_in(shard, "a"), "{}"));
+    // The coordinator's map still has the shard that shard 2 has replaced.
+    let current = cluster.map.load_full();
+    let mut outdated = current.wire().clone();
+    outdated.shards[2].id = 9;
+    cluster.map.store(Arc::new(outdated.try_into().unwrap()));
+    let update = async {
+        sleep_ms(50).await;
+        cluster.map.store(current);
+    };
+    let (written, ()) =
+        tokio::join!(cluster.write(command(0, vec![unit(ops.to_vec())]), in_ms(5000)), update);
+    assert_eq!(statuses(&written.unwrap().0.units[0]), [OpStatus::Created; 3]);
+    sleep_ms(50).await;
+    assert!((0..SHARDS).all(|shard| cluster.leader(shard).machine().header().documents == 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_locked_read_returns_documents_within_its_limit_and_logs_none() {
     let (cluster, large) = (Cluster::new(0), format!(r#"{{"text":"{}"}}"#, "x".repeat(1000)));
     let ids = [0, 1, 2].map(|shard| cluster.id_in(shard, "a"));

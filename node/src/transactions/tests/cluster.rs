@@ -311,6 +311,10 @@ impl Host for Leader {
     }
 
     async fn send(&self, shard: ShardId, steps: wire::Steps, deadline: Instant) -> Result<Entry, Fault> {
+        if shard.get() as usize >= SHARDS {
+            self.cluster.delay().await;
+            return Ok((participant::answer_for_gone(&steps), 0));
+        }
         let send = || Arc::clone(&self.cluster).steps(shard.get() as usize, steps.clone(), deadline).boxed();
         if self.cluster.fault() {
             let duplicate = send();
