@@ -193,8 +193,7 @@ pub struct LimitsConfig {
     /// What this node sends to new replicas, all together, in bytes a second: snapshots, and the log of before they came.
     #[garde(range(min = 1 << 16))]
     pub snapshot_bytes_per_second: u64,
-    /// Whether snapshots take less of that while requests take twice as long as usual or the processors are taken. Off, replicas are whole sooner at the
-    /// requests' cost.
+    /// Whether background work slows down while requests take twice as long as usual or the CPUs are saturated.
     #[garde(skip)]
     pub snapshots_give_way: bool,
 }

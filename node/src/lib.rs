@@ -23,6 +23,7 @@ pub mod identity;
 pub mod lifecycle;
 pub mod map;
 pub mod node;
+mod pace;
 pub mod placement;
 pub mod raft;
 pub mod readiness;

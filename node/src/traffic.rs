@@ -19,6 +19,8 @@ pub use hot_keys::HotKeys;
 const REFRESH_CLAIMS_MAX: usize = 65_536;
 /// Long enough for all replies to one batch of writes to be sent.
 const SHED_HOLD: Duration = Duration::from_millis(50);
+/// A node without a request for this long is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The `result` label of a data request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,8 +47,9 @@ pub struct Traffic {
     /// The last nonzero percentage to refuse, and when it applied. See [`Self::answering`].
     held_percent: AtomicU32,
     held_at: Mutex<Instant>,
-    /// Set by each request other than a transaction step. Index builds clear it, to learn whether the node is idle.
+    /// Set by each request other than a transaction step. Background work clears it, to learn whether the node is idle.
     pub requested: AtomicBool,
+    idle_from: Mutex<Instant>,
     pub hot_keys: HotKeys,
     refresh_claims: Mutex<quick_cache::unsync::Cache<u64, ()>>,
     /// Latency, and counts by [`Ending`], for each of [`OPERATIONS`].
@@ -61,6 +64,7 @@ impl Traffic {
             held_percent: 0.into(),
             held_at: Mutex::new(Instant::now()),
             requested: false.into(),
+            idle_from: Mutex::new(Instant::now()),
             hot_keys: HotKeys::default(),
             refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
             metrics: OPERATIONS.map(|kind| {
@@ -68,6 +72,15 @@ impl Traffic {
                 (histogram!("borough_request_duration_seconds", "kind" => kind), Ending::NAMES.map(count))
             }),
         }
+    }
+
+    /// Whether the node has recently had a request, so that background work should yield.
+    pub(crate) fn is_serving(&self) -> bool {
+        let mut idle_from = self.idle_from.lock();
+        if self.requested.swap(false, Ordering::Relaxed) {
+            *idle_from = Instant::now() + IDLE_AFTER;
+        }
+        Instant::now() < *idle_from
     }
 
     /// Takes `count` requests out of flight, and returns how many remain.

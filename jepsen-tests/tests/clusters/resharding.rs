@@ -5,6 +5,7 @@
 mod forwarding;
 mod long;
 mod tokens;
+mod transactions;
 
 use std::sync::Arc;
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_proto::wire::Fault;
@@ -15,12 +14,8 @@ use crate::transactions::{Host, Leader, backfill, claims};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
-/// A node without a request for this long builds at full speed.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// Otherwise a step has this many documents, so that a request behind it waits for less than a write takes.
+/// A step on a node with requests, so that one behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
-/// The shortest pause after such a step. Followers apply it, and engines write its rows, after the leader has replied.
-const PAUSE_MIN: Duration = Duration::from_millis(3);
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -62,23 +57,18 @@ async fn define(node: &Arc<Node>) {
     }
 }
 
-/// One step at a time. While the node has requests, steps are short and take at most half of the time.
+/// One step at a time. While the node has requests, steps are short and paced.
 async fn build(node: &Arc<Node>) {
-    let mut idle_from = Instant::now();
     loop {
         let mut worked = false;
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
-            let started = Instant::now();
-            if node.traffic.requested.swap(false, Ordering::Relaxed) {
-                idle_from = started + IDLE_AFTER;
-            }
-            let serving = started < idle_from;
+            let (started, serving) = (Instant::now(), node.traffic.is_serving());
             // A unique step writes to every shard, however few documents it has.
             let documents =
                 if serving && !index.info.unique { SHORT_STEP_DOCUMENTS } else { backfill::STEP_DOCUMENTS };
             worked |= logged(backfill::step(&leader, &index, documents).await);
             if serving {
-                sleep(started.elapsed().clamp(PAUSE_MIN, POLL)).await;
+                node.groups.pacer().idle_after(started).await;
             }
         }
         if !worked {
@@ -119,9 +109,12 @@ async fn clean(node: &Arc<Node>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use borough_proto::wire::{self, index_task::Task};
 
     use super::*;
+    use crate::pace::IDLE_MIN;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
     use crate::state::tests::put;
@@ -151,6 +144,6 @@ mod tests {
         assert_eq!(backfill(false).await.0, DOCUMENTS / backfill::STEP_DOCUMENTS);
         let (steps, took) = backfill(true).await;
         assert_eq!(steps, DOCUMENTS.div_ceil(SHORT_STEP_DOCUMENTS));
-        assert!(took >= PAUSE_MIN * steps as u32, "{took:?}");
+        assert!(took >= IDLE_MIN * steps as u32, "{took:?}");
     }
 }

@@ -21,6 +21,7 @@ use super::snapshot::{SnapshotReceiver, SnapshotSender};
 use super::state_machine::{Machine, ReplicaState, StateMachine};
 use crate::config::Config;
 use crate::identity::DataDirError;
+use crate::pace::Pacer;
 use crate::store::{Engine, StoreError};
 use crate::wal::{GroupLog, Wal, WalError};
 
@@ -375,17 +376,22 @@ impl Groups {
         Some(keep_parts)
     }
 
-    /// Notes that a caller's request was answered: what snapshots are sent beside.
+    /// The pacer of all background work on this node.
+    pub(crate) fn pacer(&self) -> &Pacer {
+        &self.sender.pacer
+    }
+
+    /// Records the latency of a caller's request, for the pacer.
     pub fn answered(&self, write: bool, took: Duration) {
-        self.sender.pace().answered(write, took);
+        self.pacer().answered(write, took);
     }
 
-    /// Learns how long requests take while no snapshot is sent; to be called about once a second.
+    /// Learns the usual latency of requests while no background work runs. Call it about once a second.
     pub fn learn_latency(&self) {
-        self.sender.pace().learn();
+        self.pacer().learn();
     }
 
-    /// Part of their rate that outgoing snapshots use now; below 1 they give way to requests.
+    /// The fraction of its full speed at which background work may run now.
     pub fn snapshot_share(&self) -> f64 {
         self.sender.share()
     }

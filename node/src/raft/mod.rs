@@ -14,7 +14,6 @@ pub mod groups;
 mod hearing;
 pub mod log_storage;
 pub mod network;
-mod pace;
 pub mod peers;
 mod reserve;
 mod runtime;

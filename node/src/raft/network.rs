@@ -154,9 +154,8 @@ impl Network {
         if first.index > backlog {
             return Paced::Whole;
         }
-        let pace = self.snapshots.pace();
-        pace.wait(0).await;
-        let (piece, mut bytes) = (pace.piece(), 0);
+        self.snapshots.pacer.wait(0).await;
+        let (piece, mut bytes) = (self.snapshots.pacer.piece(), 0);
         // One at least, however large.
         let fits = entries.iter().take_while(|entry| {
             let fits = bytes == 0 || bytes + entry.payload.len() <= piece;
@@ -173,7 +172,7 @@ impl Network {
     fn arrived(&self, bytes: usize, paced: Paced) {
         metrics::counter!(MOVED_BYTES, "way" => "log").increment(u64::try_from(bytes).unwrap_or(u64::MAX));
         if paced != Paced::Whole {
-            self.snapshots.pace().spend(bytes);
+            self.snapshots.pacer.spend(bytes);
         }
     }
 

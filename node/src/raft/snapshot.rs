@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::group::Group;
-use super::pace::Pace;
 use super::peers::{PeerError, Peers};
 use super::state_machine::{ReplicaState, SnapshotData};
 use super::types::{
@@ -34,6 +33,7 @@ use super::types::{
 };
 use crate::crash;
 use crate::defect::{self, Defect};
+use crate::pace::Pacer;
 use crate::store::snapshot::PointInTime;
 use crate::store::{Batch, Space, StoreError};
 
@@ -90,7 +90,7 @@ impl SendError {
 /// Sends snapshots, a few at a time, within the node's rate.
 pub struct SnapshotSender {
     permits: Semaphore,
-    pace: Pace,
+    pub(super) pacer: Pacer,
 }
 
 struct Transfer {
@@ -129,17 +129,12 @@ fn counted(bytes: usize, share: f64, filled: f64) -> usize {
 impl SnapshotSender {
     /// Sends at most that much; less while requests are slow, if it `gives_way`.
     pub fn new(bytes_per_second: u64, gives_way: bool) -> Arc<Self> {
-        Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pace: Pace::new(bytes_per_second, gives_way) })
-    }
-
-    /// The pace of all transfers.
-    pub(super) fn pace(&self) -> &Pace {
-        &self.pace
+        Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer: Pacer::new(bytes_per_second, gives_way) })
     }
 
     /// Part of the rate that is used now; below 1 it gives way.
     pub fn share(&self) -> f64 {
-        self.pace.share()
+        self.pacer.share()
     }
 
     /// Sends a point in time of `state`; done when it is installed there.
@@ -219,8 +214,8 @@ impl SnapshotSender {
                 let data = transfer.next_chunk(sequence).await?;
                 ended = data.is_none();
                 let data = data.unwrap_or_default();
-                let (share, filled) = (self.pace.share(), transfer.scan.lock().filled());
-                self.pace.wait(counted(data.len(), share, filled)).await;
+                let (share, filled) = (self.pacer.share(), transfer.scan.lock().filled());
+                self.pacer.wait(counted(data.len(), share, filled)).await;
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);

@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{call, catalog_change, record};
+use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
 use crate::crash;
 use crate::defect::{self, Defect};
 use crate::node::Node;
@@ -23,14 +23,14 @@ use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
 const PAUSED_POLL: Duration = Duration::from_millis(200);
-/// A page that took longer than half of this has waited for something other than the nodes' load.
-const TURN_MAX: Duration = Duration::from_millis(200);
 /// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
 /// If the switch takes longer, a shard has lost its quorum. Giving up lets the other sources serve again.
 const SWITCH_MAX: Duration = Duration::from_secs(8);
-/// Between attempts to quiesce the sources, each of which holds their transactions up.
+/// Added to the pause between attempts to quiesce the sources, each of which holds their transactions up.
 const QUIESCE_PAUSE: Duration = Duration::from_secs(1);
+/// The operation fails when this many attempts have found an unfinished transaction.
+const QUIESCE_ATTEMPTS_MAX: u32 = 8;
 pub(super) const SWITCH_SECONDS: &str = "borough_reshard_switch_duration_seconds";
 
 /// The error is the reason why the split or merge fails.
@@ -89,11 +89,7 @@ impl Driver<'_> {
             })
             .collect();
         if !begun.iter().any(|reply| reply.sealed.is_some()) {
-            self.catch_up(&mut streams).await?;
-            while !self.quiesce().await {
-                sleep(QUIESCE_PAUSE).await;
-                self.catch_up(&mut streams).await?;
-            }
+            self.copy_and_quiesce(&mut streams).await?;
         }
         let since = Instant::now();
         timeout(SWITCH_MAX, self.switch(&mut streams)).await.map_err(|_| {
@@ -108,7 +104,7 @@ impl Driver<'_> {
         Ok(since)
     }
 
-    /// Copies until little is left. Stored records go at the pace of snapshots, the journal as fast as it can.
+    /// Copies until little is left. Stored records are paced, but the journal has to outrun the writes.
     async fn catch_up(&self, streams: &mut [Stream]) -> Result<()> {
         loop {
             let (round, mut short) = (Instant::now(), true);
@@ -124,7 +120,11 @@ impl Driver<'_> {
                     }
                     short = false;
                     if !is_in_journal(&stream.cursor) {
-                        self.pace(started, bytes).await;
+                        // The load may be on other nodes, so it idles even if this one has no requests.
+                        if self.node.config.limits.snapshots_give_way {
+                            self.node.groups.pacer().idle_after(started).await;
+                        }
+                        self.node.groups.pacer().wait(bytes).await;
                     }
                 }
             }
@@ -134,25 +134,38 @@ impl Driver<'_> {
         }
     }
 
-    /// Waits after a page. Busy nodes may copy far below the rate, so giving way also idles half of the time.
-    async fn pace(&self, started: Instant, bytes: usize) {
-        let limits = &self.node.config.limits;
-        let rate = limits.snapshot_bytes_per_second as f64 * self.node.groups.snapshot_share().max(0.01);
-        let turn = if limits.snapshots_give_way { started.elapsed() * 2 } else { Duration::ZERO };
-        sleep_until(started + Duration::from_secs_f64(bytes as f64 / rate).max(turn.min(TURN_MAX))).await;
-    }
-
     fn is_paused(&self) -> bool {
         self.node.catalog.operation_state(self.reshard.operation) == Some(OperationState::Paused)
     }
 
-    /// Whether all sources could be sealed now. Sealing one while another cannot follow would stop it in vain.
-    async fn quiesce(&self) -> bool {
-        let calls =
-            self.reshard.sources.iter().map(|source| call(self.node, source.id, &Call::Quiesce(true)));
-        let result = try_join_all(calls).await;
-        self.report_wait(result.as_ref().err().map(|fault| fault.detail.clone()));
-        result.is_ok()
+    /// Returns when all sources can be sealed. Sealing one while another cannot follow would stop it in vain.
+    async fn copy_and_quiesce(&self, streams: &mut [Stream]) -> Result<()> {
+        let (mut wait, mut attempts) = (QUIESCE_MIN, 0);
+        loop {
+            self.catch_up(streams).await?;
+            // Transactions run for at least as long as they were held up.
+            let next_attempt = Instant::now() + wait * 2 + QUIESCE_PAUSE;
+            let quiesce_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+            let calls = self.reshard.sources.iter().map(|source| {
+                call(
+                    self.node,
+                    wire::ReshardRequest { quiesce_ms, ..request(source.id, Call::Quiesce(true)) },
+                )
+            });
+            let fault = try_join_all(calls).await.err();
+            self.report_wait(fault.as_ref().map(|fault| fault.detail.clone()));
+            let Some(fault) = fault else { return Ok(()) };
+            if fault.code() == FaultCode::Contended {
+                (wait, attempts) = ((wait * 2).min(QUIESCE_MAX), attempts + 1);
+            }
+            if attempts == QUIESCE_ATTEMPTS_MAX {
+                return Err(format!(
+                    "{} after {attempts} waits of up to {QUIESCE_MAX:?}; check that every shard has a leader, or try again under less load",
+                    fault.detail
+                ));
+            }
+            sleep_until(next_attempt).await;
+        }
     }
 
     async fn switch(&self, streams: &mut [Stream]) -> Result<()> {
@@ -205,7 +218,7 @@ impl Driver<'_> {
         let node = Arc::clone(self.node);
         self.node.tasks.spawn(async move {
             sleep(RETRY).await;
-            drop(call(&node, target, &Call::Propose(task)).await);
+            drop(call(&node, request(target, Call::Propose(task))).await);
         });
     }
 
@@ -218,10 +231,10 @@ impl Driver<'_> {
     }
 
     /// Retries until the call succeeds or never can.
-    async fn call(&self, shard: u32, request: Call) -> Result<wire::ReshardReply> {
+    async fn call(&self, shard: u32, wanted: Call) -> Result<wire::ReshardReply> {
         let mut failed = false;
         loop {
-            match call(self.node, shard, &request).await {
+            match call(self.node, request(shard, wanted.clone())).await {
                 Err(fault) if fault.code() == FaultCode::Invalid => return Err(fault.detail),
                 Err(fault) => {
                     self.check_targets(shard)?;

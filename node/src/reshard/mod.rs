@@ -11,49 +11,60 @@ pub mod serve;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::wire::{
     self, Fault, FaultCode, catalog_command::Change, reshard_change, reshard_request::Call,
 };
 use borough_proto::{NodeId, ShardId};
+use tokio::time::{Instant, timeout};
 
 use crate::clock::now_ms;
 use crate::control::meta_leader::propose_local;
 use crate::node::Node;
 
-/// How long a node may work on one call.
+/// How long a node may work on one call, besides waiting for transactions.
 const CALL_MAX: Duration = Duration::from_secs(3);
+/// How long the first attempt to quiesce a source waits for its transactions.
+const QUIESCE_MIN: Duration = Duration::from_millis(500);
+/// The longest such wait. New transactions wait too, and must still finish within the default deadline.
+const QUIESCE_MAX: Duration = Duration::from_secs(4);
 
-/// Tries the replicas of a shard until its leader replies.
-async fn call(node: &Arc<Node>, shard: u32, call: &Call) -> Result<wire::ReshardReply, Fault> {
-    let (map, leader) = (node.map.get(), node.observed.lock().leader(ShardId(shard)));
-    let info =
-        map.shard(ShardId(shard)).or_else(|| map.wire().targets().iter().find(|info| info.id == shard));
-    let mut nodes: Vec<_> =
-        info.iter().flat_map(|info| &info.replicas).map(|replica| NodeId(replica.node)).collect();
-    let mut next = node.shard(ShardId(shard)).and_then(|local| local.group.leader_node()).or(leader);
-    let mut failure = Fault::new(FaultCode::NotLeader, "it has no leader");
-    while !nodes.is_empty() {
-        let to = nodes.swap_remove(nodes.iter().position(|&id| Some(id) == next).unwrap_or(0));
-        let request = wire::ReshardRequest { shard, call: Some(call.clone()) };
-        let sending = async {
-            if to == node.node_id() {
-                return Some(serve::serve(node, request).await);
-            }
-            Some(node.peers.reshard_client(to).ok()?.call(request).await.ok()?.into_inner())
-        };
-        match tokio::time::timeout(CALL_MAX, Box::pin(sending)).await.ok().flatten() {
-            Some(wire::ReshardReply { fault: Some(fault), .. }) if fault.code() == FaultCode::NotLeader => {
-                next = Some(NodeId(fault.leader_node));
-            }
-            Some(wire::ReshardReply { fault: Some(fault), .. }) => {
-                failure = fault;
-                break;
-            }
-            Some(reply) => return Ok(reply),
-            None => {}
-        }
+fn request(shard: u32, call: Call) -> wire::ReshardRequest {
+    wire::ReshardRequest { shard, call: Some(call), quiesce_ms: 0 }
+}
+
+fn quiesce_wait(request: &wire::ReshardRequest) -> Duration {
+    Duration::from_millis(request.quiesce_ms.into()).min(QUIESCE_MAX)
+}
+
+/// Tries each replica of a shard once, until its leader replies.
+async fn call(node: &Arc<Node>, request: wire::ReshardRequest) -> Result<wire::ReshardReply, Fault> {
+    let (map, shard) = (node.map.get(), ShardId(request.shard));
+    let info = map.shard(shard).or_else(|| map.wire().targets().iter().find(|info| info.id == shard.get()));
+    let local = node.shard(shard).and_then(|local| local.group.leader_node());
+    let leader = local.or_else(|| node.observed.lock().leader(shard));
+    let reply =
+        call_leader(Instant::now(), |_| candidates(info, leader), |to| send(node, to, request.clone()));
+    let reply = Box::pin(reply).await.and_then(|mut reply| reply.fault.take().map_or(Ok(reply), Err));
+    reply.map_err(|fault| Fault { detail: format!("shard {}: {}", shard.get(), fault.detail), ..fault })
+}
+
+async fn send(
+    node: &Arc<Node>,
+    to: NodeId,
+    request: wire::ReshardRequest,
+) -> Result<wire::ReshardReply, Failure> {
+    let reply = if to == node.node_id() {
+        serve::serve(node, request).await
+    } else {
+        let mut client =
+            node.peers.reshard_client(to).map_err(|error| Failure::NoReply(error.to_string()))?;
+        timeout(CALL_MAX + quiesce_wait(&request), client.call(request)).await??.into_inner()
+    };
+    match reply.fault {
+        Some(fault) if fault.code() == FaultCode::NotLeader => Err(Failure::Refused(fault)),
+        _ => Ok(reply),
     }
-    Err(Fault { detail: format!("shard {shard}: {}", failure.detail), ..failure })
 }
 
 fn catalog_change(id: u64, action: reshard_change::Action) -> Change {
@@ -63,7 +74,7 @@ fn catalog_change(id: u64, action: reshard_change::Action) -> Change {
 /// If this fails, the catalog still shows the step as open, and the leader takes it again.
 async fn record(node: &Arc<Node>, change: Change) {
     let command = wire::CatalogCommand { change: Some(change) };
-    let reply = tokio::time::timeout(CALL_MAX, propose_local(node, &command)).await;
+    let reply = timeout(CALL_MAX, propose_local(node, &command)).await;
     if let Some(reply) = reply.ok().and_then(|reply| reply.reply).filter(|reply| !reply.refused.is_empty()) {
         tracing::warn!(reason = reply.refused, "the catalog refused to split a shard");
     }

@@ -10,7 +10,7 @@ use borough_proto::wire::{self, catalog_command::Change, reshard_request::Call};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::driver::{Driver, SWITCH_SECONDS};
-use super::{call, catalog_change, record};
+use super::{call, catalog_change, record, request};
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::placement::reshard::{self, Cause};
@@ -122,7 +122,7 @@ pub async fn plan(
     borough_proto::format::check_nodes(map.wire())?;
     let start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
     if !wanted.merge && !wanted.force {
-        let found = call(node, id, &Call::Inspect(true)).await.map_err(|fault| fault.detail)?;
+        let found = call(node, request(id, Call::Inspect(true))).await.map_err(|fault| fault.detail)?;
         let useless =
             |reason| Err(format!("splitting shard {id} would not help: {reason}; --force splits it anyway"));
         if !found.large_id.is_empty() && cause.is_none_or(|cause| cause == Cause::Size) {

@@ -10,7 +10,7 @@ use borough_proto::wire::{self, Fault, FaultCode, HashRange};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::CALL_MAX;
+use super::{CALL_MAX, QUIESCE_MIN, quiesce_wait};
 use crate::backup::source::read;
 use crate::clock::now_ms;
 use crate::defect::{self, Defect};
@@ -20,9 +20,8 @@ use crate::state::Header;
 use crate::state::reshard::{Phase, source, target};
 use crate::transactions::{Host, Leader, recovery, unreadable};
 
-/// How long transactions are refused for one attempt at sealing, and how much of that is spent waiting for others.
-const QUIET_FOR: Duration = Duration::from_millis(750);
-const QUIESCE_MAX: Duration = Duration::from_millis(500);
+/// Transactions are refused for this much longer than a wait for them, so that the seal arrives in time.
+const QUIET_MARGIN: Duration = Duration::from_millis(750);
 const QUIESCE_POLL: Duration = Duration::from_millis(2);
 /// Well within the time that a node waits for the meta leader.
 const INSPECT_MAX: Duration = Duration::from_secs(1);
@@ -32,7 +31,7 @@ const REOPEN_POLL: Duration = Duration::from_millis(200);
 
 /// Answers a call of the meta leader.
 pub async fn serve(node: &Arc<Node>, request: wire::ReshardRequest) -> wire::ReshardReply {
-    let deadline = Instant::now() + CALL_MAX;
+    let deadline = Instant::now() + CALL_MAX + quiesce_wait(&request);
     let served = timeout_at(deadline, Box::pin(answer(node, request, deadline))).await;
     let served = served.unwrap_or_else(|_| Err(Fault::new(FaultCode::DeadlineExceeded, "timed out")));
     served.unwrap_or_else(|fault| wire::ReshardReply { fault: Some(fault), ..Default::default() })
@@ -44,11 +43,11 @@ async fn answer(
     deadline: Instant,
 ) -> Result<wire::ReshardReply, Fault> {
     let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Fault::not_leader(None))?;
-    let leader = &Leader::new(node, shard)?;
+    let (leader, wait) = (&Leader::new(node, shard)?, quiesce_wait(&request).max(QUIESCE_MIN));
     match request.call {
         Some(Call::Propose(task)) => propose(leader, task, deadline).await,
         Some(Call::Read(wanted)) => read_page(leader, wanted).await,
-        Some(Call::Quiesce(_)) => quiesce(leader).await.map(|()| wire::ReshardReply::default()),
+        Some(Call::Quiesce(_)) => quiesce(leader, wait).await.map(|()| wire::ReshardReply::default()),
         Some(Call::Inspect(_)) => inspect(node, leader).await,
         None => Err(Fault::new(FaultCode::Invalid, "this version does not support the call")),
     }
@@ -85,7 +84,8 @@ async fn propose(
     let (id, seals) = (task.id, matches!(task.task, Some(Task::Seal(_))));
     let copied = if let Some(Task::Copy(page)) = &task.task { Some(page.source) } else { None };
     if seals {
-        quiesce(leader).await?;
+        // A transaction that was admitted just before the last quiesce may be as slow as any other.
+        quiesce(leader, CALL_MAX).await?;
     }
     leader
         .propose(&mut wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() }, deadline)
@@ -95,6 +95,10 @@ async fn propose(
     if seals && !sealed {
         check(&header, id)?;
         return Err(busy("a transaction or a seek is unfinished"));
+    }
+    if seals {
+        // In case the shard is reopened.
+        *leader.machine().quiet_until.lock() = Some(Instant::now() + QUIET_MARGIN);
     }
     let cursor = copied.map(|source| target::cursor(&storage.space, source)).transpose();
     let page =
@@ -118,8 +122,8 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     check(&leader.machine().header(), wanted.id).map(|()| reply)
 }
 
-/// Refuses new prepares and commit records for a moment, and waits until the shard has none.
-async fn quiesce(leader: &Leader) -> Result<(), Fault> {
+/// Refuses new prepares and commit records, and waits up to `wait` until the shard has none.
+async fn quiesce(leader: &Leader, wait: Duration) -> Result<(), Fault> {
     let machine = leader.machine();
     if machine.queues.borrow().all().any(|queue| queue.is_seeking()) {
         return Err(busy("a subscription is being moved to another time"));
@@ -127,7 +131,7 @@ async fn quiesce(leader: &Leader) -> Result<(), Fault> {
     if defect::has(Defect::ReleaseReserved) {
         return Ok(());
     }
-    *machine.quiet_until.lock() = Some(Instant::now() + QUIET_FOR);
+    *machine.quiet_until.lock() = Some(Instant::now() + wait + QUIET_MARGIN);
     let settled = async {
         while !machine.locks.table().is_settled() {
             recovery::close_records(leader).await?;
@@ -135,8 +139,8 @@ async fn quiesce(leader: &Leader) -> Result<(), Fault> {
         }
         Ok(())
     };
-    let result =
-        timeout(QUIESCE_MAX, settled).await.unwrap_or_else(|_| Err(busy("a transaction is unfinished")));
+    let unfinished = |_| Err(Fault::new(FaultCode::Contended, "a transaction is unfinished"));
+    let result = timeout(wait, settled).await.unwrap_or_else(unfinished);
     result.inspect_err(|_| *machine.quiet_until.lock() = None)
 }
 
@@ -185,4 +189,39 @@ pub async fn reopen_sources(node: Arc<Node>) {
         }
     };
     node.stop.run_until_cancelled(Box::pin(rounds)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::wire::step::Kind;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::{command, put};
+    use crate::state::txn::step_unit;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_longer_wait_outlasts_a_slow_transaction_and_admits_no_new_one() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
+        let step = async |nonce, kind, ops| {
+            let unit = wire::Unit { ops, ..step_unit(wire::Txn { nonce, expires_ms: u64::MAX }, kind) };
+            let deadline = Instant::now() + CALL_MAX;
+            leader.propose(&mut command(0, vec![unit]), deadline).await.map_err(|fault| fault.code())
+        };
+        let quiesce = async |quiesce_ms| {
+            let request = wire::ReshardRequest { shard: 0, call: Some(Call::Quiesce(true)), quiesce_ms };
+            serve(&alone.node, request).await.fault.map(|fault| fault.code())
+        };
+        let (_, entry) = step(1, Kind::Prepare(1), vec![put("a", "{}")]).await.unwrap();
+        assert_eq!(quiesce(0).await, Some(FaultCode::Contended));
+        assert!(!leader.machine().is_quiet(), "a failed attempt admits transactions again");
+        let finish = async {
+            sleep(Duration::from_millis(3500)).await;
+            assert_eq!(step(2, Kind::Prepare(1), vec![put("b", "{}")]).await, Err(FaultCode::Contended));
+            step(1, Kind::Resolve(wire::Resolve { commit: true, entry }), Vec::new()).await.unwrap();
+        };
+        assert_eq!(tokio::join!(quiesce(4000), finish).0, None);
+        alone.end().await;
+    }
 }

@@ -84,12 +84,22 @@ impl BackupService {
             Some(Call::SetChanges(set)) => self.propose(Change::SetChanges(set), deadline).await,
             Some(Call::Cut(chain)) => self.cuts.take(&self.node, &chain).await,
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
-            Some(Call::Page(page)) => source::page(&leader()?, first..=last, page).await,
+            Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
             Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
             Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
             Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
         }
+    }
+
+    /// A full backup yields to requests. Incremental ones do not, because they have to keep up with the writes.
+    async fn paced<T>(&self, read: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        let result = read.await;
+        if self.node.config.limits.snapshots_give_way && self.node.traffic.is_serving() {
+            self.node.groups.pacer().idle_after(started).await;
+        }
+        result
     }
 
     fn leader(&self, first: u64, last: u64) -> Result<Leader, Fault> {

@@ -1,14 +1,19 @@
-//! Crashes in the middle of a switch, and planted defects.
+//! Crashes in the middle of a switch, slow transactions, and planted defects.
+
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::wire::{self, data_request::Op, step::Kind};
 use jepsen_tests::breakpoint::Breakpoint;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use jepsen_tests::{replicas, reshard};
 
 use super::tokens::{self, Steps};
-use super::{forwarding, one_shard, shards};
+use super::transactions::during_transfers;
+use super::{connect, forwarding, one_shard, shards};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: four crashes and restarts"]
@@ -49,6 +54,37 @@ async fn crash(cluster: &mut Cluster, load: &Load, point: &str, merge: bool) -> 
     load.progress(20, HEAL_LIMIT).await?;
     node.launch().await?;
     cluster.wait_whole(HEAL_LIMIT).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: every message is delayed"]
+async fn a_split_and_a_merge_finish_under_slow_transactions() -> Result<()> {
+    let cluster = Cluster::start(Options { shards: 3, links: true, ..Options::default() }).await?;
+    let (http, rule) = (&cluster.http(), Rule { delay: Duration::from_millis(75), ..Rule::default() });
+    let ways = (1..=3).flat_map(|from| (1..=3).map(move |to| (End::Node(from), End::Node(to))));
+    cluster.links.as_ref().context("no links")?.set(0, ways.map(|way| (way, rule)).collect());
+    let split_and_merge = async {
+        let halves = reshard::run(http, 0, false).await?;
+        reshard::run(http, halves[0], true).await.map(drop)
+    };
+    during_transfers(http, 2, split_and_merge).await.with_context(|| cluster.logs(10))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: the split waits for almost a minute"]
+async fn a_transaction_that_never_ends_fails_the_split_with_a_remedy() -> Result<()> {
+    let cluster = one_shard(1, &[]).await?;
+    // No such shard will ever decide it.
+    let txn = Some(wire::Txn { nonce: 1, expires_ms: u64::MAX });
+    let step = Some(Box::new(wire::Step { txn, claims: Vec::new(), kind: Some(Kind::Prepare(999)) }));
+    let steps = wire::Steps { units: vec![wire::Unit { step, ..Default::default() }], ..Default::default() };
+    forwarding::send(&connect(&cluster), 0, Op::Steps(steps)).await?;
+    let http = &cluster.http();
+    let id = reshard::start(http, 0, false).await?;
+    reshard::wait_for(http, &id, "failed").await?;
+    let reason = reshard::operation(http, &id).await?.waits.unwrap_or_default();
+    ensure!(reason.contains("a transaction is unfinished") && reason.contains("try again"), "{reason}");
+    http.put("/v1/users/afterwards", &serde_json::json!({})).expect(201).await.map(drop)
 }
 
 /// `test` must fail on a cluster with `defect`, with a message that contains `symptom`.
