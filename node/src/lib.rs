@@ -24,6 +24,7 @@ pub mod identity;
 pub mod lifecycle;
 pub mod map;
 pub mod node;
+mod pace;
 pub mod placement;
 pub mod raft;
 pub mod readiness;
