@@ -7,15 +7,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use axum::response::Response;
+use borough_proto::http_api::headers::REQUEST_ID;
 use http::header::LOCATION;
 use http::request::Parts;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::api::call::REQUEST_ID;
 use crate::auth::{Caller, Reason};
-use crate::connections::Peer;
 use crate::http::refusal::Refusal;
+use crate::listener::Peer;
 
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// Bounds the memory, and the lines per minute (I8).

@@ -13,7 +13,7 @@ use borough_proto::token::{self, Digest};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 
-use crate::config::AuthConfig;
+use crate::config::{AuthConfig, digest_of_hex};
 
 mod caller;
 mod denied;
@@ -24,7 +24,6 @@ pub mod rules;
 
 pub use caller::{Caller, Ids, Principal, Right, Source};
 pub use denied::{Denied, Reason};
-pub use key_source::Location;
 
 type Tokens = HashMap<Digest, Arc<Principal>>;
 
@@ -128,22 +127,6 @@ fn bearer(headers: &HeaderMap) -> Result<&str, Reason> {
     }
     let token = token.trim_matches(' ');
     if valid_bearer_token(token) { Ok(token) } else { Err(Reason::Malformed) }
-}
-
-/// Parses 64 hex digits, with or without the `  -` that `sha256sum` prints after them.
-pub fn digest_of_hex(text: &str) -> Option<Digest> {
-    let text = text.trim();
-    let text = text.strip_suffix(" -").or_else(|| text.strip_suffix(" *-")).unwrap_or(text).trim_end();
-    let mut digest = Digest::default();
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    if pairs.len() != digest.len() {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(pairs) {
-        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
-        *byte = u8::try_from(high? << 4 | low?).ok()?;
-    }
-    Some(digest)
 }
 
 #[cfg(test)]

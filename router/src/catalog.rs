@@ -3,13 +3,15 @@
 //! The map is pushed and lags a little, so before a 404 the meta leader is asked how new the catalog is, and the map is
 //! waited for. Requests share these looks, and looks keep a distance, so unknown names cannot be used to hammer the cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::Forwarder;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::api::call::Call;
+use crate::cluster_calls::ClusterCalls;
 use crate::http::refusal::Refusal;
 
 /// Between the starts of two looks of this router.
@@ -20,8 +22,9 @@ const LOOK_MAX: Duration = Duration::from_secs(3);
 const PUSH_MAX: Duration = Duration::from_millis(250);
 
 /// The looks of one router.
-#[derive(Debug, Default)]
 pub struct Catalog {
+    cluster: Arc<ClusterCalls>,
+    forwarder: Arc<Forwarder>,
     looks: Mutex<Looks>,
     conditional_change: Mutex<()>,
 }
@@ -41,44 +44,52 @@ struct Status {
 }
 
 impl Catalog {
+    pub fn new(cluster: Arc<ClusterCalls>, forwarder: Arc<Forwarder>) -> Self {
+        Self { cluster, forwarder, looks: Mutex::default(), conditional_change: Mutex::default() }
+    }
+
     /// Brings the map up to date and blocks this router's other conditional changes of collections until the guard is dropped.
     /// Other routers are not blocked.
     ///
     /// # Errors
     /// 503 when the deadline passes first.
-    pub async fn begin_change(&self, call: &Call<'_>) -> Result<MutexGuard<'_, ()>, Refusal> {
-        self.catch_up(call).await?;
-        let guard = tokio::time::timeout_at(call.deadline, self.conditional_change.lock()).await;
+    pub async fn begin_change(
+        &self,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, ()>, Refusal> {
+        self.catch_up(arrived, deadline).await?;
+        let guard = tokio::time::timeout_at(deadline, self.conditional_change.lock()).await;
         guard.map_err(|_| unconfirmed("another change is still in progress"))
     }
 
-    /// Waits until the map holds everything that was in the catalog when `call` arrived.
+    /// Waits until the map holds everything that was in the catalog when a request `arrived`.
     ///
     /// # Errors
     /// 503 when that cannot be found out within the deadline.
-    pub async fn catch_up(&self, call: &Call<'_>) -> Result<(), Refusal> {
-        let Ok(mut looks) = tokio::time::timeout_at(call.deadline, self.looks.lock()).await else {
+    pub async fn catch_up(&self, arrived: Instant, deadline: Instant) -> Result<(), Refusal> {
+        let Ok(mut looks) = tokio::time::timeout_at(deadline, self.looks.lock()).await else {
             return Err(unconfirmed("an earlier lookup is still in progress"));
         };
-        if looks.good.is_some_and(|began| began >= call.arrived) {
+        if looks.good.is_some_and(|began| began >= arrived) {
             return Ok(());
         }
         if let Some(began) = looks.began {
-            tokio::time::sleep_until((began + LOOK_EVERY).min(call.deadline)).await;
+            tokio::time::sleep_until((began + LOOK_EVERY).min(deadline)).await;
         }
         let began = Instant::now();
         looks.began = Some(began);
-        self.look(call, call.deadline.min(began + LOOK_MAX)).await?;
+        self.look(deadline.min(began + LOOK_MAX)).await?;
         looks.good = Some(began);
         Ok(())
     }
 
-    async fn look(&self, call: &Call<'_>, deadline: Instant) -> Result<(), Refusal> {
-        let reply = call.app.cluster.status(deadline).await?;
+    async fn look(&self, deadline: Instant) -> Result<(), Refusal> {
+        let reply = self.cluster.status(deadline).await?;
         let Ok(Status { epoch }) = serde_json::from_str(&reply.json) else {
             return Err(unconfirmed("the status document has no epoch"));
         };
-        let watch = call.app.forwarder.watch();
+        let watch = self.forwarder.watch();
         if watch.reached(epoch, deadline.min(Instant::now() + PUSH_MAX)).await {
             return Ok(());
         }

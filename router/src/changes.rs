@@ -15,10 +15,9 @@ use crate::http::room::Room;
 
 pub mod batch;
 pub mod cursor;
-mod feed;
+pub mod feed;
 mod snapshot;
-mod tail;
-pub mod watcher;
+pub mod tail;
 
 /// Reads in flight for all watchers that are catching up.
 const READS_MAX: usize = 256;
@@ -29,8 +28,8 @@ pub struct Watches {
     pub stop: CancellationToken,
     /// Batches that are waiting to be sent. Separate from other responses, so slow consumers cannot crowd those out.
     pub unsent: Arc<Room>,
-    tails: Arc<tail::Tails>,
-    reads: Semaphore,
+    pub tails: Arc<tail::Tails>,
+    pub reads: Semaphore,
     slots: Arc<Semaphore>,
     slots_max: usize,
 }
@@ -66,12 +65,14 @@ impl Watches {
     }
 }
 
-fn expired(cause: &str) -> Refusal {
+/// 410 for a position that the feed cannot continue from.
+pub fn expired(cause: &str) -> Refusal {
     Refusal::new(ProblemKind::POSITION_EXPIRED, cause)
         .detail("start again without the token, and use from=documents to rebuild your copy")
 }
 
-fn not_recorded(name: &str) -> Refusal {
+/// 409 for the collection `name`.
+pub fn not_recorded(name: &str) -> Refusal {
     let detail = format!(
         "changes are not recorded; turn that on with `borough collection changes {name} after` or PUT /admin/v1/collections/{name}"
     );

@@ -9,13 +9,14 @@ use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
 use borough_proto::http_api::{Grant, valid_collection_name};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_MAX, DOCUMENT_BYTES_MAX, TOKENS_MAX};
 use borough_proto::tls::ClusterTlsConfig;
+use borough_proto::token::{Digest, RIGHTS};
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
-use crate::auth::{Right, digest_of_hex};
-
+mod key_location;
 mod security;
 
+pub(crate) use key_location::Location;
 pub use security::{AnonymousConfig, CorsConfig, GrantConfig, JwtConfig, TlsConfig};
 
 const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
@@ -291,7 +292,7 @@ impl AuthConfig {
                 faults.push(format!("auth.tokens[{number}].sha256: duplicates auth.tokens[{first}]"));
             }
             // The control plane is one: half of it would be a promise that is not kept.
-            if token.collections.is_some() && token.rights.iter().any(|right| right == Right::Admin.name()) {
+            if token.collections.is_some() && token.rights.iter().any(|right| right == "admin") {
                 faults.push(format!(
                     "auth.tokens[{number}].collections: a token with the right \"admin\" cannot be restricted to collections"
                 ));
@@ -316,6 +317,22 @@ fn not_empty(list: &[String], (): &()) -> garde::Result {
     if list.is_empty() { Err(garde::Error::new("must not be empty")) } else { Ok(()) }
 }
 
+/// Parses 64 hex digits, with or without the `  -` that `sha256sum` prints after them.
+pub(crate) fn digest_of_hex(text: &str) -> Option<Digest> {
+    let text = text.trim();
+    let text = text.strip_suffix(" -").or_else(|| text.strip_suffix(" *-")).unwrap_or(text).trim_end();
+    let mut digest = Digest::default();
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    if pairs.len() != digest.len() {
+        return None;
+    }
+    for (byte, pair) in digest.iter_mut().zip(pairs) {
+        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
+        *byte = u8::try_from(high? << 4 | low?).ok()?;
+    }
+    Some(digest)
+}
+
 fn digest(text: &str, (): &()) -> garde::Result {
     match digest_of_hex(text) {
         // What an empty shell variable gives.
@@ -330,11 +347,10 @@ fn digest(text: &str, (): &()) -> garde::Result {
 }
 
 fn right(text: &str, (): &()) -> garde::Result {
-    let known = || Right::ALL.iter().map(|right| right.name()).collect::<Vec<_>>().join(", ");
-    match Right::parse(text) {
-        Some(_) => Ok(()),
-        None => Err(garde::Error::new(format!("{text:?} is not a valid right; use {}", known()))),
+    if RIGHTS.contains(&text) {
+        return Ok(());
     }
+    Err(garde::Error::new(format!("{text:?} is not a valid right; use {}", RIGHTS.join(", "))))
 }
 
 fn collection(name: &str, (): &()) -> garde::Result {

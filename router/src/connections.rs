@@ -4,7 +4,6 @@
 //! in front, which speaks it.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -19,15 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use crate::listener::{BoundedListener, Connection, OVERFLOW_TIME};
-use crate::serve::Entry;
+use crate::entry::Entry;
+use crate::http::path::Target;
+use crate::listener::{BoundedListener, Connection, OVERFLOW_TIME, Peer};
+use crate::routes::Spec;
 
 /// How long a connection without any request is kept at stop.
 const FIRST_REQUEST_MAX: Duration = Duration::from_millis(500);
-
-/// The address of the other end, in the extensions of every request.
-#[derive(Debug, Clone, Copy)]
-pub struct Peer(pub SocketAddr);
 
 /// Serves what `listener` accepts until `stop`, then finishes the requests in flight. A connection on which no whole head
 /// has come for `idle_max` is closed, whether it is silent or slow (I8).
@@ -99,7 +96,7 @@ async fn serve_one(
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
-        if [":pull", ":watch"].iter().any(|method| request.uri().path().ends_with(method)) {
+        if waits(&request) {
             request.extensions_mut().insert(hangup.clone());
         }
         let entry = entry.clone();
@@ -133,4 +130,10 @@ async fn serve_one(
         // The peer's doing: it broke off, took too long, or spoke something else.
         debug!(peer = %peer.0, %error, "connection ended");
     }
+}
+
+/// Whether the request may wait, and so must notice when its client leaves. Only custom methods are parsed for this.
+fn waits(request: &Request<Incoming>) -> bool {
+    let (method, path) = (request.method(), request.uri().path());
+    path.contains(':') && Target::of(method, path).is_ok_and(|target| Spec::of(&target, method).label.waits())
 }

@@ -18,5 +18,5 @@ pub use crate::http::path::{Target, escape};
 /// When a file that `config` names is unusable.
 pub fn service(config: Config, forwarder: Arc<Forwarder>) -> Result<axum::Router, String> {
     let security = crate::security::Security::load(&config)?;
-    Ok(crate::serve::service(&Arc::new(App::new(config, forwarder, security))))
+    Ok(crate::entry::service(&Arc::new(App::new(config, forwarder, security))))
 }

@@ -41,6 +41,10 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 /// Once the router stops, no closed connection is kept for longer than this, or its peer would hold up the stop.
 const LINGER_STOP: Duration = Duration::from_millis(500);
 
+/// The address of the other end, in the extensions of every request.
+#[derive(Debug, Clone, Copy)]
+pub struct Peer(pub SocketAddr);
+
 /// Accepts connections up to a [`Capacity`].
 pub struct BoundedListener {
     tcp: Listener,

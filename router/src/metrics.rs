@@ -9,8 +9,6 @@ use borough_proto::metrics::recorder;
 use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::auth::Reason;
-
 const REFUSALS: &str = "borough_router_refusals_total";
 const REQUESTS: &str = "borough_router_requests_total";
 const CHANGE_READS: &str = "borough_router_change_reads_total";
@@ -48,7 +46,7 @@ struct PerRoute {
 /// The router's metrics.
 pub struct Metrics {
     routes: Vec<PerRoute>,
-    /// By [`Reason`].
+    /// In the order of the reasons given to [`Self::new`].
     denied: Vec<Counter>,
     pub in_flight: Gauge,
     pub map_epoch: Gauge,
@@ -56,10 +54,41 @@ pub struct Metrics {
 }
 
 impl Route {
-    /// Whether admission control measures and sheds its requests. A route that waits by design must not count.
-    pub fn is_data(self) -> bool {
-        !matches!(self, Self::Watch | Self::Pull | Self::Admin | Self::Other)
+    fn class(self) -> Class {
+        match self {
+            Self::Get
+            | Self::Put
+            | Self::Post
+            | Self::Patch
+            | Self::Delete
+            | Self::List
+            | Self::BatchGet
+            | Self::BatchWrite
+            | Self::Transact
+            | Self::Add
+            | Self::Count
+            | Self::Lease => Class::Data,
+            Self::Watch | Self::Pull => Class::Waiting,
+            Self::Admin | Self::Other => Class::Control,
+        }
     }
+
+    /// Whether admission control measures and sheds its requests.
+    pub fn is_data(self) -> bool {
+        self.class() == Class::Data
+    }
+
+    /// Whether it waits by design, so that its duration is not latency.
+    pub fn waits(self) -> bool {
+        self.class() == Class::Waiting
+    }
+}
+
+#[derive(PartialEq)]
+enum Class {
+    Data,
+    Waiting,
+    Control,
 }
 
 /// Counts a request that was refused for load.
@@ -72,8 +101,9 @@ pub fn change_read(reader: &'static str) {
     counter!(CHANGE_READS, "reader" => reader).increment(1);
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
+impl Metrics {
+    /// `denials` names the reasons for which a caller can be refused.
+    pub fn new(denials: impl IntoIterator<Item = &'static str>) -> Self {
         recorder::install();
         // Prometheus's `rate()` misses the first event of a series that does not start at 0.
         for route in Route::ALL {
@@ -93,20 +123,17 @@ impl Default for Metrics {
         };
         Self {
             routes: Route::ALL.iter().map(per_route).collect(),
-            denied: Reason::ALL.iter().map(|reason| counter!(DENIED, "reason" => reason.name())).collect(),
+            denied: denials.into_iter().map(|reason| counter!(DENIED, "reason" => reason)).collect(),
             in_flight: gauge!("borough_router_requests_in_flight"),
             map_epoch: gauge!("borough_router_map_epoch"),
             nodes_connected: gauge!("borough_router_nodes_connected"),
         }
     }
-}
 
-impl Metrics {
     /// Counts a finished request.
     pub fn request(&self, route: Route, status: StatusCode, took: Duration) {
         let Some(per_route) = self.routes.get(route as usize) else { return };
-        // A long poll's wait is not latency.
-        if !matches!(route, Route::Watch | Route::Pull) {
+        if !route.waits() {
             per_route.seconds.record(took.as_secs_f64());
         }
         if let Some(slot) = per_route.counters.get(usize::from(status.as_u16()).saturating_sub(100)) {
@@ -116,8 +143,8 @@ impl Metrics {
     }
 
     /// Counts a request whose token was missing, bad, or did not allow it.
-    pub fn denied(&self, reason: Reason) {
-        if let Some(counter) = self.denied.get(reason as usize) {
+    pub fn denied(&self, reason: usize) {
+        if let Some(counter) = self.denied.get(reason) {
             counter.increment(1);
         }
     }
@@ -129,7 +156,7 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_route_and_status() {
-        let metrics = Metrics::default();
+        let metrics = Metrics::new([]);
         metrics.request(Route::Transact, StatusCode::OK, Duration::from_millis(3));
         metrics.request(Route::Transact, StatusCode::OK, Duration::from_millis(3));
         let page = recorder::render(&borough_proto::ClusterMap::default());

@@ -36,7 +36,7 @@ mod watch;
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
-    let pages: Router<Arc<App>> = SwaggerUi::new("/docs").url("/openapi.json", Description::openapi()).into();
+    let pages: Router<Arc<App>> = SwaggerUi::new("/docs").url("/openapi.json", description()).into();
     pages.layer(from_fn(as_every_answer))
 }
 
@@ -52,7 +52,26 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     response
 }
 
-/// The description.
+fn description() -> utoipa::openapi::OpenApi {
+    let mut api = Description::openapi();
+    for routes in [
+        collections::Routes::openapi(),
+        documents::Routes::openapi(),
+        watch::Routes::openapi(),
+        indexes::Routes::openapi(),
+        subscriptions::Routes::openapi(),
+        admin::Routes::openapi(),
+        tokens::Routes::openapi(),
+    ] {
+        api.merge(routes);
+    }
+    for modifier in [&Headers as &dyn Modify, &AddedMembers, &OneMember, &Tokens] {
+        modifier.modify(&mut api);
+    }
+    api
+}
+
+/// What the routes have in common.
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -74,26 +93,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
-    paths(
-        collections::list_documents, documents::create_document,
-        documents::get_document, documents::put_document, documents::patch_document, documents::delete_document,
-        documents::get_item, documents::put_item, documents::patch_item, documents::delete_item,
-        watch::watch_collection, watch::watch_partition,
-        collections::batch_get, collections::batch_write, collections::transact,
-        collections::count_documents, collections::run_transaction, documents::add_to_document, documents::add_to_item,
-        indexes::list_indexes, indexes::get_index, indexes::put_index, indexes::delete_index,
-        subscriptions::list, subscriptions::get, subscriptions::put, subscriptions::delete, subscriptions::seek,
-        subscriptions::pull, subscriptions::acknowledge, subscriptions::extend_lease,
-        admin::cluster_status, admin::hot_keys, admin::diagnostics, admin::list_collections,
-        admin::get_collection, admin::put_collection, admin::delete_collection,
-        admin::rebalance, admin::list_operations, admin::get_operation,
-        admin::pause_operation, admin::resume_operation, admin::cancel_operation,
-        admin::drain_node, admin::undrain_node, admin::remove_node, admin::split_shard, admin::merge_shard,
-        tokens::list, tokens::create, tokens::revoke, tokens::whoami, tokens::require, tokens::secure,
-        admin::livez, admin::readyz, admin::metrics, admin::openapi, admin::docs,
-    ),
     components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
-    modifiers(&Headers, &AddedMembers, &OneMember, &Tokens),
 )]
 struct Description;
 

@@ -9,9 +9,9 @@ use borough_proto::exchange::admission::sheds;
 use tokio::time::Instant;
 
 use crate::api::call::Call;
-use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::metrics::{self, Route};
+use crate::routes::Spec;
 
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
 const LIGHT_LOAD_MIN: usize = 8;
@@ -20,20 +20,14 @@ const LIGHT_LOAD_MIN: usize = 8;
 ///
 /// # Errors
 /// 503 if it is shed.
-pub fn admit(call: &Call<'_>, target: &Target<'_>, route: Route) -> Result<(), Refusal> {
+pub fn admit(call: &Call<'_>, spec: &Spec<'_>) -> Result<(), Refusal> {
+    let (route, id) = (spec.label, spec.id);
     let (app, in_flight) = (call.app, call.app.in_flight());
     let limits = &app.config.limits;
     // A router with few requests is not the cause of a node's queue.
     if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) || !route.is_data() {
         return Ok(());
     }
-    let id = match target {
-        Target::Document { id, .. }
-        | Target::Item { id, .. }
-        | Target::Transact { id }
-        | Target::Add { id, .. } => Some(&**id),
-        _ => None,
-    };
     let mut of_node = app.forwarder.shed_percent(id, false);
     if of_node > 0 && route == Route::Get && id.is_some_and(|id| may_be_stale(call, id)) {
         of_node = app.forwarder.shed_percent(id, true);

@@ -11,8 +11,8 @@ use borough_proto::http_api::headers;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::request::Parts;
 
-use crate::http::path::Target;
 use crate::metrics::Route;
+use crate::routes::Spec;
 
 const LINES_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).unwrap();
 
@@ -31,7 +31,7 @@ impl RequestLog {
     /// Whether a finished request gets a log line.
     pub fn wants(&self, route: Route, problem: Option<&Problem>, took: Duration) -> bool {
         let failed = problem.is_some_and(|problem| problem.status >= 500);
-        let slow = took >= self.slow_after && !matches!(route, Route::Watch | Route::Pull);
+        let slow = took >= self.slow_after && !route.waits();
         (failed || slow) && route != Route::Other && self.limiter.check().is_ok()
     }
 }
@@ -67,32 +67,16 @@ fn parent(head: &Parts) -> Option<Context> {
     Context::parse(head.headers.get("traceparent")?.to_str().ok()?)
 }
 
-/// The span of a sampled data request, and the collection in its path.
-pub fn start_span(head: &Parts) -> Option<(Span, Option<String>)> {
-    if !trace::is_enabled() {
+/// The span of a sampled data request.
+pub fn start_span(head: &Parts, route: &Spec<'_>) -> Option<Span> {
+    if !trace::is_enabled() || !route.template.starts_with("/v1") {
         return None;
     }
-    let path = head.uri.path().strip_prefix("/v1")?;
     let parent = parent(head).or_else(Context::sample).filter(|parent| parent.sampled)?;
-    let (route, collection) = match Target::of(&head.method, head.uri.path()).ok()? {
-        Target::Document { collection, .. } => ("/v1/{collection}/{id}".to_owned(), Some(collection)),
-        Target::Item { collection, .. } => ("/v1/{collection}/{id}/{sort}".to_owned(), Some(collection)),
-        Target::Add { collection, sort, .. } => {
-            (format!("/v1/{{collection}}/{{id}}{}:add", sort.map_or("", |_| "/{sort}")), Some(collection))
-        }
-        Target::Transact { .. } => ("/v1/partitions/{id}:transact".to_owned(), None),
-        Target::WatchPartition { .. } => ("/v1/partitions/{id}:watch".to_owned(), None),
-        // The other routes are a collection, a custom method, or both.
-        _ => {
-            let (name, method) = path.split_at(path.rfind(':').unwrap_or(path.len()));
-            let name = name.split('/').nth(1);
-            (format!("/v1{}{method}", name.map_or("", |_| "/{collection}")), name.map(Into::into))
-        }
-    };
-    let mut span = parent.child(&format!("{} {route}", head.method), SpanKind::Server)?;
+    let mut span = parent.child(&format!("{} {}", head.method, route.template), SpanKind::Server)?;
     span.set("http.request.method", head.method.as_str());
-    span.set("http.route", route);
-    Some((span, collection.map(Into::into)))
+    span.set("http.route", route.template);
+    Some(span)
 }
 
 pub fn end_span(mut span: Span, response: &Response) {

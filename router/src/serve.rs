@@ -8,35 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Body;
-use axum::extract::State;
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
-use borough_proto::error::ProblemType;
 use borough_proto::exchange::mux::Limits;
 use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::listen::Listener;
 use borough_proto::metrics::recorder;
-use borough_proto::tls::Credentials;
-use http::header::HOST;
-use http::uri::Authority;
-use http::{HeaderValue, Request, Version};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::ServiceExt as _;
 use tracing::{info, warn};
 
-use crate::api::call::REQUEST_ID;
-use crate::app::{App, request_id};
+use crate::app::App;
 use crate::config::Config;
 use crate::connections;
-use crate::cors::Cors;
-use crate::http::answer::put_common;
-use crate::http::refusal::Refusal;
+use crate::entry::Entry;
 use crate::listener::BoundedListener;
-use crate::openapi;
 use crate::rate::ClientLimit;
 use crate::reload::{self, SettingsSource};
 use crate::security::Security;
@@ -88,7 +73,7 @@ impl Handle {
     /// # Errors
     /// The reason why the router is not ready.
     pub fn ready(&self) -> Result<(), String> {
-        self.0.ready().map(drop).map_err(|refusal| refusal.into_problem().detail.clone())
+        self.0.ready().map_err(|refusal| refusal.into_problem().detail.clone())
     }
 }
 
@@ -144,8 +129,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
     let _ = app.free_connections.set(listener.places());
     let accepting = CancellationToken::new();
     let idle_max = limits.connection_idle_max;
-    let entry = Entry { app: Arc::clone(app), routes: service(app) };
-    let server = connections::serve(listener, entry, idle_max, &accepting);
+    let server = connections::serve(listener, Entry::new(app), idle_max, &accepting);
     let drain = async {
         shutdown.cancelled().await;
         info!(in_flight = app.in_flight(), "shutting down; draining connections");
@@ -168,101 +152,6 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
             Err(RunError::DrainTimeout { after: app.config.drain_timeout })
         }
     }
-}
-
-/// Where every request comes in.
-#[derive(Clone)]
-pub struct Entry {
-    app: Arc<App>,
-    routes: Router,
-}
-
-impl Entry {
-    pub fn tls(&self) -> Option<&Credentials> {
-        self.app.security.rest_tls.as_deref()
-    }
-
-    /// Answers plain HTTP on a TLS port.
-    pub async fn refuse_plain(&self, request: Request<Body>) -> Response {
-        let refusal =
-            Refusal::new(ProblemType::BadRequest, "this port speaks https; use an https:// address");
-        completed(&self.app, request, |_| std::future::ready(refusal.into_response())).await
-    }
-
-    /// Answers one request. Those of the data plane, which are nearly all, go straight to what answers them: looking for another
-    /// route first costs as much as parsing them. What comes on an `overflow` connection does, too.
-    pub async fn answer(&self, request: Request<Body>, overflow: bool) -> Response {
-        if overflow || request.uri().path().starts_with("/v1/") {
-            return completed(&self.app, request, |request| self.app.handle(request, overflow)).await;
-        }
-        // No service of axum's fails.
-        let Ok(response) = self.routes.clone().oneshot(request).await;
-        response
-    }
-}
-
-/// Everything that is served.
-pub fn service(app: &Arc<App>) -> Router {
-    openapi::router()
-        .fallback(handle)
-        .layer(from_fn_with_state(Arc::clone(app), complete))
-        .with_state(Arc::clone(app))
-}
-
-/// [`completed`], for those that axum leads further.
-async fn complete(State(app): State<Arc<App>>, request: Request<Body>, next: Next) -> Response {
-    completed(&app, request, |request| next.run(request)).await
-}
-
-/// Gives every answer what each must have, whoever made it.
-async fn completed<F: Future<Output = Response>>(
-    app: &App,
-    mut request: Request<Body>,
-    answer: impl FnOnce(Request<Body>) -> F,
-) -> Response {
-    let id = request_id(request.headers());
-    // Handlers log the id.
-    request.headers_mut().insert(REQUEST_ID, id.clone());
-    let cors = Cors::of(&app.security.cors.load(), &request);
-    let early = host_fault(&request).map(Refusal::into_response).or_else(|| cors.as_ref()?.preflight());
-    let mut response = match early {
-        Some(response) => response,
-        None => answer(request).await,
-    };
-    if let Some(cors) = cors {
-        cors.write(response.headers_mut());
-    }
-    response.headers_mut().insert(REQUEST_ID, id);
-    put_common(response.headers_mut());
-    response
-}
-
-/// A request of HTTP/1.1 names one host (RFC 9112 §3.2): two readers of one with more could each believe another.
-fn host_fault(request: &Request<Body>) -> Option<Refusal> {
-    let mut values = request.headers().get_all(HOST).iter();
-    let detail = match (values.next(), values.next()) {
-        (None, _) if request.version() < Version::HTTP_11 => return None,
-        (None, _) => "the Host header is missing".to_owned(),
-        (Some(_), Some(_)) => "the request has more than one Host header".to_owned(),
-        // Empty where the target has no authority.
-        (Some(host), None) if host.is_empty() || is_host(host) => return None,
-        (Some(host), None) => format!("{host:?} is not host or host:port"),
-    };
-    Some(Refusal::new(ProblemType::BadRequest, detail).field("Host"))
-}
-
-fn is_host(value: &HeaderValue) -> bool {
-    let authority = Authority::try_from(value.as_bytes());
-    authority.is_ok_and(|authority| !authority.as_str().contains('@'))
-}
-
-async fn handle(State(app): State<Arc<App>>, request: Request<Body>) -> Response {
-    if app.config.console
-        && let Some(response) = crate::console::respond(&request)
-    {
-        return response;
-    }
-    app.handle(request, false).await
 }
 
 async fn upkeep(app: Arc<App>, stop: CancellationToken) {

@@ -109,7 +109,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     };
     let _guard = check_preconditions(call, name).await?;
     if let Some(changes) = &options.changes {
-        call.app.catalog.catch_up(call).await?;
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
         if changes.is_some() {
             format::check_nodes(call.map().await?.wire())
                 .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
@@ -187,7 +187,7 @@ async fn check_preconditions<'a>(call: &Call<'a>, name: &str) -> Result<Option<M
     if conditions.is_empty() {
         return Ok(None);
     }
-    let guard = call.app.catalog.begin_change(call).await?;
+    let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let exists = call.map().await?.collection(name).is_some();
     if !exists && call.head.method == Method::DELETE {
         return Err(nothing_to_delete(name));

@@ -118,7 +118,7 @@ impl<'a> Call<'a> {
         if known.is_ok() || !valid_collection_name(name) {
             return known;
         }
-        Box::pin(self.idle(self.app.catalog.catch_up(self))).await?;
+        Box::pin(self.idle(self.app.catalog.catch_up(self.arrived, self.deadline))).await?;
         collection(&*self.map().await?, name)
     }
 

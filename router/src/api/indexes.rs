@@ -61,7 +61,7 @@ async fn find(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<wire
     if let Some(index) = known(call, info, name).filter(|index| index.state() == wire::IndexState::Ready) {
         return Ok(index);
     }
-    call.app.catalog.catch_up(call).await?;
+    call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     known(call, info, name).ok_or_else(|| {
         Refusal::new(ProblemType::NotFound, format!("collection {:?} has no index {name:?}", info.name))
             .field("index")

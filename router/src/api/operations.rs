@@ -9,6 +9,7 @@ use http::header::{HeaderValue, LOCATION};
 
 use super::admin::reached;
 use super::call::Call;
+use super::preconditions::check_post;
 use crate::http::answer::{empty, json};
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
@@ -19,6 +20,7 @@ use crate::http::refusal::Refusal;
 /// # Errors
 /// 409 when the cluster refuses, 503, 504.
 pub async fn rebalance(call: &Call<'_>) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
     let query = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?;
     let validate_only = query.validate_only;
     let reply = ask(call, Request::Rebalance(wire::Rebalance { validate_only })).await?;
@@ -40,6 +42,7 @@ pub async fn show(call: &Call<'_>, id: Option<u64>) -> Result<Response, Refusal>
 /// # Errors
 /// 404, 409 when it has ended, 503, 504.
 pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
     let control = wire::ControlOperation { operation, control: control.into() };
     let reply = ask(call, Request::Control(control)).await?;
@@ -51,6 +54,7 @@ pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Resul
 /// # Errors
 /// 404, 409 when it cannot be done, 503, 504.
 pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
     let request = match change {
         NodeChange::Drain => Request::Drain(id),
@@ -67,6 +71,7 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
 /// # Errors
 /// 404, 409 when it is not possible or would not help, 503, 504.
 pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
     let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
     format::check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;

@@ -124,7 +124,7 @@ impl<'a> Search<'a> {
             return Ok(plan);
         }
         // If the catalog is unreachable, the cached map still gives the most useful error.
-        let _ = Box::pin(self.call.app.catalog.catch_up(self.call)).await;
+        let _ = Box::pin(self.call.app.catalog.catch_up(self.call.arrived, self.call.deadline)).await;
         self.plan_now().map_err(|mut problem| {
             if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into())
                 && !self.supported.is_empty()

@@ -3,7 +3,6 @@
 //! The shard's leader decides. A router asks it once for each version of a document.
 
 use std::hash::{Hash as _, Hasher as _};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
 use borough_proto::exchange::Answer;
@@ -13,18 +12,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::call::Call;
 
-const SLOTS: usize = 4096;
 /// The read has its document already, so it does not wait long for this.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Fingerprints of the versions that this router has asked about. A collision only repeats the question.
-pub struct Asked(Vec<AtomicU64>);
-
-impl Default for Asked {
-    fn default() -> Self {
-        Self((0..SLOTS).map(|_| AtomicU64::new(0)).collect())
-    }
-}
 
 /// The fingerprint of this version of `document`, if it expires within `ahead_ms`.
 pub fn due(collection: u32, document: &wire::Document, ahead_ms: u64) -> Option<u64> {
@@ -40,8 +29,7 @@ pub fn due(collection: u32, document: &wire::Document, ahead_ms: u64) -> Option<
 
 /// Whether this reader is the one.
 pub async fn claim(call: &Call<'_>, read: &Answer<wire::ReadReply>, fingerprint: u64) -> bool {
-    let Some(slot) = call.app.refreshes.0.get(fingerprint as usize % SLOTS) else { return false };
-    if slot.swap(fingerprint, Relaxed) == fingerprint {
+    if !call.app.refreshes.insert(fingerprint) {
         return false;
     }
     let claim = wire::RefreshClaim { shard: read.shard.get(), fingerprint };

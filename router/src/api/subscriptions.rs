@@ -17,7 +17,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 pub use admin::{list, one, seek};
-pub use pull::Pulls;
 
 use super::call::Call;
 use super::preconditions;
@@ -58,7 +57,7 @@ async fn read_body<T: DeserializeOwned>(call: &Call<'_>, body: &mut Body) -> Res
 /// Also finds a subscription that another router has just created.
 async fn find(call: &Call<'_>, name: &str) -> Result<SubscriptionInfo, Refusal> {
     if call.map().await?.subscription(name).is_none() {
-        Box::pin(call.app.catalog.catch_up(call)).await?;
+        Box::pin(call.app.catalog.catch_up(call.arrived, call.deadline)).await?;
     }
     call.map().await?.subscription(name).cloned().ok_or_else(|| not_found(name))
 }

@@ -19,6 +19,7 @@ use crate::http::json::parse;
 use crate::http::path::Target;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
+use crate::routes::Spec;
 
 /// `GET` and `POST` of `/admin/v1/tokens`.
 ///
@@ -64,8 +65,8 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
 
 /// Checks the caller against the current catalog. With an outdated map, a revoked token could create its successor.
 async fn reauthorize(call: &Call<'_>) -> Result<(), Refusal> {
-    call.app.catalog.catch_up(call).await?;
-    call.app.authorize(call.head, Some(&Target::Tokens)).await.map(drop)
+    call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    call.app.authorize(call.head, Some(&Spec::of(&Target::Tokens, &call.head.method))).await.map(drop)
 }
 
 fn not_in_file(call: &Call<'_>, name: &str) -> Result<(), Refusal> {

@@ -16,9 +16,9 @@ use http::{HeaderValue, Method};
 use tokio::time::Instant;
 
 use super::call::Call;
+use super::watcher::{Subject, Watcher, is_temporary};
 use crate::app::App;
 use crate::changes::batch::{Batch, Format};
-use crate::changes::watcher::{Subject, Watcher, is_temporary};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::Start;

@@ -27,10 +27,6 @@ impl Right {
             Self::Admin => "admin",
         }
     }
-
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|right| right.name() == text)
-    }
 }
 
 /// Where a principal is defined.

@@ -1,13 +1,12 @@
 //! Keeps an issuer's keys current, from a URL or a file. After a failure the old keys stay in use for a day.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::reload::{self, FILE_BYTES_MAX};
 use bytes::Bytes;
+use http::Request;
 use http::header::{CACHE_CONTROL, USER_AGENT};
-use http::{Request, Uri};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 
 use super::denied::{Denied, Reason};
 use super::keys::Key;
-use crate::config::JwtConfig;
+pub(super) use crate::config::Location;
 
 const FETCH_MAX: Duration = Duration::from_secs(5);
 const REFRESH_MIN: Duration = Duration::from_secs(300);
@@ -27,32 +26,7 @@ const ON_DEMAND_EVERY: Duration = Duration::from_secs(30);
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 pub type Keys = Arc<Vec<Key>>;
 
-#[derive(Clone, PartialEq, Eq)]
-pub enum Location {
-    Url(Uri),
-    JwksFile(PathBuf),
-    SecretFile(PathBuf),
-}
-
 impl Location {
-    /// # Errors
-    /// What is wrong with the settings.
-    pub fn of(config: &JwtConfig) -> Result<Self, &'static str> {
-        match (config.jwks.as_str(), config.secret_file.as_os_str().is_empty()) {
-            ("", false) => Ok(Self::SecretFile(config.secret_file.clone())),
-            ("", true) | (_, false) => Err("set exactly one of jwks and secret-file"),
-            (text, true) if text.contains('{') => Err("must be a file or a URL, not the keys themselves"),
-            (path, true) if !path.contains("://") => Ok(Self::JwksFile(path.into())),
-            (url, true) => {
-                let uri = url.parse::<Uri>().ok().filter(|uri| match uri.scheme_str() {
-                    Some("http") => matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]")),
-                    scheme => scheme == Some("https"),
-                });
-                uri.map(Self::Url).ok_or("must be a file, an https:// URL, or an http:// URL on loopback")
-            }
-        }
-    }
-
     /// The keys in a file; none for a URL.
     fn read(&self) -> Result<Vec<Key>, String> {
         match self {

@@ -7,8 +7,7 @@ use garde::Validate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Config, collection, not_empty, right};
-use crate::auth::{Location, Right};
+use super::{Config, Location, collection, not_empty, right};
 
 /// TLS on the REST port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +71,7 @@ pub struct GrantConfig {
 
 impl GrantConfig {
     fn fault(&self) -> Option<&'static str> {
-        let admin = self.rights.iter().any(|right| right == Right::Admin.name());
+        let admin = self.rights.iter().any(|right| right == "admin");
         Some(if self.own && self.collections.is_none() {
             "collections: must be set with own = true"
         } else if self.own_claim.is_some() && !self.own {

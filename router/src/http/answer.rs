@@ -204,6 +204,13 @@ pub fn json_value<T: serde::Serialize>(status: StatusCode, value: &T) -> Respons
     json(status, serde_json::to_vec(value).unwrap_or_default())
 }
 
+/// 200 with plain text.
+pub fn plain(text: impl Into<Body>) -> Response {
+    let mut response = Response::new(text.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
 /// A response without a body.
 pub fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());

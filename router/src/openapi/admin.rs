@@ -11,6 +11,34 @@ use borough_proto::http_api::{
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(
+    cluster_status,
+    hot_keys,
+    diagnostics,
+    list_collections,
+    get_collection,
+    put_collection,
+    delete_collection,
+    rebalance,
+    list_operations,
+    get_operation,
+    pause_operation,
+    resume_operation,
+    cancel_operation,
+    drain_node,
+    undrain_node,
+    remove_node,
+    split_shard,
+    merge_shard,
+    livez,
+    readyz,
+    metrics,
+    openapi,
+    docs,
+))]
+pub struct Routes;
+
 /// Get the cluster status
 #[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
     responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]

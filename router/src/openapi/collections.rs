@@ -11,6 +11,10 @@ use super::parameters::{
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list_documents, batch_get, batch_write, transact, count_documents, run_transaction))]
+pub struct Routes;
+
 /// List a collection in hash order, or query it through an index
 #[utoipa::path(get, path = "/v1/{collection}", operation_id = "listDocuments", tag = "collections",
     params(InCollection, Paging, View, Full, Freshness, Session, Timeout, Filter, OrderBy),

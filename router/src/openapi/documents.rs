@@ -14,6 +14,22 @@ use super::parameters::{
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(
+    create_document,
+    get_document,
+    put_document,
+    patch_document,
+    delete_document,
+    get_item,
+    put_item,
+    patch_item,
+    delete_item,
+    add_to_document,
+    add_to_item,
+))]
+pub struct Routes;
+
 /// What `GET` of an id answers: a document, or in a sorted collection a page of its partition.
 pub struct DocumentOrPage;
 

@@ -7,6 +7,10 @@ use borough_proto::http_api::{Index, IndexDefinition, IndexList};
 use super::parameters::{OfIndex, OfName, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list_indexes, get_index, put_index, delete_index))]
+pub struct Routes;
+
 /// List a collection's indexes
 #[utoipa::path(get, path = "/admin/v1/collections/{name}/indexes", operation_id = "listIndexes", tag = "admin",
     params(OfName, Timeout),

@@ -11,6 +11,10 @@ use utoipa::IntoParams;
 use super::parameters::Timeout;
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list, get, put, delete, seek, pull, acknowledge, extend_lease))]
+pub struct Routes;
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 struct OfSubscription {

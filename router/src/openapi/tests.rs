@@ -1,131 +1,34 @@
 //! The description against itself and the bounds of the contract.
 
+use std::collections::BTreeSet;
+
 use borough_proto::limits;
-use borough_proto::wire::Control;
+use http::Method;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::path::{NodeChange, Target, WorkerMethod};
+use crate::http::path::Target;
+use crate::routes::{Spec, TEMPLATES};
 
 fn document() -> Value {
-    serde_json::to_value(Description::openapi()).unwrap()
-}
-
-/// The path that describes what a target names.
-fn template(target: &Target<'_>) -> &'static str {
-    match target {
-        Target::Collection { .. } => "/v1/{collection}",
-        Target::BatchGet { .. } => "/v1/{collection}:batchGet",
-        Target::BatchWrite { .. } => "/v1/{collection}:batchWrite",
-        Target::Document { .. } => "/v1/{collection}/{id}",
-        Target::Item { .. } => "/v1/{collection}/{id}/{sort}",
-        Target::Transact { .. } => "/v1/partitions/{id}:transact",
-        Target::Watch { .. } => "/v1/{collection}:watch",
-        Target::WatchPartition { .. } => "/v1/partitions/{id}:watch",
-        Target::Transaction => "/v1:transact",
-        Target::Count { .. } => "/v1/{collection}:count",
-        Target::Add { sort: None, .. } => "/v1/{collection}/{id}:add",
-        Target::Add { .. } => "/v1/{collection}/{id}/{sort}:add",
-        Target::Indexes { .. } => "/admin/v1/collections/{name}/indexes",
-        Target::Index { .. } => "/admin/v1/collections/{name}/indexes/{index}",
-        Target::Worker { method: WorkerMethod::Pull, .. } => "/v1/{collection}:pull",
-        Target::Worker { method: WorkerMethod::Acknowledge, .. } => "/v1/{collection}:acknowledge",
-        Target::Worker { method: WorkerMethod::ExtendLease, .. } => "/v1/{collection}:extendLease",
-        Target::Subscriptions => "/admin/v1/subscriptions",
-        Target::Subscription { .. } => "/admin/v1/subscriptions/{name}",
-        Target::Seek { .. } => "/admin/v1/subscriptions/{name}:seek",
-        Target::Cluster => "/admin/v1/cluster",
-        Target::HotKeys => "/admin/v1/hot-keys",
-        Target::Diagnostics => "/admin/v1/diagnostics",
-        Target::AdminCollections => "/admin/v1/collections",
-        Target::AdminCollection { .. } => "/admin/v1/collections/{name}",
-        Target::Rebalances => "/admin/v1/rebalances",
-        Target::Tokens => "/admin/v1/tokens",
-        Target::Token { .. } => "/admin/v1/tokens/{name}",
-        Target::Whoami => "/admin/v1/whoami",
-        Target::RequireTokens { guard: false } => "/admin/v1/auth:require",
-        Target::RequireTokens { guard: true } => "/admin/v1/cluster:secure",
-        Target::Operations => "/admin/v1/operations",
-        Target::Operation { .. } => "/admin/v1/operations/{id}",
-        Target::OperationControl { control, .. } => match control {
-            Control::Pause => "/admin/v1/operations/{id}:pause",
-            Control::Resume => "/admin/v1/operations/{id}:resume",
-            Control::Cancel | Control::Unspecified => "/admin/v1/operations/{id}:cancel",
-        },
-        Target::NodeChange { change, .. } => match change {
-            NodeChange::Drain => "/admin/v1/nodes/{id}:drain",
-            NodeChange::Undrain => "/admin/v1/nodes/{id}:undrain",
-            NodeChange::Remove => "/admin/v1/nodes/{id}:remove",
-        },
-        Target::Reshard { merge: false, .. } => "/admin/v1/shards/{id}:split",
-        Target::Reshard { merge: true, .. } => "/admin/v1/shards/{id}:merge",
-        Target::Livez => "/livez",
-        Target::Readyz => "/readyz",
-        Target::Metrics => "/metrics",
-    }
+    serde_json::to_value(description()).unwrap()
 }
 
 #[test]
-fn every_path_of_the_router_is_described_and_none_else() {
+fn every_route_is_described_and_parses_to_its_own_row() {
     let document = document();
-    let described = document["paths"].as_object().unwrap();
-    // One example of each target.
-    for path in [
-        "/v1/users",
-        "/v1/users:batchGet",
-        "/v1/users:batchWrite",
-        "/v1/users/a",
-        "/v1/posts/a/s",
-        "/v1/partitions/a:transact",
-        "/v1/users:watch",
-        "/v1/partitions/a:watch",
-        "/v1:transact",
-        "/v1/users:count",
-        "/v1/users/a:add",
-        "/v1/posts/a/s:add",
-        "/v1/users:pull",
-        "/v1/users:acknowledge",
-        "/v1/users:extendLease",
-        "/admin/v1/subscriptions",
-        "/admin/v1/subscriptions/a",
-        "/admin/v1/subscriptions/a:seek",
-        "/admin/v1/collections/users/indexes",
-        "/admin/v1/collections/users/indexes/byName",
-        "/admin/v1/cluster",
-        "/admin/v1/hot-keys",
-        "/admin/v1/diagnostics",
-        "/admin/v1/collections",
-        "/admin/v1/collections/users",
-        "/admin/v1/rebalances",
-        "/admin/v1/tokens",
-        "/admin/v1/tokens/a",
-        "/admin/v1/whoami",
-        "/admin/v1/auth:require",
-        "/admin/v1/cluster:secure",
-        "/admin/v1/operations",
-        "/admin/v1/operations/7",
-        "/admin/v1/operations/7:pause",
-        "/admin/v1/operations/7:resume",
-        "/admin/v1/operations/7:cancel",
-        "/admin/v1/nodes/7:drain",
-        "/admin/v1/nodes/7:undrain",
-        "/admin/v1/nodes/7:remove",
-        "/admin/v1/shards/7:split",
-        "/admin/v1/shards/7:merge",
-        "/livez",
-        "/readyz",
-        "/metrics",
-    ] {
-        let template = template(&Target::of(&http::Method::POST, path).unwrap());
-        assert!(described.contains_key(template), "{path}: {template}");
-    }
-    for path in described.keys().filter(|path| !["/openapi.json", "/docs"].contains(&path.as_str())) {
-        let example = path
-            .replace("{collection}", "users")
-            .replace("{id}", if path.starts_with("/admin") { "7" } else { "a" })
-            .replace("{sort}", "s")
-            .replace("{name}", "users");
-        assert_eq!(template(&Target::of(&http::Method::POST, &example).unwrap()), path);
+    let described: BTreeSet<&str> =
+        document["paths"].as_object().unwrap().keys().map(|path| &**path).collect();
+    assert_eq!(described, TEMPLATES.iter().copied().chain(["/openapi.json", "/docs"]).collect());
+    for template in TEMPLATES {
+        let example = template.replace("{id}", "7").replace(['{', '}'], "");
+        let target = Target::of(&Method::POST, &example).unwrap();
+        let spec = Spec::of(&target, &Method::POST);
+        assert_eq!(spec.template, *template);
+        // Rights are checked on these two, so a row that forgets one would let a restricted token through.
+        let is_data = template.starts_with("/v1");
+        assert_eq!(spec.collection, template.contains("{collection}").then_some("collection"), "{template}");
+        assert_eq!(spec.id, (is_data && template.contains("{id}")).then_some("7"), "{template}");
     }
 }
 

@@ -7,6 +7,10 @@ use borough_proto::http_api::{CreatedToken, TokenList, TokenRequest, Whoami};
 use super::parameters::Timeout;
 use super::problems::{BodyProblems, CallProblems, Problem};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list, create, revoke, whoami, require, secure))]
+pub struct Routes;
+
 /// List tokens, without their secrets
 #[utoipa::path(get, path = "/admin/v1/tokens", operation_id = "listTokens", tag = "admin", params(Timeout),
     responses((status = 200, description = "Tokens of the catalog and of this router's settings.", body = TokenList), CallProblems))]

@@ -7,6 +7,10 @@ use utoipa::{IntoParams, ToSchema};
 use super::parameters::{InCollection, OfId, Timeout};
 use super::problems::{CallProblems, Problem, ReadProblems};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(watch_collection, watch_partition))]
+pub struct Routes;
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 struct Watching {

@@ -14,7 +14,7 @@ use super::fake::FakeNode;
 use super::process::start;
 use super::{Reply, World};
 use crate::config::{Config, LimitsConfig};
-use crate::serve::service;
+use crate::entry::service;
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -28,7 +28,7 @@ use tower::ServiceExt as _;
 
 use crate::app::App;
 use crate::config::Config;
-use crate::serve::service;
+use crate::entry::service;
 use fake::FakeNode;
 
 /// A router and its node. Both end with the test's runtime.

@@ -1,8 +1,7 @@
 //! `:pull`: asks every shard what it has ready, which needs no log entry, and leases events only where there are some.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -18,7 +17,6 @@ use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use rand::seq::SliceRandom as _;
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{duration_ms, find_for_worker, invalid, not_found, peek};
@@ -36,20 +34,6 @@ const READY_WAIT: Duration = Duration::from_millis(50);
 const RECHECK: Duration = Duration::from_secs(5);
 /// Attempts when other workers take the events first.
 const RACES_MAX: usize = 4;
-
-/// The waiting pulls of each subscription. Only the first in line asks the nodes, so idle workers cost them little.
-#[derive(Debug, Default)]
-pub struct Pulls(parking_lot::Mutex<HashMap<u64, Weak<Mutex<()>>>>);
-
-impl Pulls {
-    fn line(&self, subscription: u64) -> Arc<Mutex<()>> {
-        let mut lines = self.0.lock();
-        lines.retain(|_, line| line.strong_count() > 0);
-        let line = lines.get(&subscription).and_then(Weak::upgrade).unwrap_or_default();
-        lines.insert(subscription, Arc::downgrade(&line));
-        line
-    }
-}
 
 pub(super) async fn pull(
     call: &Call<'_>,

@@ -14,11 +14,11 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::batch::Batch;
-use super::feed::{Feed, Run};
-use super::refusal;
-use super::tail::{RETRY_PAUSE, Tail};
 use crate::app::App;
+use crate::changes::batch::Batch;
+use crate::changes::feed::{Feed, Run};
+use crate::changes::refusal;
+use crate::changes::tail::{RETRY_PAUSE, Tail};
 use crate::http::refusal::Refusal;
 
 mod open;

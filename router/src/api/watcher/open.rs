@@ -18,6 +18,7 @@ use crate::changes::{expired, not_recorded, refusal};
 use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::{Start, WatchQuery};
+use crate::routes::Spec;
 
 /// What is watched.
 pub enum Subject {
@@ -82,7 +83,7 @@ impl Watcher {
         };
         if watcher.check().await.and_then(|()| watcher.check_images(query)).is_err() {
             // Another router may have changed the collection just now.
-            call.app.catalog.catch_up(call).await?;
+            call.app.catalog.catch_up(call.arrived, call.deadline).await?;
             watcher.check().await.and_then(|()| watcher.check_images(query))?;
         }
         if token.is_none() {
@@ -135,7 +136,7 @@ impl Watcher {
     pub(super) async fn check(&mut self) -> Result<(), Refusal> {
         let (scope, map) = (&mut self.feed.scope, self.app.forwarder.watch().map());
         let target = Target::parse(self.head.uri.path())?;
-        scope.principal = self.app.authorize(&self.head, Some(&target)).await?;
+        scope.principal = self.app.authorize(&self.head, Some(&Spec::of(&target, &self.head.method))).await?;
         if map.epoch() != scope.map.epoch() {
             self.tails.clear();
         }

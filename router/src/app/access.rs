@@ -1,0 +1,118 @@
+//! The check that every request passes before its body is read, and the warning about an unprotected port.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::error::ProblemType;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use tokio::time::Instant;
+
+use super::App;
+use crate::auth::{Caller, Denied, Principal, Source, rules};
+use crate::http::headers;
+use crate::http::refusal::Refusal;
+use crate::routes::Spec;
+
+/// After this long without a map, an admin call asks the nodes for the cause.
+const FIRST_MAP_USUALLY: Duration = Duration::from_millis(500);
+
+impl App {
+    /// Identifies the caller and checks the route's rule. `None` for an unknown caller while tokens are not required.
+    ///
+    /// # Errors
+    /// 401, 403, or 503 while it cannot be decided.
+    pub async fn authorize(
+        &self,
+        head: &Parts,
+        route: Option<&Spec<'_>>,
+    ) -> Result<Option<Arc<Principal>>, Refusal> {
+        let watch = self.forwarder.watch();
+        // Only the catalog knows its tokens, and whether they are required.
+        if watch.topology().map().epoch() == 0
+            && route.is_some()
+            && self.security.auth.load().needs_catalog(&head.headers)
+        {
+            Box::pin(self.first_map(head)).await?;
+        }
+        let required = self.requires_tokens();
+        if !required && !head.headers.contains_key(AUTHORIZATION) {
+            return Ok(None);
+        }
+        let principal = self.security.auth.load_full().identify(&head.headers, &watch.map()).await;
+        if !required {
+            // Its idempotency keys must stay the same when tokens become required.
+            let known = principal.ok().filter(|principal| principal.source == Source::Catalog);
+            return Ok(known.map(|principal| Arc::new(principal.unrestricted())));
+        }
+        let principal = principal.map_err(|denied| self.deny(head, Caller(None), denied))?;
+        let caller = Caller(Some(&principal));
+        let allowed = match route {
+            Some(route) => rules::authorize(caller, route),
+            None => rules::authorize_unknown(caller, head.uri.path()),
+        };
+        allowed.map_err(|denied| self.deny(head, caller, denied))?;
+        Ok(Some(principal))
+    }
+
+    pub fn requires_tokens(&self) -> bool {
+        self.security.auth.load().config.is_on()
+            || self.forwarder.watch().topology().map().security().tokens_required
+    }
+
+    async fn first_map(&self, head: &Parts) -> Result<(), Refusal> {
+        if self.in_flight() > self.config.limits.requests_max {
+            return Err(Refusal::new(ProblemType::Overloaded, "too many requests in flight"));
+        }
+        let deadline = Instant::now() + headers::timeout(&head.headers, self.config.request_timeout)?;
+        // Reads of collections wait for `cluster init`, like data requests.
+        let path = head.uri.path();
+        let waits = !path.starts_with("/admin/")
+            || head.method.is_safe() && path.starts_with("/admin/v1/collections");
+        let cause = async {
+            tokio::time::sleep(FIRST_MAP_USUALLY).await;
+            self.cluster.status(deadline).await
+        };
+        tokio::select! {
+            biased;
+            found = self.forwarder.watch().reached(1, deadline) => found.then_some(()).ok_or_else(|| {
+                Refusal::new(ProblemType::Unavailable, "no cluster was found among the configured nodes")
+            }),
+            Err(refusal) = cause, if !waits => Err(refusal),
+        }
+    }
+
+    /// Counts and logs a refusal.
+    pub fn deny(&self, head: &Parts, caller: Caller<'_>, denied: Denied) -> Refusal {
+        self.metrics.denied(denied.reason as usize);
+        self.security.refused.log(head, caller, denied.reason);
+        denied.into()
+    }
+
+    /// Warns if the REST port is unprotected. Returns only if the first map forbids that, with the reason.
+    pub async fn check_exposure(&self) -> String {
+        let (listen, exposed) = (self.config.listen, self.config.is_exposed());
+        metrics::gauge!("borough_exposed").set(u8::from(exposed));
+        let watch = self.forwarder.watch();
+        let mut epochs = watch.epochs();
+        drop(epochs.wait_for(|&epoch| epoch > 0).await);
+        let forbidden = || exposed && watch.map().security().guarded;
+        let reason = format!(
+            "tls.cert: must be set, as listen = {listen} can be reached from other machines and this cluster is \
+             guarded; where a proxy ends TLS, set tls.behind-proxy = true"
+        );
+        if forbidden() {
+            return reason;
+        }
+        if borough_proto::tls::is_reachable(listen) && !self.requires_tokens() {
+            tracing::warn!(%listen, "tokens are not required: anybody on this network can read and change everything; see `borough cluster secure --help`");
+        } else if exposed {
+            tracing::warn!(%listen, "TLS is off: tokens and documents travel in clear text; set tls.cert, or tls.behind-proxy");
+        }
+        // Securing a cluster must not take its running routers down.
+        if epochs.wait_for(|_| forbidden()).await.is_ok() {
+            tracing::error!("this router will not start again: {reason}");
+        }
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,198 @@
+//! What the router knows about each route. Rights, metrics, traces and admission control all read it from here.
+//!
+//! The table has no wildcard, so a new [`Target`] does not compile without its row, and a test compares the rows
+//! with `/openapi.json`.
+
+use borough_proto::wire::Control;
+use http::Method;
+
+use crate::http::path::{ANY_COLLECTION, NodeChange, Target, WorkerMethod};
+use crate::http::refusal::Refusal;
+use crate::metrics::Route;
+
+/// The description of one request's route.
+#[derive(Debug, Clone, Copy)]
+pub struct Spec<'a> {
+    /// The path as `/openapi.json` and traces name it.
+    pub template: &'static str,
+    pub methods: Methods,
+    /// Its group in metrics, logs and admission control.
+    pub label: Route,
+    pub need: Need,
+    /// The collection whose documents it concerns, if the path names one.
+    pub collection: Option<&'a str>,
+    /// The id that it concerns, if the path names one.
+    pub id: Option<&'a str>,
+}
+
+/// The methods that a route accepts.
+#[derive(Debug, Clone, Copy)]
+pub enum Methods {
+    /// `GET` and `HEAD`.
+    Get,
+    Post,
+    /// The handler tells them apart, and refuses the others.
+    ByHandler,
+}
+
+/// What the caller needs while tokens are required. Rights apply to the collection and the id in the path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    Nothing,
+    AnyToken,
+    Admin,
+    /// `read`, on all ids if the path names none.
+    Read,
+    /// `write`, likewise.
+    Write,
+    /// `read` on some id. The handler must check those in the body with `Call::may_access`.
+    ReadInBody,
+    /// `write`, likewise.
+    WriteInBody,
+    /// Either of the two.
+    ReadOrWriteInBody,
+}
+
+impl Methods {
+    /// # Errors
+    /// 405.
+    pub fn check(self, method: &Method) -> Result<(), Refusal> {
+        match self {
+            Self::Get if !reads(method) => Err(Refusal::method("GET, HEAD", "this resource is read-only")),
+            Self::Post if method != Method::POST => {
+                Err(Refusal::method("POST", "this resource supports only POST"))
+            }
+            Self::Get | Self::Post | Self::ByHandler => Ok(()),
+        }
+    }
+}
+
+macro_rules! table {
+    (|$method:ident| $($target:pat $(if $guard:expr)? => $template:literal, $spec:expr;)*) => {
+        #[cfg(test)]
+        pub const TEMPLATES: &[&str] = &[$($template),*];
+
+        impl<'a> Spec<'a> {
+            pub fn of(target: &'a Target<'_>, $method: &Method) -> Self {
+                match target {
+                    $($target $(if $guard)? => Self { template: $template, ..$spec },)*
+                }
+            }
+        }
+    };
+}
+
+use Methods::{ByHandler, Get, Post};
+
+table! { |method|
+    Target::Collection { collection } if reads(method) => "/v1/{collection}",
+        spec(ByHandler, Route::List, Need::Read).collection(collection);
+    Target::Collection { collection } => "/v1/{collection}",
+        spec(ByHandler, if method == Method::POST { Route::Post } else { Route::List }, Need::WriteInBody)
+            .collection(collection);
+    Target::Document { collection, id } => "/v1/{collection}/{id}",
+        document(method).collection(collection).id(id);
+    Target::Item { collection, id, .. } => "/v1/{collection}/{id}/{sort}",
+        document(method).collection(collection).id(id);
+    Target::Add { collection, id, sort: None } => "/v1/{collection}/{id}:add",
+        spec(Post, Route::Add, Need::Write).collection(collection).id(id);
+    Target::Add { collection, id, sort: Some(_) } => "/v1/{collection}/{id}/{sort}:add",
+        spec(Post, Route::Add, Need::Write).collection(collection).id(id);
+    Target::Count { collection } => "/v1/{collection}:count",
+        spec(Get, Route::Count, Need::Read).collection(collection);
+    Target::BatchGet { collection } => "/v1/{collection}:batchGet",
+        spec(Post, Route::BatchGet, Need::ReadInBody).collection(collection);
+    Target::BatchWrite { collection } => "/v1/{collection}:batchWrite",
+        spec(Post, Route::BatchWrite, Need::WriteInBody).collection(collection);
+    // A transaction of checks alone changes nothing, but is ordered like a write and needs that right.
+    Target::Transact { id } => "/v1/partitions/{id}:transact", spec(Post, Route::Transact, Need::Write).id(id);
+    Target::Transaction => "/v1:transact", spec(Post, Route::Transact, Need::ReadOrWriteInBody);
+
+    Target::Watch { collection } => "/v1/{collection}:watch",
+        spec(Get, Route::Watch, Need::Read).collection(collection);
+    // The feed leaves out the collections that the caller may not read.
+    Target::WatchPartition { id } => "/v1/partitions/{id}:watch", spec(Get, Route::Watch, Need::Read).id(id);
+    Target::Worker { collection, method: WorkerMethod::Pull } => "/v1/{collection}:pull",
+        worker(Route::Pull, collection);
+    Target::Worker { collection, method: WorkerMethod::Acknowledge } => "/v1/{collection}:acknowledge",
+        worker(Route::Lease, collection);
+    Target::Worker { collection, method: WorkerMethod::ExtendLease } => "/v1/{collection}:extendLease",
+        worker(Route::Lease, collection);
+
+    Target::AdminCollections => "/admin/v1/collections", admin(Get);
+    Target::AdminCollection { .. } => "/admin/v1/collections/{name}", admin(ByHandler);
+    Target::Indexes { .. } => "/admin/v1/collections/{name}/indexes", admin(Get);
+    Target::Index { .. } => "/admin/v1/collections/{name}/indexes/{index}", admin(ByHandler);
+    Target::Subscriptions => "/admin/v1/subscriptions", admin(Get);
+    Target::Subscription { .. } => "/admin/v1/subscriptions/{name}", admin(ByHandler);
+    Target::Seek { .. } => "/admin/v1/subscriptions/{name}:seek", admin(Post);
+
+    Target::Tokens => "/admin/v1/tokens", admin(ByHandler);
+    Target::Token { .. } => "/admin/v1/tokens/{name}", admin(ByHandler);
+    Target::Whoami => "/admin/v1/whoami", spec(Get, Route::Admin, Need::AnyToken);
+    Target::RequireTokens { guard: false } => "/admin/v1/auth:require", admin(Post);
+    Target::RequireTokens { guard: true } => "/admin/v1/cluster:secure", admin(Post);
+
+    Target::Cluster => "/admin/v1/cluster", admin(Get);
+    Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
+    Target::Diagnostics => "/admin/v1/diagnostics", admin(Get);
+    Target::Rebalances => "/admin/v1/rebalances", admin(Post);
+    Target::Operations => "/admin/v1/operations", admin(Get);
+    Target::Operation { .. } => "/admin/v1/operations/{id}", admin(Get);
+    Target::OperationControl { control: Control::Pause, .. } => "/admin/v1/operations/{id}:pause", admin(Post);
+    Target::OperationControl { control: Control::Resume, .. } => "/admin/v1/operations/{id}:resume", admin(Post);
+    Target::OperationControl { control: Control::Cancel | Control::Unspecified, .. }
+        => "/admin/v1/operations/{id}:cancel", admin(Post);
+    Target::NodeChange { change: NodeChange::Drain, .. } => "/admin/v1/nodes/{id}:drain", admin(Post);
+    Target::NodeChange { change: NodeChange::Undrain, .. } => "/admin/v1/nodes/{id}:undrain", admin(Post);
+    Target::NodeChange { change: NodeChange::Remove, .. } => "/admin/v1/nodes/{id}:remove", admin(Post);
+    Target::Reshard { merge: false, .. } => "/admin/v1/shards/{id}:split", admin(Post);
+    Target::Reshard { merge: true, .. } => "/admin/v1/shards/{id}:merge", admin(Post);
+
+    Target::Livez => "/livez", spec(Get, Route::Other, Need::Nothing);
+    Target::Readyz => "/readyz", spec(Get, Route::Other, Need::Nothing);
+    Target::Metrics => "/metrics", spec(Get, Route::Other, Need::Nothing);
+}
+
+impl<'a> Spec<'a> {
+    fn collection(self, name: &'a str) -> Self {
+        Self { collection: Some(name), ..self }
+    }
+
+    fn id(self, id: &'a str) -> Self {
+        Self { id: Some(id), ..self }
+    }
+}
+
+/// The table adds the template.
+fn spec(methods: Methods, label: Route, need: Need) -> Spec<'static> {
+    Spec { template: "", methods, label, need, collection: None, id: None }
+}
+
+fn admin(methods: Methods) -> Spec<'static> {
+    spec(methods, Route::Admin, Need::Admin)
+}
+
+fn document(method: &Method) -> Spec<'static> {
+    let (label, need) = match *method {
+        Method::GET | Method::HEAD => (Route::Get, Need::Read),
+        Method::PUT => (Route::Put, Need::Write),
+        Method::PATCH => (Route::Patch, Need::Write),
+        Method::DELETE => (Route::Delete, Need::Write),
+        _ => (Route::Other, Need::Write),
+    };
+    spec(ByHandler, label, need)
+}
+
+fn worker(label: Route, collection: &str) -> Spec<'_> {
+    if collection == ANY_COLLECTION {
+        spec(Post, label, Need::ReadInBody)
+    } else {
+        spec(Post, label, Need::Read).collection(collection)
+    }
+}
+
+/// Whether `method` is `GET` or `HEAD`.
+pub fn reads(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
