@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionOptions, OperationList, OperationStatus, RebalancePlan,
+    ClusterStatus, Collection, CollectionOptions, FormatUpgrade, OperationList, OperationStatus,
+    RebalancePlan,
 };
 use bytes::Bytes;
 use http::Method;
@@ -89,6 +90,17 @@ impl Admin {
     pub async fn status(&self) -> Result<ClusterStatus> {
         let out = Outgoing::read(Method::GET, "/admin/v1/cluster".to_owned());
         self.typed("get cluster status".to_owned(), out, Outcome::NotApplied).await
+    }
+
+    /// Raises the cluster to the newest data format. Afterwards no node can be rolled back to an older release.
+    /// Calling it again is harmless.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] with the name of a node that is too old or down; [`Error::NotFound`] from a router
+    /// before release 0.3.
+    pub async fn upgrade_cluster(&self) -> Result<FormatUpgrade> {
+        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:upgrade".to_owned()).repeatable();
+        self.typed("upgrade the cluster".to_owned(), out, Outcome::Applied).await
     }
 
     /// What a rebalance would do now.

@@ -180,6 +180,13 @@ pub enum ClusterCommand {
     /// your applications tokens. Then run this command with an admin token from `borough token create`.
     #[command(after_help = "Example:\n  borough cluster secure")]
     Secure(Target),
+    /// Raise the cluster to the newest data format, permanently
+    ///
+    /// Run this after all nodes and routers have been upgraded, to turn on the features that need the new format.
+    /// Afterwards no node can be rolled back to an older release. If a node is too old or down, the command names
+    /// it and changes nothing. Running it again is harmless.
+    #[command(after_help = "Example:\n  borough cluster upgrade")]
+    Upgrade(Target),
     /// Show nodes, shards and operations
     Status(StatusArgs),
     /// Verify that the replicas of each shard hold the same data
@@ -362,7 +369,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 70, "a command was added or lost");
+        assert_eq!(count, 71, "a command was added or lost");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `borough cluster init`.
+//! `borough cluster init` and `borough cluster upgrade`.
 
 use std::error::Error as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
-use borough_proto::http_api::{TokenRequest, valid_bearer_token};
+use borough_proto::http_api::{FormatUpgrade, TokenRequest, valid_bearer_token};
 use borough_proto::secret::Secret;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::wire::cluster_client::ClusterClient;
@@ -14,9 +14,10 @@ use borough_proto::{token, wire};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cli::InitArgs;
+use crate::cli::{InitArgs, Target};
 use crate::exit::{print, say};
 use crate::local_cluster::SHARDS;
+use crate::operations::admin;
 
 /// The default of `--replicas`.
 const REPLICAS: u32 = 3;
@@ -50,6 +51,25 @@ pub async fn init(args: InitArgs) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Raises the data format.
+///
+/// # Errors
+/// When a node is too old or down, or the router is too old.
+pub async fn upgrade(target: Target) -> Result<()> {
+    let FormatUpgrade { previous_format, format, .. } = match admin(&target)?.upgrade_cluster().await {
+        Err(borough_client::Error::NotFound(_)) => {
+            bail!("the router at {} is too old for this command; upgrade it first", target.router)
+        }
+        result => result?,
+    };
+    let done = if previous_format == format {
+        format!("the data format is already {format}")
+    } else {
+        format!("raised the data format from {previous_format} to {format}")
+    };
+    print(&format!("{done}; nodes can no longer be rolled back to an older release\n"))
 }
 
 /// A channel to the node at `addr`, with the admin certificate in `cert_dir` if there is one.

@@ -151,6 +151,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Secure(target)) => failing(tokens::secure(target)),
         Command::Doctor(args) => failing(doctor::run(args)),
         Command::Cluster(ClusterCommand::Init(args)) => failing(cluster::init(args)),
+        Command::Cluster(ClusterCommand::Upgrade(target)) => failing(cluster::upgrade(target)),
         Command::Cluster(ClusterCommand::Status(args)) => failing(status::run(args)),
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),
         Command::Cluster(ClusterCommand::Hot(args)) => failing(hot_keys::run(args)),

@@ -42,6 +42,10 @@ pub struct HotKey {
 #[non_exhaustive]
 pub struct Diagnostics {
     pub router_version: String,
+    /// The cluster's data format. Routers before release 0.3 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = u32, required = false))]
+    pub data_format: Option<u32>,
     /// The state of the router that responded.
     pub router_tls: Exposure,
     pub nodes: Vec<NodeDiagnostics>,

@@ -1,7 +1,8 @@
 //! Data formats: which log entries and records a cluster may contain.
 //!
 //! An older node would skip fields that it does not know and diverge from its peers (I5). So the catalog records a
-//! format, which rises when a newer feature is first used and never falls. Until then an upgrade can be rolled back.
+//! format, which rises with `borough cluster upgrade` or when a newer feature is first used, and never falls. Until
+//! then an upgrade can be rolled back.
 
 use crate::{ClusterMap, ShardId, wire};
 
@@ -11,6 +12,11 @@ pub const CURRENT: u32 = V3;
 pub const V2: u32 = 2;
 /// The format of release 0.3.
 pub const V3: u32 = 3;
+
+/// The format of the cluster with this map.
+pub fn of(map: &ClusterMap) -> u32 {
+    map.wire().format.max(1)
+}
 
 /// The newest format of a node that registered as `VERSION+fFORMAT.RUN`.
 pub fn supported_by(version: &str) -> u32 {
@@ -37,7 +43,7 @@ pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String
     let mut members = map.nodes.iter().filter(|node| node.state() != wire::NodeState::Removed);
     match members.find(|node| supported_by(&node.version) < format) {
         Some(node) => Err(format!(
-            "node {} ({}) runs a version that is too old for this feature; upgrade it first",
+            "node {} ({}) runs a version that is too old for data format {format}; upgrade it first",
             node.id, node.addr
         )),
         None => Ok(()),

@@ -13,6 +13,7 @@ mod index;
 mod record;
 mod subscription;
 mod transaction;
+mod upgrade;
 
 pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
@@ -25,6 +26,7 @@ pub use subscription::{
     PullRequest, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, WhenFull,
 };
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
+pub use upgrade::FormatUpgrade;
 
 /// Header names of the contract, lower case.
 pub mod headers {

@@ -9,6 +9,7 @@ use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
+use borough_proto::problem::ProblemKind;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
 use tokio::time::Instant;
@@ -124,8 +125,9 @@ impl ClusterCalls {
         };
         let reply = self.call(changes, deadline, ask).await?;
         let kind = match reply.result() {
-            OperateResult::NotFound => ProblemType::NotFound,
-            OperateResult::Refused => ProblemType::Conflict,
+            OperateResult::NotFound => ProblemType::NotFound.into(),
+            OperateResult::Refused if matches!(call, Call::RaiseFormat(_)) => ProblemKind::OUTDATED_NODE,
+            OperateResult::Refused => ProblemType::Conflict.into(),
             OperateResult::Ok | OperateResult::Unspecified => return Ok(reply),
         };
         if matches!(call, Call::Reshard(_)) && in_doubt.load(Ordering::Relaxed) > 0 {

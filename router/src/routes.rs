@@ -134,6 +134,7 @@ table! { |method|
     Target::RequireTokens { guard: true } => "/admin/v1/cluster:secure", admin(Post);
 
     Target::Cluster => "/admin/v1/cluster", admin(Get);
+    Target::Upgrade => "/admin/v1/cluster:upgrade", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get);
     Target::Rebalances => "/admin/v1/rebalances", admin(Post);

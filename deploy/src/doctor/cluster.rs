@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::diagnostics::{Diagnostics, NodeDiagnostics};
+use borough_proto::format;
 use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus, parse_time};
 use indicatif::HumanBytes;
 use serde_json::Value;
@@ -117,6 +118,7 @@ pub(super) fn check_diagnostics(report: &mut Report, found: &Diagnostics, nodes:
             "finish the upgrade; `borough cluster status` shows each node's version",
         );
     }
+    data_format(report, found.data_format);
     report.check("engines");
     for node in found.nodes.iter().filter(|node| node.engine == "sled") {
         if let Some(status) = status_of(node.id).filter(|status| status.bytes > node.engine_cache_bytes) {
@@ -132,6 +134,23 @@ pub(super) fn check_diagnostics(report: &mut Report, found: &Diagnostics, nodes:
     disks(report, &found.nodes);
     clocks(report, &found.nodes);
     tls(report, found, now_ms);
+}
+
+/// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.
+fn data_format(report: &mut Report, found: Option<u32>) {
+    report.check("data format");
+    let state = match found {
+        Some(format::V3..) => return,
+        Some(found) => format!("the cluster has data format {found}"),
+        None => "the router is too old to report the data format".to_owned(),
+    };
+    let problem = format!(
+        "{state}; these stay off until format {}: keeping idempotency keys for a guaranteed hour, the fixes that keep \
+         subscriptions from losing events, backups of subscriptions, and named consumers",
+        format::V3
+    );
+    let fix = "upgrade all nodes and routers, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
+    report.add(Warning, problem, fix);
 }
 
 fn disks(report: &mut Report, nodes: &[NodeDiagnostics]) {

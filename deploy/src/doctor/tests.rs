@@ -23,7 +23,7 @@ fn healthy() -> Value {
     json!({
         "status": status,
         "required": true,
-        "found": {"routerVersion": "", "routerTls": tls, "nodes": [node], "unreachable": []},
+        "found": {"routerVersion": "", "dataFormat": 3, "routerTls": tls, "nodes": [node], "unreachable": []},
         "tokens": {"items": [{"name": "ops", "expires": "2030-01-01T00:00:00Z"}]},
     })
 }
@@ -51,6 +51,8 @@ fn each_fault_gives_exactly_its_finding() {
         ("/status/nodes/0/version", json!("9.0.0"), "versions", Warning),
         ("/status/nodes/0/bytes", json!(10), "engines", Warning),
         ("/status/operations/0/startedMs", json!(0), "operations", Warning),
+        ("/found/dataFormat", json!(2), "data format", Warning),
+        ("/found/dataFormat", json!(null), "data format", Warning),
         ("/found/unreachable", json!([2]), "connectivity", Warning),
         ("/found/nodes/0/diskFull", json!(true), "disks", Error),
         ("/found/nodes/0/diskFullInSeconds", json!(80_000), "disks", Warning),

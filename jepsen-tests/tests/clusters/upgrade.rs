@@ -1,4 +1,6 @@
-//! The features of data format 2 are rejected until the last node of the release is upgraded.
+//! The data format rises only after the last node of a release is upgraded.
+
+mod command;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -57,16 +59,7 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
     switch(&mut cluster, &load, last, None).await?;
 
     use_new_features(http).await?;
-    let node = cluster.node_mut(last)?;
-    node.terminate().await?;
-    node.binary = released;
-    node.spawn()?;
-    check_eq!(node.process()?.wait_end(LIMIT).await?.code(), Some(REFUSED));
-    let log = node.process.take().context("no process")?.stderr();
-    ensure!(log.to_lowercase().contains("format"), "{log}");
-    node.binary = None;
-    node.launch().await?;
-    cluster.wait_whole(LIMIT).await?;
+    rollback_is_refused(&mut cluster, last, released).await?;
     load.stop(50).await?;
     let restore = ["restore", "--from", &location, "--router", http.base(), "--replace"];
     for command in [backup, restore] {
@@ -117,6 +110,19 @@ async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Res
     ensure!(failures.is_empty(), "{failures:?}");
     load.stop(50).await?;
     expect_count(new, "", ACCOUNTS).await
+}
+
+async fn rollback_is_refused(cluster: &mut Cluster, node: u64, released: Option<PathBuf>) -> Result<()> {
+    let node = cluster.node_mut(node)?;
+    node.terminate().await?;
+    node.binary = released;
+    node.spawn()?;
+    check_eq!(node.process()?.wait_end(LIMIT).await?.code(), Some(REFUSED));
+    let log = node.process.take().context("no process")?.stderr();
+    ensure!(log.to_lowercase().contains("format"), "{log}");
+    node.binary = None;
+    node.launch().await?;
+    cluster.wait_whole(LIMIT).await.map(drop)
 }
 
 async fn restart(server: &mut Member, binary: Option<PathBuf>) -> Result<()> {

@@ -180,7 +180,7 @@ async fn refuse_format(
         let mut members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
         let down = members.find(|info| !is_up(NodeId(info.id)))?;
         let refused = format!(
-            "node {} ({}) is down, so its version cannot be confirmed; start or remove it before first using this feature",
+            "node {} ({}) is down, so its version cannot be confirmed; start or remove it before the data format can rise",
             down.id, down.addr
         );
         Some(wire::CatalogReply { refused, outdated_node: true, ..Default::default() })

@@ -1,4 +1,4 @@
-//! Admin calls for plans, operations and drains, answered by the meta leader.
+//! Admin calls for plans, operations, drains and upgrades, answered by the meta leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,9 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) | Call::Reshard(_) => {
             hear_all(node, term, Duration::MAX).await
         }
-        Call::Get(_) | Call::Undrain(_) | Call::Control(_) => hear_all(node, term, REPORTS_DUE).await,
+        Call::Get(_) | Call::Undrain(_) | Call::Control(_) | Call::RaiseFormat(_) => {
+            hear_all(node, term, REPORTS_DUE).await
+        }
     }
     let _one_at_a_time = match &call {
         Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }) => None,
@@ -116,6 +118,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 Err(why) => return refused(Kind::Refused, why),
             },
         },
+        Call::RaiseFormat(format) => Change::RaiseFormat(format),
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
         Call::Control(control) => {
             if !catalog.operations.iter().any(|operation| operation.id == control.operation) {

@@ -8,7 +8,7 @@ use borough_proto::diagnostics::{Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, Nod
 use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::metrics::recorder;
 use borough_proto::wire::{self, traffic_client::TrafficClient};
-use borough_proto::{CollectionId, NodeId};
+use borough_proto::{CollectionId, NodeId, format};
 use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -81,6 +81,7 @@ pub async fn diagnostics(call: &Call<'_>) -> Result<Response, Refusal> {
     let (nodes, unreachable) = ask_all(call, diagnose).await?;
     let mut report = Diagnostics::default();
     report.router_version = env!("CARGO_PKG_VERSION").to_owned();
+    report.data_format = Some(format::of(&*call.map().await?));
     report.router_tls = recorder::exposure();
     (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
     Ok(json_value(StatusCode::OK, &report))

@@ -1,7 +1,8 @@
-//! The control plane: where replicas are, and the work that moves them.
+//! The control plane: where replicas are, the work that moves them, and the data format.
 
 use axum::response::Response;
 use borough_proto::format;
+use borough_proto::http_api::FormatUpgrade;
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
 use http::StatusCode;
@@ -10,7 +11,7 @@ use http::header::{HeaderValue, LOCATION};
 use super::admin::reached;
 use super::call::Call;
 use super::preconditions::check_post;
-use crate::http::answer::{empty, json};
+use crate::http::answer::{empty, json, json_value};
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -76,6 +77,34 @@ pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Respons
     format::check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
+}
+
+/// `POST /admin/v1/cluster:upgrade`.
+///
+/// # Errors
+/// 409 that names a node which is too old or down; 503, 504.
+pub async fn upgrade(call: &Call<'_>) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let mut upgrade = FormatUpgrade::default();
+    upgrade.previous_format = raise_format(call, format::CURRENT).await?;
+    upgrade.format = format::of(&*call.map().await?);
+    Ok(json_value(StatusCode::OK, &upgrade))
+}
+
+/// Raises the data format to `wanted` if it is lower, and returns what it was.
+pub(super) async fn raise_format(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
+    if format::of(&*call.map().await?) < wanted {
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    }
+    let map = call.map().await?;
+    if format::of(&map) < wanted {
+        // An old node does not know the call, so it could not say why it refuses.
+        format::check_nodes_for(map.wire(), wanted)
+            .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+        reached(call, ask(call, Request::RaiseFormat(wanted)).await?.epoch).await?;
+    }
+    Ok(format::of(&map))
 }
 
 async fn ask(call: &Call<'_>, request: Request) -> Result<wire::OperateReply, Refusal> {

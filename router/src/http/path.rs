@@ -94,6 +94,8 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
     },
     Cluster,
+    /// `/admin/v1/cluster:upgrade`
+    Upgrade,
     HotKeys,
     Diagnostics,
     AdminCollections,
@@ -182,6 +184,7 @@ impl<'a> Target<'a> {
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
+            "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),
             "/admin/v1/collections" => return Ok(Self::AdminCollections),

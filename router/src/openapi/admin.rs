@@ -4,8 +4,8 @@
 
 use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionList, CollectionOptions, OperationList, OperationStatus,
-    RebalancePlan,
+    ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
+    OperationStatus, RebalancePlan,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
@@ -14,6 +14,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
 #[derive(utoipa::OpenApi)]
 #[openapi(paths(
     cluster_status,
+    upgrade_cluster,
     hot_keys,
     diagnostics,
     list_collections,
@@ -43,6 +44,15 @@ pub struct Routes;
 #[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
     responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]
 fn cluster_status() {}
+
+/// Raise the cluster to the newest data format, permanently
+///
+/// Afterwards no node can be rolled back to an older release. Sending it again is harmless. 409 names a node that is
+/// too old or down.
+#[utoipa::path(post, path = "/admin/v1/cluster:upgrade", operation_id = "upgradeCluster", tag = "admin", params(Timeout),
+    responses((status = 200, description = "The cluster has the newest format.", body = FormatUpgrade),
+        (status = 409, response = Problem), CallProblems))]
+fn upgrade_cluster() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

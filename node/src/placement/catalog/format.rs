@@ -42,3 +42,27 @@ pub(super) fn raise(
     }
     refusal
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_rises_once_and_only_without_older_nodes() {
+        let node =
+            |id, version: &str| wire::NodeInfo { id, version: version.to_owned(), ..Default::default() };
+        let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V3)) };
+        for start in [0, format::V2] {
+            let nodes = vec![node(1, "0.3.0+f3.run"), node(2, "0.1.0+f2.run")];
+            let mut map = wire::ClusterMap { format: start, nodes, ..Default::default() };
+            let refusal = raise(&mut map, &command).unwrap();
+            assert!(refusal.outdated_node && refusal.refused.starts_with("node 2 "), "{refusal:?}");
+            assert_eq!((map.format, map.epoch), (start, 0));
+            map.nodes[1].set_state(wire::NodeState::Removed);
+            for _ in 0..2 {
+                assert_eq!(raise(&mut map, &command), None);
+                assert_eq!((map.format, map.epoch), (format::V3, 1));
+            }
+        }
+    }
+}

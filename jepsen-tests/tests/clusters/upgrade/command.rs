@@ -1,0 +1,98 @@
+//! `borough cluster upgrade` on a cluster that either release has created.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::http::Http;
+use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::process::run_plain;
+use jepsen_tests::wait::until;
+use jepsen_tests::{binary, check_eq};
+use serde_json::{Value, json};
+
+use super::{LIMIT, rollback_is_refused, switch};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
+    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let mut cluster =
+        Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
+    let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
+    let (old, new) = (&cluster.http(), &router.http);
+    let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
+    let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
+    let created_with = data_format(new).await?;
+    ensure!(created_with == 1 || created_with == 2, "{created_with}");
+
+    // All nodes are old, including the meta leader.
+    borough(old, "cluster upgrade", 1, "is too old for this command").await?;
+    borough(new, "cluster upgrade", 1, "is too old for data format 3").await?;
+    for router in [old, new] {
+        until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
+    }
+    let nodes = cluster.members(LIMIT).await?;
+    let last = cluster.meta_leader().await?;
+    for &node in nodes.iter().filter(|&&node| node != last) {
+        switch(&mut cluster, &load, node, None).await?;
+    }
+    refused_because(new, last, "too old").await?;
+
+    // A node that is down may be in the middle of a rollback, which is still possible.
+    switch(&mut cluster, &load, last, None).await?;
+    cluster.node_mut(last)?.terminate().await?;
+    until(LIMIT, "the node to be missed", || async {
+        let status = cluster.status().await?;
+        ensure!(status.nodes.iter().any(|node| node.id == last && node.state != "up"), "{status:?}");
+        Ok(())
+    })
+    .await?;
+    refused_because(new, last, "is down").await?;
+    let node = cluster.node_mut(last)?;
+    node.binary.clone_from(&released);
+    node.launch().await?;
+    cluster.wait_whole(LIMIT).await?;
+    refused_because(new, last, "too old").await?;
+    switch(&mut cluster, &load, last, None).await?;
+    check_eq!(data_format(new).await?, created_with);
+    until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
+        .await?;
+
+    let raised = format!("from {created_with} to 3; nodes can no longer be rolled back");
+    until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
+    borough(new, "cluster upgrade", 0, "already 3").await?;
+    let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
+    ensure!(!advice.contains("cluster upgrade"), "{advice}");
+    load.progress(20, LIMIT).await?;
+    rollback_is_refused(&mut cluster, last, released).await?;
+    load.stop(50).await?;
+    until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
+}
+
+async fn data_format(http: &Http) -> Result<Value> {
+    Ok(http.get("/admin/v1/diagnostics").expect(200).await?.json()?["dataFormat"].take())
+}
+
+async fn refused_because(http: &Http, node: u64, reason: &str) -> Result<()> {
+    until(LIMIT, "a refusal that names the node", || async {
+        let problem = http.post("/admin/v1/cluster:upgrade", &json!({})).send().await?.problem(409)?;
+        ensure!(problem.kind.ends_with(":outdated-node"), "{problem:?}");
+        ensure!(problem.detail.contains(&format!("node {node} ")), "{problem:?}");
+        ensure!(problem.detail.contains(reason), "{problem:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// All output of a command that must exit with `code` and print `text`.
+async fn borough(http: &Http, line: &str, code: i32, text: &str) -> Result<String> {
+    let output = run_plain(&line.split(' ').chain(["--router", http.base()]).collect::<Vec<_>>()).await?;
+    let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(
+        output.status.code() == Some(code) && printed.contains(text),
+        "{line}: {}: {printed}",
+        output.status
+    );
+    Ok(printed)
+}
