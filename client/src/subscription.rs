@@ -20,7 +20,8 @@ use crate::transport::rest::{Outgoing, ttl_text};
 mod worker;
 
 /// A worker's handle to a subscription; made by [`Client::subscription`](crate::Client::subscription).
-/// It needs a router, and the `read` right on the subscription's collection.
+/// It needs a router, also if the client's data goes directly to nodes. Its token needs the `read` right on the
+/// subscription's collection, and must be among the subscription's `consumers` if that names any.
 #[derive(Debug, Clone)]
 pub struct Subscription {
     core: Core,

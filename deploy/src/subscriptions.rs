@@ -6,6 +6,7 @@ use borough_proto::http_api::{SubscriptionOptions, WhenFull};
 use crate::cli::SubscriptionCommand;
 use crate::collections::line;
 use crate::documents::client;
+use crate::exit::say;
 use crate::operations::admin;
 
 /// Runs the command. Subscriptions are printed as JSON, one per line.
@@ -21,7 +22,14 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             options.max_attempts = args.max_attempts;
             options.retry_delay = args.retry_delay;
             options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
-            line(&admin(&args.target)?.put_subscription(&args.name, &options).await?)
+            let named = Some(args.consumers).filter(|names| !names.is_empty());
+            options.consumers = (named.is_some() || args.any_consumer).then_some(named);
+            let admin = admin(&args.target)?;
+            let shown = admin.put_subscription(&args.name, &options).await?;
+            if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
+                say("note: consumers are not checked until tokens are required; see `borough auth require`");
+            }
+            line(&shown)
         }
         SubscriptionCommand::List { target } => {
             client(&target)?.admin().subscriptions().await?.iter().try_for_each(line)

@@ -42,6 +42,10 @@ impl Subscription<'_> {
         }
         let mut reply = SubscriptionReply::default();
         let Some(info) = map.subscription_by_id(self.id) else { return Ok(reply) };
+        if info.names_consumers() && !call.checks_consumers && !matches!(call.call, Some(Call::Peek(_))) {
+            let detail = "this router is too old to check the subscription's consumers; upgrade it";
+            return Err(Fault::new(FaultCode::OutdatedNode, detail));
+        }
         self.define(info).await?;
         let allowed = |lease_ms| Duration::from_millis(lease_ms) <= LEASE_MAX;
         match call.call {
@@ -113,7 +117,8 @@ impl Subscription<'_> {
 
     async fn define(&self, info: &SubscriptionInfo) -> Result<(), Fault> {
         if self.queue().is_none_or(|queue| queue.info.revision < info.revision) {
-            self.propose(Task::Define(info.clone()), None).await?;
+            // The shard rewrites its copy with every event, and has no use for the consumers.
+            self.propose(Task::Define(SubscriptionInfo { consumers: None, ..info.clone() }), None).await?;
         }
         Ok(())
     }

@@ -56,6 +56,10 @@ pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 pub const SUBSCRIPTIONS_MAX: usize = 256;
 /// Most subscriptions of a collection.
 pub const COLLECTION_SUBSCRIPTIONS_MAX: usize = 16;
+/// Most consumers that a subscription names. They travel with the cluster map.
+pub const CONSUMERS_MAX: usize = 32;
+/// Longest name of a consumer, in bytes: `jwt:` and the 255 that OpenID Connect allows for `sub`.
+pub const CONSUMER_BYTES_MAX: usize = 259;
 /// Most events of a pull, and most ack ids of a request.
 pub const PULL_EVENTS_MAX: usize = 1000;
 /// Longest lease. Extensions can follow each other without limit.

@@ -63,6 +63,11 @@ impl SubscriptionInfo {
         self.kinds.contains(&kind.into())
     }
 
+    /// Whether only certain callers may consume it.
+    pub fn names_consumers(&self) -> bool {
+        self.consumers.as_ref().is_some_and(|consumers| !consumers.names.is_empty())
+    }
+
     /// Its JSON form, without the backlog.
     pub fn status(&self, map: &ClusterMap) -> SubscriptionStatus {
         let types = TYPES.iter().filter(|(_, kind)| self.delivers(*kind));
@@ -74,6 +79,7 @@ impl SubscriptionInfo {
             dead_letters: collection_name(map, self.dead_letters).map(str::to_owned),
             retry_delay: format_ttl(self.retry_delay_ms),
             when_full: if self.refuse_when_full { WhenFull::Refuse } else { WhenFull::Drop },
+            consumers: self.consumers.clone().map(|consumers| consumers.names),
             backlog: None,
         }
     }

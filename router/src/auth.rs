@@ -14,6 +14,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 
 use crate::config::{AuthConfig, digest_of_hex};
+use crate::routes::Need;
 
 mod caller;
 mod denied;
@@ -36,6 +37,8 @@ pub struct Auth {
     catalog: ArcSwap<(u64, Tokens)>,
     /// Its grants are added to every other principal's.
     anonymous: Arc<Principal>,
+    /// Those of its grants that include change feeds.
+    watchable: Vec<Grant>,
 }
 
 impl Auth {
@@ -54,7 +57,13 @@ impl Auth {
             issuers: jwt::Issuers::new(&config.jwt, previous.map(|previous| &previous.issuers))?,
             file: file.collect(),
             catalog: ArcSwap::default(),
-            anonymous: Arc::new(Principal::new("anonymous", Source::Anonymous, public, &[], None)),
+            anonymous: Arc::new(Principal::new("anonymous", Source::Anonymous, Vec::new(), &public, None)),
+            watchable: config
+                .anonymous
+                .iter()
+                .filter(|rule| rule.watch)
+                .map(|rule| read(&rule.collections))
+                .collect(),
         })
     }
 
@@ -89,6 +98,23 @@ impl Auth {
             return Err(Denied::new(Reason::Expired, "the token has expired"));
         }
         Ok(principal)
+    }
+
+    /// `principal` without the anonymous grants that do not count for `need`; `None` if all of them count.
+    pub fn narrowed(&self, principal: &Principal, need: Need) -> Option<Arc<Principal>> {
+        let public: &[Grant] = match need {
+            Need::Watch => &self.watchable,
+            Need::Consume => &[],
+            Need::Nothing
+            | Need::AnyToken
+            | Need::Admin
+            | Need::Read
+            | Need::Write
+            | Need::ReadInBody
+            | Need::WriteInBody
+            | Need::ReadOrWriteInBody => return None,
+        };
+        (public.len() < self.anonymous.grants.len()).then(|| Arc::new(principal.with_public(public)))
     }
 
     fn in_catalog(&self, digest: &Digest, map: &ClusterMap) -> Option<Arc<Principal>> {

@@ -51,6 +51,10 @@ pub enum Need {
     WriteInBody,
     /// Either of the two.
     ReadOrWriteInBody,
+    /// Like `Read`, but anonymous grants with `watch = false` do not count.
+    Watch,
+    /// Like `Read`, but no anonymous grant counts. The handler must check the subscription in the body.
+    Consume,
 }
 
 impl Methods {
@@ -109,9 +113,9 @@ table! { |method|
     Target::Transaction => "/v1:transact", spec(Post, Route::Transact, Need::ReadOrWriteInBody);
 
     Target::Watch { collection } => "/v1/{collection}:watch",
-        spec(Get, Route::Watch, Need::Read).collection(collection);
+        spec(Get, Route::Watch, Need::Watch).collection(collection);
     // The feed leaves out the collections that the caller may not read.
-    Target::WatchPartition { id } => "/v1/partitions/{id}:watch", spec(Get, Route::Watch, Need::Read).id(id);
+    Target::WatchPartition { id } => "/v1/partitions/{id}:watch", spec(Get, Route::Watch, Need::Watch).id(id);
     Target::Worker { collection, method: WorkerMethod::Pull } => "/v1/{collection}:pull",
         worker(Route::Pull, collection);
     Target::Worker { collection, method: WorkerMethod::Acknowledge } => "/v1/{collection}:acknowledge",
@@ -186,11 +190,8 @@ fn document(method: &Method) -> Spec<'static> {
 }
 
 fn worker(label: Route, collection: &str) -> Spec<'_> {
-    if collection == ANY_COLLECTION {
-        spec(Post, label, Need::ReadInBody)
-    } else {
-        spec(Post, label, Need::Read).collection(collection)
-    }
+    let collection = Some(collection).filter(|&name| name != ANY_COLLECTION);
+    Spec { collection, ..spec(Post, label, Need::Consume) }
 }
 
 /// Whether `method` is `GET` or `HEAD`.

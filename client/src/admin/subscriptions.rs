@@ -12,7 +12,7 @@ use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
     /// Creates a subscription to the changes from now on, or replaces its options and keeps its backlog.
-    /// Turns the collection's change feed on if it is off.
+    /// Turns the collection's change feed on if it is off. The consumers stay unless `options.consumers` is set.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the name belongs to a subscription of another collection, or a node is too old.

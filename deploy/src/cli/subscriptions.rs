@@ -68,6 +68,14 @@ pub struct CreateSubscriptionArgs {
     /// Whether a full backlog drops its oldest events or refuses writes
     #[arg(long, default_value = "drop", value_parser = ["drop", "refuse"])]
     pub when_full: String,
+    /// Let only these tokens pull and acknowledge: a token's name, or jwt:SUB. Without it, the list stays as it is
+    ///
+    /// Raises the cluster to data format 3, like `borough cluster upgrade`.
+    #[arg(long = "consumer", value_name = "NAME", value_delimiter = ',')]
+    pub consumers: Vec<String>,
+    /// Remove the list of consumers, so that every token that may read the collection can pull
+    #[arg(long, conflicts_with = "consumers")]
+    pub any_consumer: bool,
     #[command(flatten)]
     pub target: Target,
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod certificates;
+mod consumers;
 mod feeds;
 mod guarded;
 mod jwt;

@@ -1,6 +1,6 @@
 //! JSON types of subscriptions. Durations are seconds with an `s`, such as `"30s"`; `ms`, `m` and `h` work too.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::error::Problem;
@@ -26,6 +26,17 @@ pub struct SubscriptionOptions {
     pub retry_delay: Option<String>,
     #[serde(default)]
     pub when_full: WhenFull,
+    /// The only callers that may pull and acknowledge: 1 to 32 token names, or `jwt:SUB` for a JWT. They still need
+    /// `read` on the collection. Absent (`None`) keeps the list, and `null` (`Some(None)`) removes it. Setting it
+    /// raises the cluster to data format 3, after which nodes cannot be rolled back to an older release.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
+    pub consumers: Option<Option<Vec<String>>>,
+}
+
+/// Tells `null` from an absent member.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(member).map(Some)
 }
 
 impl SubscriptionOptions {
@@ -61,6 +72,9 @@ pub struct SubscriptionStatus {
     pub dead_letters: Option<String>,
     pub retry_delay: String,
     pub when_full: WhenFull,
+    /// Absent: every token that may read the collection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumers: Option<Vec<String>>,
     /// Absent in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,

@@ -62,7 +62,7 @@ async fn find(call: &Call<'_>, name: &str) -> Result<SubscriptionInfo, Refusal> 
     call.map().await?.subscription(name).cloned().ok_or_else(|| not_found(name))
 }
 
-/// The subscription that a worker names, if it belongs to the path's collection and the worker may read that.
+/// The subscription that a worker names, if it belongs to the path's collection and the worker may consume it.
 async fn find_for_worker(call: &Call<'_>, collection: &str, name: &str) -> Result<SubscriptionInfo, Refusal> {
     let named = if collection == ANY_COLLECTION { None } else { Some(call.collection(collection).await?.id) };
     let info = find(call, name).await?;
@@ -73,7 +73,21 @@ async fn find_for_worker(call: &Call<'_>, collection: &str, name: &str) -> Resul
     let map = call.map().await?;
     let source = map.collection_by_id(CollectionId(info.collection)).ok_or_else(|| not_found(name))?;
     let allowed = call.caller.may(Right::Read, Some(&source.name), Ids::All);
-    allowed.map(|()| info).map_err(|denied| call.app.deny(call.head, call.caller, denied))
+    allowed.map_err(|denied| call.app.deny(call.head, call.caller, denied))?;
+    check_consumer(call, info.id, call.deadline).await.map(|()| info)
+}
+
+/// Checks the subscription's current consumers, including one that another router has just added.
+async fn check_consumer(call: &Call<'_>, subscription: u64, deadline: Instant) -> Result<(), Refusal> {
+    let check = || {
+        let map = call.app.forwarder.watch().map();
+        map.subscription_by_id(subscription).map_or(Ok(()), |info| call.caller.may_consume(info))
+    };
+    if !call.app.requires_tokens() || check().is_ok() {
+        return Ok(());
+    }
+    Box::pin(call.app.catalog.catch_up(call.arrived, deadline)).await?;
+    check().map_err(|denied| call.app.deny(call.head, call.caller, denied))
 }
 
 fn not_found(name: &str) -> Refusal {

@@ -19,6 +19,7 @@ const FIRST_MAP_USUALLY: Duration = Duration::from_millis(500);
 
 impl App {
     /// Identifies the caller and checks the route's rule. `None` for an unknown caller while tokens are not required.
+    /// The principal has only the grants that count on this route.
     ///
     /// # Errors
     /// 401, 403, or 503 while it cannot be decided.
@@ -39,13 +40,15 @@ impl App {
         if !required && !head.headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
-        let principal = self.security.auth.load_full().identify(&head.headers, &watch.map()).await;
+        let auth = self.security.auth.load_full();
+        let principal = auth.identify(&head.headers, &watch.map()).await;
         if !required {
             // Its idempotency keys must stay the same when tokens become required.
             let known = principal.ok().filter(|principal| principal.source == Source::Catalog);
             return Ok(known.map(|principal| Arc::new(principal.unrestricted())));
         }
         let principal = principal.map_err(|denied| self.deny(head, Caller(None), denied))?;
+        let principal = route.and_then(|route| auth.narrowed(&principal, route.need)).unwrap_or(principal);
         let caller = Caller(Some(&principal));
         let allowed = match route {
             Some(route) => rules::authorize(caller, route),

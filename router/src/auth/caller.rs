@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use borough_proto::http_api::Grant;
 use borough_proto::token;
+use borough_proto::wire::SubscriptionInfo;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::denied::{Denied, Reason};
@@ -54,7 +55,10 @@ impl Source {
 pub struct Principal {
     pub name: String,
     pub source: Source,
+    /// Its own, followed by the anonymous ones.
     pub grants: Vec<Grant>,
+    /// How many of them are its own.
+    own_grants: usize,
     pub expires_ms: Option<u64>,
     /// Identifies it for rate limits.
     id: u64,
@@ -85,14 +89,34 @@ impl Principal {
             }
             (Source::Catalog | Source::File | Source::Anonymous, _) => None,
         };
+        let own_grants = grants.len();
         grants.extend_from_slice(public);
         let id = xxh3_64(format!("{source:?}{name}").as_bytes());
-        Self { name: name.to_owned(), source, grants, expires_ms, id, key_scope }
+        Self { name: name.to_owned(), source, grants, own_grants, expires_ms, id, key_scope }
     }
 
     /// The same caller with every right, as long as tokens are not required.
     pub fn unrestricted(&self) -> Self {
-        Self { grants: vec![Grant::new(token::RIGHTS.map(str::to_owned).into(), None, None)], ..self.clone() }
+        let grants = vec![Grant::new(token::RIGHTS.map(str::to_owned).into(), None, None)];
+        Self { own_grants: grants.len(), grants, ..self.clone() }
+    }
+
+    /// The same caller with `public` in place of the anonymous grants.
+    pub fn with_public(&self, public: &[Grant]) -> Self {
+        let grants = self.grants.iter().take(self.own_grants).chain(public).cloned().collect();
+        Self { grants, ..self.clone() }
+    }
+
+    /// Whether it is the consumer `name` of a subscription. The prefix keeps a user who can choose their `sub` from
+    /// passing for a token.
+    fn is_consumer(&self, name: &str) -> bool {
+        match (&self.source, name.strip_prefix("jwt:")) {
+            (Source::File | Source::Catalog, None) => self.name == name,
+            (Source::Jwt { .. }, Some(subject)) => self.name == subject,
+            (Source::File | Source::Catalog, Some(_))
+            | (Source::Jwt { .. }, None)
+            | (Source::Anonymous, _) => false,
+        }
     }
 
     /// The grants that give `right` on `collection`, or on any collection.
@@ -155,6 +179,20 @@ impl<'a> Caller<'a> {
         }
     }
 
+    /// Checks that the caller is one of the consumers of `subscription`, if that names any.
+    ///
+    /// # Errors
+    /// 403.
+    pub fn may_consume(self, subscription: &SubscriptionInfo) -> Result<(), Denied> {
+        let (Some(principal), Some(consumers)) = (self.0, &subscription.consumers) else { return Ok(()) };
+        if consumers.names.iter().any(|name| principal.is_consumer(name)) {
+            return Ok(());
+        }
+        let detail =
+            format!("token {:?} is not a consumer of subscription {:?}", principal.name, subscription.name);
+        Err(Denied { reason: Reason::Right, detail, needed: Some(Right::Read) })
+    }
+
     /// Checks `right` on `ids` in `collection`, or in at least one collection if that is not known yet.
     ///
     /// # Errors
@@ -178,6 +216,9 @@ impl<'a> Caller<'a> {
                 Reason::Partition,
                 format!("this token is restricted to id {own:?} and has no access to {id:?}"),
             ),
+            (Some(own), Ids::All | Ids::InBody) if collection.is_empty() => {
+                (Reason::Partition, format!("this token is restricted to id {own:?}"))
+            }
             (Some(own), Ids::All | Ids::InBody) => (
                 Reason::Partition,
                 format!("this token reads its own partition: GET /v1/{collection}/{}", escape(own)),

@@ -15,7 +15,7 @@ pub fn authorize(caller: Caller<'_>, route: &Spec<'_>) -> Result<(), Denied> {
         Need::Nothing => Ok(()),
         Need::AnyToken => any_token(caller),
         Need::Admin => caller.may(Right::Admin, None, Ids::All),
-        Need::Read => in_path(Right::Read),
+        Need::Read | Need::Watch | Need::Consume => in_path(Right::Read),
         Need::Write => in_path(Right::Write),
         Need::ReadInBody => in_body(Right::Read),
         Need::WriteInBody => in_body(Right::Write),

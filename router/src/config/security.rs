@@ -89,12 +89,21 @@ impl GrantConfig {
 }
 
 /// Reads without a token.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct AnonymousConfig {
     /// The collections that everybody may read.
     #[garde(custom(not_empty), inner(custom(collection)))]
     pub collections: Vec<String>,
+    /// Whether that includes their change feeds, which also show past versions and deleted documents.
+    #[garde(skip)]
+    pub watch: bool,
+}
+
+impl Default for AnonymousConfig {
+    fn default() -> Self {
+        Self { collections: Vec::new(), watch: true }
+    }
 }
 
 /// Requests from web pages of other origins.

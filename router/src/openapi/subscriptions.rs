@@ -69,7 +69,8 @@ fn seek() {}
 
 /// Lease events
 ///
-/// Needs `read` on the whole collection. 410 means that events were dropped, and lasts until a seek.
+/// Needs a token with `read` on the whole collection, and among the subscription's `consumers` if it names any.
+/// Anonymous grants do not count. 410 means that events were dropped, and lasts until a seek.
 #[utoipa::path(post, path = "/v1/{collection}:pull", operation_id = "pull", tag = "subscriptions",
     params(OfSource, Timeout),
     request_body(content = PullRequest, example = json!({"subscription": "mailer", "max": 50, "lease": "30s"})),

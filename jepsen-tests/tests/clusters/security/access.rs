@@ -32,11 +32,13 @@ enum Need {
     AnyToken,
     Read,
     ReadAll,
+    /// Like `ReadAll`, but anonymous grants do not give it.
+    Consume,
     Write,
     Admin,
 }
 
-use Need::{Admin, AnyToken, Credentials, Nothing, Read, ReadAll, Write};
+use Need::{Admin, AnyToken, Consume, Credentials, Nothing, Read, ReadAll, Write};
 
 /// The requests that exercise an operation, as what each needs and its body. A new operation must be added here.
 fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
@@ -50,10 +52,10 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
         ("get", "/v1/partitions/{id}:watch") => (Credentials, Value::Null),
         ("post", "") => (Write, json!({"id": 42})),
-        ("post", ":pull") => (ReadAll, json!({"subscription": "{collection}"})),
-        ("post", ":acknowledge") => (ReadAll, json!({"subscription": "{collection}", "ackIds": []})),
+        ("post", ":pull") => (Consume, json!({"subscription": "{collection}"})),
+        ("post", ":acknowledge") => (Consume, json!({"subscription": "{collection}", "ackIds": []})),
         ("post", ":extendLease") => {
-            (ReadAll, json!({"subscription": "{collection}", "ackIds": [], "lease": "0s"}))
+            (Consume, json!({"subscription": "{collection}", "ackIds": [], "lease": "0s"}))
         }
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
         ("post", ":batchWrite") => (Write, json!({"writes": [{"put": {"id": "42", "document": {}}}]})),
@@ -95,7 +97,7 @@ async fn callers(admin: &Shell) -> Result<Vec<Caller>> {
         ("own", user(json!({"role": "member"})), &[AnyToken, Read, Write]),
         ("other", user(json!({"role": "member", "sub": "4"})), &[AnyToken]),
         ("other editor", user(json!({"role": ["member", "editor"], "sub": "420"})), &[AnyToken, Write]),
-        ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll]),
+        ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll, Consume]),
         ("writer", token("b --right write").await?, &[AnyToken, Write]),
         ("other collection", token("c --right read,write --collection orders").await?, &[AnyToken]),
         ("own partition", token("d --right read,write --partition 42").await?, &[AnyToken, Read, Write]),
@@ -131,7 +133,7 @@ async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> 
         }
     }
     let any_collection = "/v1/-:pull".to_owned();
-    rows.push((Method::POST, &any_collection, ReadAll, json!({"subscription": "{collection}"})));
+    rows.push((Method::POST, &any_collection, Consume, json!({"subscription": "{collection}"})));
     assert!(rows.len() > 50, "{rows:?}");
     for (method, path, need, body) in rows {
         let private = callers.iter().map(|caller| (caller, ["users", "posts"]));

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use super::{LIMIT, rollback_is_refused, switch};
 
+const JOBS: &str = "/admin/v1/subscriptions/jobs";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
 async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
@@ -21,6 +23,7 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
     let (old, new) = (&cluster.http(), &router.http);
+    old.create_collection("jobs", &json!({})).await?;
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
@@ -38,6 +41,8 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         switch(&mut cluster, &load, node, None).await?;
     }
     refused_because(new, last, "too old").await?;
+    new.put(JOBS, &with_consumers()).expect(409).await?;
+    new.get(JOBS).expect(404).await?;
 
     // A node that is down may be in the middle of a rollback, which is still possible.
     switch(&mut cluster, &load, last, None).await?;
@@ -65,9 +70,35 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
     ensure!(!advice.contains("cluster upgrade"), "{advice}");
     load.progress(20, LIMIT).await?;
+    // Release 0.1 has no subscriptions.
+    if created_with == 2 {
+        an_old_router_cannot_bypass_consumers(old, new).await?;
+    }
     rollback_is_refused(&mut cluster, last, released).await?;
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
+}
+
+fn with_consumers() -> Value {
+    json!({"collection": "jobs", "consumers": ["worker"]})
+}
+
+async fn an_old_router_cannot_bypass_consumers(old: &Http, new: &Http) -> Result<()> {
+    new.put(JOBS, &with_consumers()).expect(201).await?;
+    let options = json!({"collection": "jobs", "retryDelay": "1s"});
+    old.put(JOBS, &options).expect(200).await?;
+    check_eq!(new.get(JOBS).expect(200).await?.json()?["consumers"], json!(["worker"]));
+    new.put("/v1/jobs/1", &json!({})).expect(201).await?;
+    let pull = json!({"subscription": "jobs", "lease": "1h", "wait": "20s"});
+    let problem = old.post("/v1/jobs:pull", &pull).send().await?.problem(409)?;
+    ensure!(problem.detail.contains("router is too old"), "{problem:?}");
+    let pulled = new.post("/v1/jobs:pull", &pull).expect(200).await?.json()?;
+    let acknowledge = json!({"subscription": "jobs", "ackIds": [pulled["items"][0]["ackId"]]});
+    let status = async || old.post("/v1/jobs:acknowledge", &acknowledge).expect(200).await?.json();
+    check_eq!(status().await?["items"][0]["status"], 409);
+    new.put(JOBS, &json!({"collection": "jobs", "consumers": null})).expect(200).await?;
+    check_eq!(status().await?["items"][0]["status"], 200);
+    Ok(())
 }
 
 async fn data_format(http: &Http) -> Result<Value> {

@@ -1,6 +1,7 @@
 //! Raises the catalog's data format when a command first needs it.
 
 use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::subscription_change::Action;
 use borough_proto::{format, wire};
 
 use super::refuse;
@@ -10,6 +11,11 @@ use super::refuse;
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
+        Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
+            if info.names_consumers() =>
+        {
+            format::V3
+        }
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {

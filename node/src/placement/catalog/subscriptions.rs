@@ -11,8 +11,10 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChan
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     let revision = map.epoch + 1;
     match (change.action, map.subscriptions.iter_mut().find(|info| info.name == change.name)) {
-        (Some(Action::Put(wanted)), _) => {
-            return put(catalog, SubscriptionInfo { name: change.name, ..wanted });
+        (Some(Action::Put(mut wanted)), existing) => {
+            let consumers = wanted.consumers.take().or_else(|| existing?.consumers.clone());
+            let consumers = consumers.filter(|consumers| !consumers.names.is_empty());
+            return put(catalog, SubscriptionInfo { name: change.name, consumers, ..wanted });
         }
         (Some(Action::Seek(seek)), Some(info)) => {
             (info.revision, info.resume_revision) = (revision, revision);
@@ -154,6 +156,28 @@ mod tests {
         assert!(subscribe(&mut catalog, 99).refused.contains("limit"));
         assert_eq!(subscribe(&mut catalog, 0).refused, "");
         assert_eq!(catalog.map.unwrap().format, 2);
+    }
+
+    #[test]
+    fn only_naming_consumers_needs_format_3_and_a_put_without_them_keeps_them() {
+        let named =
+            |names: &[&str]| Some(wire::Consumers { names: names.iter().map(|&name| name.into()).collect() });
+        let put = |catalog: &mut wire::Catalog, consumers| {
+            let action =
+                Some(Action::Put(SubscriptionInfo { collection: 1, consumers, ..Default::default() }));
+            let reply =
+                apply(catalog, Change::Subscription(wire::SubscriptionChange { name: "s".into(), action }));
+            let map = catalog.map.as_ref().unwrap();
+            (reply.outdated_node, map.format, map.subscriptions[0].consumers.clone())
+        };
+        let mut old = catalog("0.1.0+f2.run");
+        assert_eq!(put(&mut old, named(&[])), (false, 2, None));
+        assert_eq!(put(&mut old, named(&["a"])), (true, 2, None));
+        let mut new = catalog("0.3.0+f3.run");
+        assert_eq!(put(&mut new, None), (false, 2, None));
+        assert_eq!(put(&mut new, named(&["a"])), (false, 3, named(&["a"])));
+        assert_eq!(put(&mut new, None), (false, 3, named(&["a"])));
+        assert_eq!(put(&mut new, named(&[])), (false, 3, None));
     }
 
     #[test]

@@ -13,7 +13,8 @@ use crate::wire::{self, data_reply, data_request};
 use crate::{NodeId, ShardId};
 
 impl Forwarder {
-    /// Sends `call` to the shard's leader. Like a write, it applies once however often it is resent.
+    /// Sends `call` to the shard's leader. Like a write, it applies once however often it is resent. The caller must
+    /// have checked the subscription's consumers.
     ///
     /// # Errors
     /// [`ForwardError`].
@@ -32,6 +33,7 @@ impl Forwarder {
             revision: info.revision,
             session: ticket.as_ref().map(|ticket| ticket.session()),
             call: Some(call.clone()),
+            checks_consumers: true,
         };
         let reply = tries.send(|| data_request::Op::Subscription(request())).await?;
         match reply.result {

@@ -6,9 +6,10 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, WhenFull, format_time, parse_time,
+    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, format_time,
+    parse_time,
 };
-use borough_proto::limits::RETRY_DELAY_MAX;
+use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::subscription::TYPES;
 use borough_proto::token::now_ms;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use super::{duration_ms, find, invalid, not_found, peek, read_body};
 use crate::api::admin::reached;
 use crate::api::call::Call;
+use crate::api::operations::raise_format;
 use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -149,8 +151,32 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
         dead_letters,
         retry_delay_ms,
         refuse_when_full: options.when_full == WhenFull::Refuse,
+        consumers: options.consumers.as_ref().map(|names| consumers(names.as_deref())).transpose()?,
         ..Default::default()
     })
+}
+
+/// `None` is `null`, which removes the list.
+fn consumers(names: Option<&[String]>) -> Result<wire::Consumers, Refusal> {
+    let Some(names) = names else { return Ok(wire::Consumers::default()) };
+    if !(1..=CONSUMERS_MAX).contains(&names.len()) {
+        let rule = format!(
+            "must have 1 to {CONSUMERS_MAX} names, or be null for every token that may read the collection"
+        );
+        return Err(invalid("consumers", &rule).limit(CONSUMERS_MAX));
+    }
+    // The messages do not repeat a name, which may be a secret given by mistake.
+    for (position, name) in names.iter().enumerate() {
+        let field = format!("consumers[{position}]");
+        if name.starts_with(TOKEN_PREFIX) {
+            return Err(invalid(&field, "must be the name of a token, not the token"));
+        }
+        if matches!(name.as_str(), "" | "jwt:") || name.len() > CONSUMER_BYTES_MAX {
+            let rule = format!("must be a token's name or jwt:SUB, of at most {CONSUMER_BYTES_MAX} bytes");
+            return Err(invalid(&field, &rule).limit(CONSUMER_BYTES_MAX));
+        }
+    }
+    Ok(wire::Consumers { names: names.to_vec() })
 }
 
 /// Returns whether a put created the subscription.
@@ -159,6 +185,10 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
         [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
     {
         return Err(invalid(header.as_str(), "is not supported: subscriptions have no ETags"));
+    }
+    if matches!(&action, Action::Put(info) if info.names_consumers()) {
+        // The catalog would raise it too, but an old node on the way there would drop the list and report success.
+        raise_format(call, format::V3).await.map_err(|refusal| refusal.field("consumers"))?;
     }
     format::check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;

@@ -19,7 +19,7 @@ use http::StatusCode;
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{duration_ms, find_for_worker, invalid, not_found, peek};
+use super::{check_consumer, duration_ms, find_for_worker, invalid, not_found, peek};
 use crate::api::call::Call;
 use crate::http::answer::{Gathered, json};
 use crate::http::refusal::Refusal;
@@ -87,6 +87,7 @@ impl Pull<'_> {
         loop {
             let Some(fresh) = self.while_waiting(self.survey()).await else { return Ok(None) };
             survey = fresh?;
+            check_consumer(self.call, self.info.id, self.deadline).await?;
             let response = self.take(&mut survey).await?;
             if response.is_some() || self.while_waiting(self.changed(&survey)).await.is_none() {
                 return Ok(response);

@@ -1,0 +1,163 @@
+//! Who may consume a subscription, and what anonymous grants show of a collection's changes.
+
+use anyhow::{Context as _, Result};
+use jepsen_tests::http::{Call, Http};
+use jepsen_tests::wait::until;
+use serde_json::{Value, json};
+
+use super::jwt::{READ, hs256, shared_secret_issuer};
+use super::{LIMIT, Shell, bearer, one_node, router_with};
+
+const SEARCH: &str = "/admin/v1/subscriptions/search";
+const GRANTS: &str = "when = { role = 'worker' }
+[[auth.anonymous]]
+collections = ['products']
+watch = false
+[[auth.anonymous]]
+collections = ['news']
+";
+
+/// One router that requires no tokens, and one that does.
+struct Routers<'a> {
+    open: &'a Http,
+    guarded: &'a Http,
+    admin: Shell,
+}
+
+#[tokio::test]
+async fn only_consumers_take_events_and_anonymous_grants_can_exclude_feeds() -> Result<()> {
+    let cluster = one_node().await?;
+    let (open, admin) = (&cluster.http(), Shell::of(&cluster.router));
+    for name in ["products", "news"] {
+        open.create_collection(name, &json!({"changes": {"images": "after"}})).await?;
+    }
+    admin.ok("subscription create search --collection products").await?;
+    for name in ["products", "news"] {
+        open.put(&format!("/v1/{name}/1"), &json!({"in": name})).expect(201).await?;
+    }
+    let router = router_with(&cluster, &(shared_secret_issuer(cluster.dir())? + READ + GRANTS)).await?;
+    let routers = Routers { open, guarded: &router.http, admin };
+    routers.anonymous_grants_do_not_consume().await?;
+    routers.feeds_can_be_closed().await?;
+    routers.consumers_are_named().await
+}
+
+fn by<'a>(token: Option<&str>, call: Call<'a>) -> Call<'a> {
+    match token {
+        Some(token) => call.header("authorization", &bearer(token)),
+        None => call,
+    }
+}
+
+impl Routers<'_> {
+    async fn token(&self, flags: &str) -> Result<String> {
+        let token = self.admin.ok(&format!("token create {flags}")).await?;
+        until(LIMIT, "the token", || by(Some(&token), self.guarded.get("/admin/v1/whoami")).expect(200))
+            .await?;
+        Ok(token)
+    }
+
+    async fn shown(&self) -> Result<Value> {
+        self.open.get(SEARCH).expect(200).await?.json()
+    }
+
+    /// Expects `status` from every method of a worker.
+    async fn work(&self, token: Option<&str>, subscription: &str, status: u16) -> Result<()> {
+        for (method, mut body) in [
+            ("pull", json!({})),
+            ("acknowledge", json!({"ackIds": []})),
+            ("extendLease", json!({"ackIds": [], "lease": "0s"})),
+        ] {
+            body["subscription"] = subscription.into();
+            for collection in ["products", "-"] {
+                by(token, self.guarded.post(&format!("/v1/{collection}:{method}"), &body))
+                    .expect(status)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn anonymous_grants_do_not_consume(&self) -> Result<()> {
+        let (user, writer) = (hs256(&json!({})), self.token("writer --right write").await?);
+        let partition = self.token("one --right read --partition 1").await?;
+        for (token, status) in
+            [(None, 401), (Some(&*user), 403), (Some(&*writer), 403), (Some(&*partition), 403)]
+        {
+            by(token, self.guarded.get("/v1/products")).expect(200).await?;
+            for name in ["search", "absent"] {
+                self.work(token, name, status).await?;
+            }
+        }
+        let other = self.token("other --right read --collection users").await?;
+        self.work(Some(&other), "search", 403).await?;
+        let backlog = self.shown().await?["backlog"].take();
+        assert_eq!((&backlog["events"], &backlog["leased"]), (&json!(1), &json!(0)));
+        Ok(())
+    }
+
+    async fn feeds_can_be_closed(&self) -> Result<()> {
+        let (user, worker) = (hs256(&json!({})), hs256(&json!({"role": "worker"})));
+        let watch = |token, path: &str| by(token, self.guarded.get(path));
+        let page = watch(Some(&*worker), "/v1/products:watch?from=oldest").expect(200).await?.json()?;
+        assert_eq!(page["items"][0]["subject"], "1");
+        let resume = format!("pageToken={}", page["nextPageToken"].as_str().context("page token")?);
+        for (token, status) in [(None, 401), (Some(&*user), 403)] {
+            for query in ["from=oldest", "from=now", &resume] {
+                watch(token, &format!("/v1/products:watch?{query}")).expect(status).await?;
+            }
+            for path in ["/v1/news:watch?from=oldest", "/v1/partitions/1:watch?from=oldest"] {
+                let page = watch(token, path).expect(200).await?.json()?;
+                let events = page["items"].as_array().context("items")?;
+                let shown: Vec<_> = events.iter().map(|event| &event["data"]["document"]["in"]).collect();
+                assert_eq!(shown, ["news"], "{path}");
+            }
+        }
+        Ok(())
+    }
+
+    async fn consumers_are_named(&self) -> Result<()> {
+        let indexer = self.token("indexer --right read --collection products").await?;
+        let (reader, blind) =
+            (self.token("reader --right read,admin").await?, self.token("blind --right write").await?);
+        let jwt = |sub: &str| hs256(&json!({"role": "worker", "sub": sub}));
+        let create = "subscription create search --collection products";
+        let wanted = json!(["indexer", "blind", "jwt:robot"]);
+        self.admin
+            .exits(&format!("{create} --consumer indexer,blind --consumer jwt:robot"), 0, "not checked")
+            .await?;
+        self.admin.ok(&format!("{create} --retry-delay 1s")).await?;
+        assert_eq!(self.shown().await?["consumers"], wanted);
+        // A token that is created later arrives with a map that has the list.
+        let robot = self.token("robot --right read").await?;
+        for token in [&reader, &blind, &robot, &jwt("indexer"), &jwt("jwt:robot")] {
+            self.work(Some(token), "search", 403).await?;
+        }
+        assert_eq!(self.shown().await?["backlog"]["leased"], 0);
+        for token in [&indexer, &jwt("robot")] {
+            self.work(Some(token), "search", 200).await?;
+        }
+
+        // A pull that is waiting ends when its token leaves the list.
+        self.admin.ok("subscription seek search --time now").await?;
+        let body = json!({"subscription": "search", "wait": "60s"});
+        let waiting = by(Some(&indexer), self.guarded.post("/v1/products:pull", &body)).expect(403);
+        let replace = async {
+            until(LIMIT, "the pull to wait", || async {
+                let page = String::from_utf8(self.guarded.get("/metrics").expect(200).await?.body)?;
+                anyhow::ensure!(page.contains(r#"limit_used_ratio{limit="watches"} 0.0"#), "{page}");
+                Ok(())
+            })
+            .await?;
+            let options = json!({"collection": "products", "consumers": ["reader"]});
+            by(Some(&reader), self.guarded.put(SEARCH, &options)).expect(200).await?;
+            self.open.put("/v1/products/2", &json!({})).expect(201).await
+        };
+        tokio::try_join!(waiting, replace)?;
+        assert_eq!(self.shown().await?["backlog"]["leased"], 0);
+
+        self.admin.ok(&format!("{create} --any-consumer")).await?;
+        assert_eq!(self.shown().await?.get("consumers"), None);
+        self.work(Some(&indexer), "search", 200).await
+    }
+}
