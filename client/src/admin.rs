@@ -96,8 +96,8 @@ impl Admin {
     /// Calling it again is harmless.
     ///
     /// # Errors
-    /// [`Error::Conflict`] with the name of a node that is too old or down; [`Error::NotFound`] from a router
-    /// before release 0.3.
+    /// [`Error::Conflict`] with the name of a node that is too old or down; [`Error::Invalid`] with status 404
+    /// from a router before release 0.3.
     pub async fn upgrade_cluster(&self) -> Result<FormatUpgrade> {
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:upgrade".to_owned()).repeatable();
         self.typed("upgrade the cluster".to_owned(), out, Outcome::Applied).await

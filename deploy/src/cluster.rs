@@ -59,8 +59,8 @@ pub async fn init(args: InitArgs) -> Result<()> {
 /// When a node is too old or down, or the router is too old.
 pub async fn upgrade(target: Target) -> Result<()> {
     let FormatUpgrade { previous_format, format, .. } = match admin(&target)?.upgrade_cluster().await {
-        Err(borough_client::Error::NotFound(_)) => {
-            bail!("the router at {} is too old for this command; upgrade it first", target.router)
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            bail!("the router is too old for this command, or --router has a wrong path: {error}")
         }
         result => result?,
     };
