@@ -1,4 +1,4 @@
-//! `borough cluster init`.
+//! `borough cluster init` and `borough cluster upgrade`.
 
 use std::error::Error as _;
 
@@ -6,16 +6,17 @@ use anyhow::{Context, Result, bail, ensure};
 pub use borough_launch::init::channel;
 use borough_launch::init::{INIT_TIMEOUT, admin_token};
 use borough_proto::exchange::channel::cluster_client;
-use borough_proto::http_api::valid_bearer_token;
+use borough_proto::http_api::{FormatUpgrade, valid_bearer_token};
 use borough_proto::secret::Secret;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{token, wire};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cli::InitArgs;
+use crate::cli::{InitArgs, Target};
 use crate::exit::{print, say};
 use crate::local_cluster::SHARDS;
+use crate::operations::admin;
 
 /// The default of `--replicas`.
 const REPLICAS: u32 = 3;
@@ -47,6 +48,25 @@ pub async fn init(args: InitArgs) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Raises the data format.
+///
+/// # Errors
+/// When a node is too old or down, or the router is too old.
+pub async fn upgrade(target: Target) -> Result<()> {
+    let FormatUpgrade { previous_format, format, .. } = match admin(&target)?.upgrade_cluster().await {
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            bail!("the router is too old for this command, or --router has a wrong path: {error}")
+        }
+        result => result?,
+    };
+    let done = if previous_format == format {
+        format!("the data format is already {format}")
+    } else {
+        format!("raised the data format from {previous_format} to {format}")
+    };
+    print(&format!("{done}; nodes can no longer be rolled back to an older release\n"))
 }
 
 /// The innermost cause of a failed call.

@@ -13,7 +13,8 @@ use borough_proto::token::{self, Digest};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 
-use crate::config::AuthConfig;
+use crate::config::{AuthConfig, digest_of_hex};
+use crate::routes::Need;
 
 mod caller;
 mod denied;
@@ -24,7 +25,6 @@ pub mod rules;
 
 pub use caller::{Caller, Ids, Principal, Right, Source};
 pub use denied::{Denied, Reason};
-pub use key_source::Location;
 
 type Tokens = HashMap<Digest, Arc<Principal>>;
 
@@ -37,6 +37,8 @@ pub struct Auth {
     catalog: ArcSwap<(u64, Tokens)>,
     /// Its grants are added to every other principal's.
     anonymous: Arc<Principal>,
+    /// Those of its grants that include change feeds.
+    watchable: Vec<Grant>,
 }
 
 impl Auth {
@@ -55,7 +57,13 @@ impl Auth {
             issuers: jwt::Issuers::new(&config.jwt, previous.map(|previous| &previous.issuers))?,
             file: file.collect(),
             catalog: ArcSwap::default(),
-            anonymous: Arc::new(Principal::new("anonymous", Source::Anonymous, public, &[], None)),
+            anonymous: Arc::new(Principal::new("anonymous", Source::Anonymous, Vec::new(), &public, None)),
+            watchable: config
+                .anonymous
+                .iter()
+                .filter(|rule| rule.watch)
+                .map(|rule| read(&rule.collections))
+                .collect(),
         })
     }
 
@@ -90,6 +98,23 @@ impl Auth {
             return Err(Denied::new(Reason::Expired, "the token has expired"));
         }
         Ok(principal)
+    }
+
+    /// `principal` without the anonymous grants that do not count for `need`; `None` if all of them count.
+    pub fn narrowed(&self, principal: &Principal, need: Need) -> Option<Arc<Principal>> {
+        let public: &[Grant] = match need {
+            Need::Watch => &self.watchable,
+            Need::Consume => &[],
+            Need::Nothing
+            | Need::AnyToken
+            | Need::Admin
+            | Need::Read
+            | Need::Write
+            | Need::ReadInBody
+            | Need::WriteInBody
+            | Need::ReadOrWriteInBody => return None,
+        };
+        (public.len() < self.anonymous.grants.len()).then(|| Arc::new(principal.with_public(public)))
     }
 
     fn in_catalog(&self, digest: &Digest, map: &ClusterMap) -> Option<Arc<Principal>> {
@@ -128,22 +153,6 @@ fn bearer(headers: &HeaderMap) -> Result<&str, Reason> {
     }
     let token = token.trim_matches(' ');
     if valid_bearer_token(token) { Ok(token) } else { Err(Reason::Malformed) }
-}
-
-/// Parses 64 hex digits, with or without the `  -` that `sha256sum` prints after them.
-pub fn digest_of_hex(text: &str) -> Option<Digest> {
-    let text = text.trim();
-    let text = text.strip_suffix(" -").or_else(|| text.strip_suffix(" *-")).unwrap_or(text).trim_end();
-    let mut digest = Digest::default();
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    if pairs.len() != digest.len() {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(pairs) {
-        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
-        *byte = u8::try_from(high? << 4 | low?).ok()?;
-    }
-    Some(digest)
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use garde::Validate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Config, collection, not_empty, right};
-use crate::auth::{Location, Right};
+use super::{Config, Location, collection, not_empty, right};
 
 /// TLS on the REST port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +71,7 @@ pub struct GrantConfig {
 
 impl GrantConfig {
     fn fault(&self) -> Option<&'static str> {
-        let admin = self.rights.iter().any(|right| right == Right::Admin.name());
+        let admin = self.rights.iter().any(|right| right == "admin");
         Some(if self.own && self.collections.is_none() {
             "collections: must be set with own = true"
         } else if self.own_claim.is_some() && !self.own {
@@ -90,12 +89,21 @@ impl GrantConfig {
 }
 
 /// Reads without a token.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct AnonymousConfig {
     /// The collections that everybody may read.
     #[garde(custom(not_empty), inner(custom(collection)))]
     pub collections: Vec<String>,
+    /// Whether that includes their change feeds, which also show past versions and deleted documents.
+    #[garde(skip)]
+    pub watch: bool,
+}
+
+impl Default for AnonymousConfig {
+    fn default() -> Self {
+        Self { collections: Vec::new(), watch: true }
+    }
 }
 
 /// Requests from web pages of other origins.

@@ -4,17 +4,55 @@
 
 use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionList, CollectionOptions, OperationList, OperationStatus,
-    RebalancePlan,
+    ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
+    OperationStatus, RebalancePlan,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(
+    cluster_status,
+    upgrade_cluster,
+    hot_keys,
+    diagnostics,
+    list_collections,
+    get_collection,
+    put_collection,
+    delete_collection,
+    rebalance,
+    list_operations,
+    get_operation,
+    pause_operation,
+    resume_operation,
+    cancel_operation,
+    drain_node,
+    undrain_node,
+    remove_node,
+    split_shard,
+    merge_shard,
+    livez,
+    readyz,
+    metrics,
+    openapi,
+    docs,
+))]
+pub struct Routes;
+
 /// Get the cluster status
 #[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
     responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]
 fn cluster_status() {}
+
+/// Raise the cluster to the newest data format, permanently
+///
+/// Afterwards no node can be rolled back to an older release. Sending it again is harmless. 409 names a node that is
+/// too old or down.
+#[utoipa::path(post, path = "/admin/v1/cluster:upgrade", operation_id = "upgradeCluster", tag = "admin", params(Timeout),
+    responses((status = 200, description = "The cluster has the newest format.", body = FormatUpgrade),
+        (status = 409, response = Problem), CallProblems))]
+fn upgrade_cluster() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

@@ -1,6 +1,7 @@
 //! Raises the catalog's data format when a command first needs it.
 
 use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::subscription_change::Action;
 use borough_proto::{format, wire};
 
 use super::refuse;
@@ -10,6 +11,11 @@ use super::refuse;
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
+        Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
+            if info.names_consumers() =>
+        {
+            format::V3
+        }
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {
@@ -41,4 +47,28 @@ pub(super) fn raise(
         map.epoch += 1;
     }
     refusal
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_rises_once_and_only_without_older_nodes() {
+        let node =
+            |id, version: &str| wire::NodeInfo { id, version: version.to_owned(), ..Default::default() };
+        let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V3)) };
+        for start in [0, format::V2] {
+            let nodes = vec![node(1, "0.3.0+f3.run"), node(2, "0.1.0+f2.run")];
+            let mut map = wire::ClusterMap { format: start, nodes, ..Default::default() };
+            let refusal = raise(&mut map, &command).unwrap();
+            assert!(refusal.outdated_node && refusal.refused.starts_with("node 2 "), "{refusal:?}");
+            assert_eq!((map.format, map.epoch), (start, 0));
+            map.nodes[1].set_state(wire::NodeState::Removed);
+            for _ in 0..2 {
+                assert_eq!(raise(&mut map, &command), None);
+                assert_eq!((map.format, map.epoch), (format::V3, 1));
+            }
+        }
+    }
 }
