@@ -115,6 +115,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.rename = args.rename;
     options.remaining_expiry = args.expiry == Expiry::Remaining;
     options.replace = args.replace;
+    options.skip_subscriptions = args.no_subscriptions;
     let observer = |event| output.show(event);
     let restored =
         Box::pin(borough_backup::restore(&connection.client, &storage, &options, &observer)).await?;

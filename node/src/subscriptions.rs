@@ -1,17 +1,15 @@
 //! The leader's side of subscriptions: serves routers' calls, and keeps the shard in step with the catalog.
 
+mod dead_letter;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
-use borough_proto::subscription::write_event;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::subscription_task::Task;
-use borough_proto::wire::{
-    self, Fault, FaultCode, Images, LeaseOutcome, SubscriptionInfo, SubscriptionReply,
-};
-use borough_proto::{ClusterMap, CollectionId, document};
-use bytes::BytesMut;
+use borough_proto::wire::{self, Fault, FaultCode, LeaseOutcome, SubscriptionInfo, SubscriptionReply};
+use borough_proto::{ClusterMap, CollectionId, format};
 use tokio::time::Instant;
 
 use crate::clock;
@@ -43,6 +41,13 @@ impl Subscription<'_> {
         let mut reply = SubscriptionReply::default();
         let Some(info) = map.subscription_by_id(self.id) else { return Ok(reply) };
         self.define(info).await?;
+        if info.restoring && call.call != Some(Call::Peek(0)) {
+            let detail = format!(
+                "subscription {:?} is being restored; if `borough restore` has stopped, run it again",
+                info.name
+            );
+            return Err(Fault::new(FaultCode::Restoring, detail));
+        }
         let allowed = |lease_ms| Duration::from_millis(lease_ms) <= LEASE_MAX;
         match call.call {
             Some(Call::Peek(max)) => reply.backlog = Some(self.backlog(&map, max).await?),
@@ -95,7 +100,7 @@ impl Subscription<'_> {
     }
 
     async fn exceeded_limits(&self, queue: Arc<Queue>) -> Result<Option<wire::DropEvents>, Fault> {
-        if queue.info.refuse_when_full || queue.events == 0 {
+        if queue.info.refuse_when_full || queue.info.restoring || queue.events == 0 {
             return Ok(None);
         }
         let total_max = self.node.config.limits.changes_held_bytes_max;
@@ -105,13 +110,28 @@ impl Subscription<'_> {
         let exceeded = queue.bytes > bytes_max
             || (queue.used_ms < before_ms
                 && self
-                    .read(move |space| state::oldest_ms(space, &queue))
+                    .read(move |space| state::first_ms(space, &queue))
                     .await?
                     .is_some_and(|ms| ms < before_ms));
         Ok(exceeded.then_some(wire::DropEvents { bytes_max, before_ms }))
     }
 
-    async fn define(&self, info: &SubscriptionInfo) -> Result<(), Fault> {
+    /// Lets the documents of a restored collection expire, once all of them are installed.
+    ///
+    /// # Errors
+    /// When a proposal fails.
+    pub async fn resume_expiry(&self) -> Result<(), Fault> {
+        while self.queue().is_some_and(|queue| queue.defers_expiry()) {
+            self.propose(Task::ResumeExpiry(true), None).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the shard's definition up to `info`.
+    ///
+    /// # Errors
+    /// When the proposal fails.
+    pub async fn define(&self, info: &SubscriptionInfo) -> Result<(), Fault> {
         if self.queue().is_none_or(|queue| queue.info.revision < info.revision) {
             self.propose(Task::Define(info.clone()), None).await?;
         }
@@ -164,16 +184,21 @@ impl Subscription<'_> {
             action: Some(wire::op::Action::Put(Default::default())),
             ..Default::default()
         };
-        if self.leader.admit_events(std::iter::once(&put)).is_err() {
+        if map.restore_of(collection).is_some() || self.leader.admit_events(std::iter::once(&put)).is_err() {
             return Ok(());
         }
         let leases: Vec<_> = entries.iter().map(Entry::last_lease).collect();
         let records = self.records(leases.clone()).await?;
-        let items = leases
-            .into_iter()
-            .zip(&records)
-            .map(|(lease, record)| dead_letter(map, info, lease, record))
-            .collect();
+        let indexes =
+            self.leader.machine().indexes.load().of(collection).map(|index| index.info.clone()).collect();
+        let writer = dead_letter::Writer {
+            map,
+            name: &info.name,
+            indexes,
+            may_omit_key: format::stamp(map) >= format::V3,
+        };
+        let items =
+            leases.into_iter().zip(&records).map(|(lease, record)| writer.item(lease, record)).collect();
         let outcome =
             self.propose(Task::DeadLetters(wire::DeadLetters { collection, ttl_ms, items }), None).await?;
         let stored = outcome.accepted.iter().filter(|&&stored| stored).count();
@@ -210,8 +235,8 @@ impl Subscription<'_> {
     }
 
     async fn propose(&self, task: Task, session: Option<wire::Session>) -> Result<LeaseOutcome, Fault> {
-        // Recording must be on from the entry that creates the queue.
-        let change_task = matches!(task, Task::Define(_)).then(|| {
+        // Recording must be on, with the current images, from the entry after which the queue gets events.
+        let change_task = matches!(task, Task::Define(_) | Task::ResumeExpiry(_)).then(|| {
             let settings = Some(self.leader.map().change_settings().clone());
             Box::new(wire::ChangeTask {
                 settings,
@@ -231,31 +256,5 @@ impl Subscription<'_> {
         outcome.ok_or_else(|| {
             Fault::new(FaultCode::DeadlineExceeded, "the shard no longer has the result of this call")
         })
-    }
-}
-
-/// Leaves out images that would make the item too large or too deep for a document.
-fn dead_letter(
-    map: &ClusterMap,
-    info: &SubscriptionInfo,
-    lease: wire::Lease,
-    record: &wire::ChangeRecord,
-) -> wire::dead_letters::Item {
-    let render = |images| {
-        let truncated = if images == Images::Both { "" } else { r#""truncated":true,"# };
-        let head =
-            format!(r#"{{"subscription":{:?},"attempts":{},{truncated}"event":"#, info.name, lease.attempt);
-        let mut out = BytesMut::from(head.as_str());
-        write_event(&mut out, map, record, lease.event, images);
-        out.extend_from_slice(b"}");
-        out.freeze()
-    };
-    let whole =
-        [Images::Both, Images::After].into_iter().map(render).find(|body| document::inspect(body).is_ok());
-    wire::dead_letters::Item {
-        lease: Some(lease),
-        id: record.id.clone(),
-        sort: format!("{:016x}-{}", lease.event, info.name),
-        document: whole.unwrap_or_else(|| render(Images::None)),
     }
 }

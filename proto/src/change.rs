@@ -18,7 +18,7 @@ impl ChangeKind {
             Self::Deleted => Some("borough.document.deleted"),
             Self::Expired => Some("borough.document.expired"),
             Self::Current => Some("borough.document.current"),
-            Self::Key | Self::Unspecified => None,
+            Self::Key | Self::Backlog | Self::Unspecified => None,
         }
     }
 
@@ -48,7 +48,7 @@ impl ChangeRecord {
     }
 
     pub fn id_hash(&self) -> u64 {
-        hash_id(&self.id)
+        self.hash.unwrap_or_else(|| hash_id(&self.id))
     }
 
     /// Drops the images that `images` does not include.
@@ -113,7 +113,7 @@ impl Event<'_> {
             _ => ("", record.position),
         };
         // A cluster restored from a backup reuses the positions that the old one reached after that backup.
-        let prefix = record.id_hash() ^ hash_id(cluster_id);
+        let prefix = record.id_hash() ^ record.origin.unwrap_or_else(|| hash_id(cluster_id));
         write!(out, r#"{{"specversion":"1.0","type":"{name}","#)?;
         write!(out, r#""source":"/clusters/{cluster_id}/collections/{collection}""#)?;
         put_text(out, r#","subject":"#, &record.id);
@@ -228,6 +228,16 @@ mod tests {
             let [old, new] = ["7c", "7d"].map(|cluster| events_in(cluster, &record(kind), Images::None));
             assert!(old.iter().all(|old| new.iter().all(|new| old["id"] != new["id"])), "{kind:?}");
         }
+    }
+
+    #[test]
+    fn a_restored_event_keeps_its_id() {
+        let original = record(ChangeKind::Created);
+        let restored = ChangeRecord { origin: Some(hash_id("7c")), ..original.clone() };
+        assert_eq!(
+            events_in("7d", &restored, Images::None)[0]["id"],
+            events(&original, Images::None)[0]["id"]
+        );
     }
 
     #[test]

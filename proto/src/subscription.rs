@@ -34,12 +34,22 @@ pub fn write_event(out: &mut BytesMut, map: &ClusterMap, record: &ChangeRecord, 
     let context = EventContext {
         cluster_id: map.cluster_id(),
         collection: collection_name(map, record.collection).unwrap_or_default(),
-        images: images.min(map.changes_of(record.collection).unwrap_or_default()),
+        images: images.min(recorded_images(map, record)),
         ends_unit: false,
     };
     match record.events().find(|found| event_number(record, found.kind) == event) {
         Some(event) => event.write(out, context),
         None => out.extend_from_slice(b"null"),
+    }
+}
+
+/// The images that the collection asked for when the change was made. Backups add the document to every record.
+fn recorded_images(map: &ClusterMap, record: &ChangeRecord) -> Images {
+    match (record.images, &record.before) {
+        (Some(_), _) => record.images(),
+        // Below data format 3, a record does not say.
+        (None, Some(_)) => Images::Both,
+        (None, None) => map.changes_of(record.collection).unwrap_or_default(),
     }
 }
 

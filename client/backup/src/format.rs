@@ -4,6 +4,7 @@
 
 mod collection;
 pub mod data;
+mod subscription;
 
 use anyhow::Result;
 use borough_proto::positions::Positions;
@@ -13,8 +14,10 @@ use serde_json::value::RawValue;
 
 pub use collection::{Collection, Index};
 pub use data::DataFile;
+pub use subscription::Subscription;
 
-pub const VERSION: u32 = 1;
+/// The newest format. It adds subscriptions to format 1.
+pub const VERSION: u32 = 2;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -55,6 +58,9 @@ pub(crate) struct Head {
     pub last_cut: Option<u64>,
     /// Files may be missing because the chain is being deleted.
     pub deleted: bool,
+    /// The chain includes subscriptions, because it started at data format 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub subscriptions: bool,
 }
 
 /// `CHAIN/cuts/NUMBER.json`, written after the files that it lists.
@@ -71,6 +77,9 @@ pub struct Cut {
     pub after: Positions,
     pub positions: Positions,
     pub collections: Vec<Collection>,
+    /// None in a chain that does not include subscriptions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subscriptions: Option<Vec<Subscription>>,
     pub pages: Vec<DataFile>,
     /// In the order in which they apply.
     pub changes: Vec<DataFile>,
@@ -82,6 +91,25 @@ impl Cut {
     }
 }
 
+/// The content of a JSON file.
+pub(crate) trait Content: Serialize {
+    /// The oldest format that can hold it. A cluster that can still be rolled back needs backups that the older
+    /// version restores.
+    fn format(&self) -> u32;
+}
+
+impl Content for Head {
+    fn format(&self) -> u32 {
+        if self.subscriptions { 2 } else { 1 }
+    }
+}
+
+impl Content for Cut {
+    fn format(&self) -> u32 {
+        if self.subscriptions.is_some() { 2 } else { 1 }
+    }
+}
+
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     ring::digest::digest(&ring::digest::SHA256, bytes)
         .as_ref()
@@ -90,13 +118,17 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
         .collect()
 }
 
-fn envelope(content: &str) -> Vec<u8> {
-    format!("{{\"format\":{VERSION},\"sha256\":\"{}\",\"content\":{content}}}\n", sha256(content.as_bytes()))
+fn envelope(format: u32, content: &str) -> Vec<u8> {
+    format!("{{\"format\":{format},\"sha256\":\"{}\",\"content\":{content}}}\n", sha256(content.as_bytes()))
         .into()
 }
 
 pub fn encode_json(content: &impl Serialize) -> Result<Vec<u8>> {
-    let bytes = envelope(&serde_json::to_string(content)?);
+    encode_json_as(VERSION, content)
+}
+
+pub(crate) fn encode_json_as(format: u32, content: &impl Serialize) -> Result<Vec<u8>> {
+    let bytes = envelope(format, &serde_json::to_string(content)?);
     anyhow::ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the backup has too many files for one cut");
     Ok(bytes)
 }
@@ -114,12 +146,13 @@ pub fn decode_json<T: DeserializeOwned>(file: &str, bytes: &[u8]) -> Result<T, D
     };
     let Envelope { format, content } = serde_json::from_slice(bytes).map_err(invalid)?;
     if format > VERSION {
-        let problem =
-            format!("has backup format {format}, but this version reads format {VERSION}; upgrade borough");
+        let problem = format!(
+            "has backup format {format}, but this version reads up to format {VERSION}; upgrade borough"
+        );
         return Err(Damage::new(file, problem));
     }
     let content = content.map_or("", RawValue::get);
-    if envelope(content) != bytes {
+    if format == 0 || envelope(format, content) != bytes {
         return Err(Damage::new(file, "damaged: wrong checksum"));
     }
     serde_json::from_str(content).map_err(invalid)

@@ -117,7 +117,9 @@ pub async fn read_documents(storage: &Storage, point: Point) -> Result<Documents
         for record in storage.read_records(file).await? {
             let collection =
                 plan.cut.collections.iter().find(|collection| collection.id == record.collection);
-            let (Some(collection), None) = (collection, &record.idempotency) else { continue };
+            let (Some(collection), None, None) = (collection, &record.idempotency, &record.backlog) else {
+                continue;
+            };
             let key = (collection.name.clone(), record.id.clone(), record.sort.clone());
             if documents.get(&key).is_none_or(|held| held.removed || held.version < record.version) {
                 documents.insert(key, record);

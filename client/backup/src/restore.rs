@@ -1,7 +1,8 @@
 //! Restores a cut: verifies its files, creates closed collections, installs the records, builds the indexes, and
-//! opens the collections. Every step can be repeated, and the cluster keeps the progress.
+//! opens the collections and their subscriptions. Every step can be repeated, and the cluster keeps the progress.
 
 mod install;
+mod subscriptions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use borough_proto::wire;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::format::{Collection, Cut, sha256};
+use crate::format::{Collection, Cut, Subscription, sha256};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
 use crate::verify::check_files;
@@ -34,6 +35,8 @@ pub struct RestoreOptions {
     pub remaining_expiry: bool,
     /// Delete collections of the same name even if they have documents.
     pub replace: bool,
+    /// Leave out the subscriptions and their events.
+    pub skip_subscriptions: bool,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -43,6 +46,7 @@ pub struct Restored {
     #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
     pub time_ms: u64,
     pub collections: Vec<String>,
+    pub subscriptions: Vec<String>,
 }
 
 /// Restores a cut, or resumes the unfinished restore with the same options.
@@ -55,12 +59,17 @@ pub async fn restore(
     let (plan, unfinished) = choose(client, storage, options).await?;
     let cut = &plan.cut;
     let collections = select(cut, options)?;
-    let names = collections.iter().map(|collection| collection.name.clone()).collect();
-    let restored = Restored { cut: cut.number, time_ms: cut.time_ms, collections: names };
+    let subscriptions = subscriptions::select(cut, options);
+    let restored = Restored {
+        cut: cut.number,
+        time_ms: cut.time_ms,
+        collections: collections.iter().map(|collection| collection.name.clone()).collect(),
+        subscriptions: subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
+    };
     if collections.is_empty() {
         return Ok(restored);
     }
-    let job = Job { client, storage, options, observer, plan: &plan, collections };
+    let job = Job { client, storage, options, observer, plan: &plan, collections, subscriptions };
     match unfinished {
         Some(_) => observer(Event::Notice(format!("resuming the restore of cut {}", cut.number))),
         // Refuse now, not after the verification.
@@ -89,7 +98,8 @@ fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
     let RestoreOptions { collection, rename, remaining_expiry, .. } = options;
     let inputs =
         serde_json::json!([install::LAYOUT, cut.chain, cut.number, collection, rename, remaining_expiry]);
-    format!("{:.16}", sha256(inputs.to_string().as_bytes()))
+    let skipped = if options.skip_subscriptions { " without subscriptions" } else { "" };
+    format!("{:.16}", sha256(format!("{inputs}{skipped}").as_bytes()))
 }
 
 fn parse_name(name: &str) -> Option<(u64, u64, &str)> {
@@ -149,6 +159,7 @@ struct Job<'a> {
     observer: Observer<'a>,
     plan: &'a Plan,
     collections: Vec<Collection>,
+    subscriptions: Vec<Subscription>,
 }
 
 impl Job<'_> {
@@ -158,18 +169,32 @@ impl Job<'_> {
         let replaced = self.replaced().await?;
         let started_ms = unfinished.unwrap_or_else(now_ms);
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
-        let infos = self.collections.iter().map(Collection::info).collect();
         let map = self.client.map().await?;
         let affected: BTreeSet<_> =
             replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
-        let restore = self.client.begin_restore(&name, infos, replaced).await?;
-        for name in affected {
+        let begin = wire::BeginRestore {
+            collections: self.collections.iter().map(Collection::info).collect(),
+            replaces: replaced,
+            subscriptions: self.subscriptions.iter().map(Subscription::restored).collect(),
+        };
+        let restore = self.client.begin_restore_of(&name, begin).await?;
+        for name in affected.into_iter().filter(|name| self.subscriptions.iter().all(|own| own.name != *name))
+        {
             let text = format!("subscription {name} used a replaced collection; create it again afterwards");
             (self.observer)(Event::Notice(text));
         }
         self.fill(&restore, started_ms).await.with_context(|| {
             format!("the restore of cut {} is unfinished; run the same command to resume it", cut.number)
-        })
+        })?;
+        let map = self.client.map().await?;
+        for subscription in &self.subscriptions {
+            (self.observer)(Event::Notice(subscriptions::report(subscription, &map)));
+        }
+        Ok(())
+    }
+
+    fn is_subscribed(&self, collection: &Collection) -> bool {
+        self.subscriptions.iter().any(|subscription| subscription.collection == collection.name)
     }
 
     /// The existing collections that must make way.
@@ -207,6 +232,12 @@ impl Job<'_> {
 
     async fn fill(&self, restore: &wire::Restore, started_ms: u64) -> Result<()> {
         let cut = &self.plan.cut;
+        for (collection, &id) in self.collections.iter().zip(&restore.collections) {
+            // Documents that have expired since the cut give their events as soon as all are installed.
+            if let Some(images) = collection.changes().filter(|_| self.is_subscribed(collection)) {
+                self.client.set_changes(id, images).await?;
+            }
+        }
         Installer::new(self, restore, started_ms).run().await?;
         self.client.raise(restore.id, cut.positions.highest(HashRange::ALL), cut.time_ms).await?;
         let mut required = Vec::new();

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::chain::head_file;
 use crate::format::data::{Builder, decompress};
-use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, decode_json, encode_json, sha256};
+use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, Subscription, decode_json, encode_json, sha256};
 use crate::{Chain, Point, Storage, read_documents, retention, verify};
 
 struct Backup {
@@ -48,7 +48,7 @@ impl Backup {
             let stem = format!("{}/changes/{number}", chain.name);
             self.storage.write_records(&stem, records, &mut cut.changes).await.unwrap();
             self.storage.write_json(&chain.cut_file(number), &cut).await.unwrap();
-            previous = Some(sha256(&encode_json(&cut).unwrap()));
+            previous = Some(sha256(&self.storage.read(&chain.cut_file(number)).await.unwrap()));
         }
         self.storage.write_json(&head_file(&chain.name), &head).await.unwrap();
         chain
@@ -163,7 +163,27 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
         bad[bit / 8] ^= 1 << (bit % 8);
         assert!(decode_json::<Cut>("f", &bad).is_err(), "bit {bit}");
     }
-    assert!(decode_json::<Cut>("f", br#"{"format":2}"#).unwrap_err().problem.contains("upgrade"));
+    assert!(decode_json::<Cut>("f", br#"{"format":3}"#).unwrap_err().problem.contains("upgrade"));
+}
+
+#[tokio::test]
+async fn only_files_with_subscriptions_need_format_2() {
+    let storage = &Backup::new().storage;
+    let info =
+        wire::SubscriptionInfo { id: 7, name: "mailer".into(), retry_delay_ms: 5, ..Default::default() };
+    let subscription = Subscription::new(&info, &wire::ClusterMap::default(), 3);
+    for (format, subscriptions) in [(1, None), (2, Some(vec![subscription]))] {
+        let head = Head { subscriptions: subscriptions.is_some(), ..Head::default() };
+        let cut = Cut { subscriptions, ..Cut::default() };
+        storage.write_json("head", &head).await.unwrap();
+        storage.write_json("cut", &cut).await.unwrap();
+        assert_eq!(storage.read_json::<Cut>("cut").await.unwrap(), cut);
+        for file in ["head", "cut"] {
+            let json: serde_json::Value = serde_json::from_slice(&storage.read(file).await.unwrap()).unwrap();
+            assert_eq!(json["format"], format);
+            assert_eq!(json["content"].get("subscriptions").is_some(), format == 2);
+        }
+    }
 }
 
 #[test]

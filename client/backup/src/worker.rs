@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_proto::format::V3;
 
 use crate::chain::{CUTS_MAX, head_file};
 use crate::format::{Damage, Head};
@@ -90,7 +91,15 @@ impl<'a> Worker<'a> {
         self.succeeded = result.is_ok();
         let cut = result?;
         self.options.full = false;
-        self.has_stored = true;
+        if !std::mem::replace(&mut self.has_stored, true) {
+            let map = self.client.map().await?;
+            if map.wire().format < V3 && !map.wire().subscriptions.is_empty() {
+                self.notice(
+                    "this backup lacks the subscriptions; to include them, run `borough cluster upgrade`"
+                        .to_owned(),
+                );
+            }
+        }
         restoring.extend(self.restoring().await?);
         restoring.retain(|name| !cut.collections.contains(name));
         for name in &restoring {
@@ -122,7 +131,7 @@ impl<'a> Worker<'a> {
     }
 
     async fn back_up(&self) -> Result<CutSummary> {
-        if let Some(chain) = self.newest_chain().await?.filter(|chain| !self.is_closed(chain)) {
+        if let Some(chain) = self.open_chain().await? {
             match Box::pin(self.continue_chain(&chain)).await {
                 Err(error) if is_lost(&error) || error.is::<Damage>() => {
                     self.notice(format!("starting a new chain with a full backup: {error}"));
@@ -155,6 +164,16 @@ impl<'a> Worker<'a> {
             );
         }
         Ok(newest)
+    }
+
+    /// The chain to continue, if any.
+    async fn open_chain(&self) -> Result<Option<Chain>> {
+        let (newest, map) = (self.newest_chain().await?, self.client.map().await?);
+        // A chain from before data format 3 goes on only while there are no subscriptions for it to miss.
+        let is_outdated = |head: &Head| {
+            !head.subscriptions && map.wire().format >= V3 && !map.wire().subscriptions.is_empty()
+        };
+        Ok(newest.filter(|chain| !self.is_closed(chain) && !chain.head.as_ref().is_ok_and(is_outdated)))
     }
 
     /// Whether it is time for the next full backup.
@@ -211,6 +230,7 @@ impl<'a> Worker<'a> {
             started_ms: now_ms(),
             start,
             ranges,
+            subscriptions: map.wire().format >= V3,
             ..Head::default()
         };
         self.storage.write_json(&head_file(chain), &head).await?;

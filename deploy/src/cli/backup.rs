@@ -108,6 +108,9 @@ pub struct RestoreArgs {
     /// Delete collections of the same name even if they hold documents
     #[arg(long)]
     pub replace: bool,
+    /// Leave out the subscriptions and their unacknowledged events
+    #[arg(long)]
+    pub no_subscriptions: bool,
     #[command(flatten)]
     pub cluster: NodeAccess,
 }

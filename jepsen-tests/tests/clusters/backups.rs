@@ -4,6 +4,7 @@
 
 mod failures;
 mod fixture;
+mod queues;
 mod round_trip;
 mod s3;
 
@@ -25,7 +26,9 @@ async fn commands() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("every cut is restored into other shards", round_trip::every_cut(source, target)).await;
     cases.run("expiry is absolute or remaining", round_trip::expiry(target)).await;
-    cases.run("a backup in format 1 is restored", fixture::restore(target)).await;
+    cases.run("backups in all formats are restored", fixture::restore(target)).await;
+    cases.run("queued events are restored", queues::every_cut(source, target)).await;
+    cases.run("documents that expired since the cut give events", queues::expiry(target)).await;
     cases.run("damage is named, refused and replaced", failures::damage(target)).await;
     cases.run("a scheduled backup outlives its directory", failures::vanished(target)).await;
     cases.run("a single run reports a missing or empty directory", failures::unmounted(target)).await;

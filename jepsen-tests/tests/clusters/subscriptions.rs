@@ -40,6 +40,7 @@ async fn contract() -> Result<()> {
     cases.run("the example", job_queue::run(client)).await;
     cases.run("workers", worker::run(http, client)).await;
     cases.run("dead letters", delivery::dead_letters(http)).await;
+    cases.run("indexed dead letters", delivery::indexed_dead_letters(http)).await;
     cases.run("a full backlog drops", limits::drops(&cluster)).await;
     cases.run("a full backlog refuses", limits::refuses(http)).await;
     cases.run("idle pulls", delivery::idle(&cluster)).await;
@@ -63,9 +64,14 @@ impl<'a> Queue<'a> {
             http.create_collection(dead, &json!({"sortKey": true})).await?;
         }
         options["collection"] = name.into();
-        let path = format!("/admin/v1/subscriptions/{name}");
-        http.put(&path, &options).expect(201).await?;
-        Ok(Self { http, name, path })
+        let queue = Self::at(http, name);
+        http.put(&queue.path, &options).expect(201).await?;
+        Ok(queue)
+    }
+
+    /// One that exists already, or that a restore creates.
+    pub fn at(http: &'a Http, name: &'a str) -> Self {
+        Self { http, name, path: format!("/admin/v1/subscriptions/{name}") }
     }
 
     pub async fn add(&self, id: &str, n: impl Into<Value>) -> Result<()> {
@@ -102,7 +108,7 @@ impl<'a> Queue<'a> {
         Ok(each(&self.items("acknowledge", json!({"ackIds": each(items, "/ackId")})).await?, "/status"))
     }
 
-    async fn extend(&self, items: &[Value], lease: &str) -> Result<Vec<Value>> {
+    pub async fn extend(&self, items: &[Value], lease: &str) -> Result<Vec<Value>> {
         Ok(each(
             &self.items("extendLease", json!({"ackIds": each(items, "/ackId"), "lease": lease})).await?,
             "/status",
@@ -114,7 +120,7 @@ impl<'a> Queue<'a> {
         Ok(self.http.post(&format!("{}:seek", self.path), &body).expect(200).await?.json()?["backlog"]["events"].take())
     }
 
-    async fn backlog(&self, member: &str) -> Result<u64> {
+    pub async fn backlog(&self, member: &str) -> Result<u64> {
         self.http.get(&self.path).expect(200).await?.json()?["backlog"][member].as_u64().context("backlog")
     }
 
@@ -128,11 +134,11 @@ impl<'a> Queue<'a> {
     }
 }
 
-fn each(items: &[Value], pointer: &str) -> Vec<Value> {
+pub fn each(items: &[Value], pointer: &str) -> Vec<Value> {
     items.iter().map(|item| item.pointer(pointer).cloned().unwrap_or_default()).collect()
 }
 
 /// What [`Queue::add`] wrote.
-fn numbers(items: &[Value]) -> Vec<Value> {
+pub fn numbers(items: &[Value]) -> Vec<Value> {
     each(items, "/event/data/document/n")
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::NodeId;
 use borough_proto::positions::Positions;
 use borough_proto::wire::{self, Fault, FaultCode, barrier_request::Phase};
+use borough_proto::{NodeId, format};
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
@@ -53,9 +53,14 @@ impl Cuts {
         if !after.backup_chains.contains_key(chain) {
             return Ok(chain_lost());
         }
+        if let Some(name) = seeking(&after, &reports) {
+            return Err(failed(format!("subscription {name} is being moved to another time")));
+        }
         assemble(before, after, &reports)
             .map(|cut| wire::BackupReply { cut: Some(cut), ..Default::default() })
-            .ok_or_else(|| failed("collections, indexes or shards changed meanwhile".to_owned()))
+            .ok_or_else(|| {
+                failed("collections, indexes, subscriptions or shards changed meanwhile".to_owned())
+            })
     }
 }
 
@@ -67,6 +72,17 @@ fn failed(reason: String) -> Fault {
 async fn current_map(node: &Node, meta: &Group) -> Result<wire::ClusterMap, Fault> {
     meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
     Ok(node.catalog.map())
+}
+
+/// A subscription whose last seek is unfinished in a shard. A restore would not finish it.
+fn seeking<'a>(map: &'a wire::ClusterMap, reports: &[wire::ShardPosition]) -> Option<&'a str> {
+    let is_behind = |info: &wire::SubscriptionInfo| {
+        let finished =
+            |report: &wire::ShardPosition| report.backlogs.get(&info.id).map_or(0, |own| own.seek_revision);
+        reports.iter().any(|report| finished(report) < info.seek_revision)
+    };
+    let found = map.subscriptions.iter().find(|info| map.format >= format::V3 && is_behind(info));
+    found.map(|info| info.name.as_str())
 }
 
 fn assemble(
@@ -82,7 +98,12 @@ fn assemble(
         after.0.iter().map(|(&last, shard)| Some((last, *by_shard.get(shard)?))).collect();
     let positions = Positions::try_from(steps?).ok()?;
     let time_ms = reports.iter().map(|report| report.time_ms).max()?;
+    let mut missing = BTreeMap::<u64, u64>::new();
+    for (&id, backlog) in reports.iter().flat_map(|report| &report.backlogs) {
+        *missing.entry(id).or_default() += backlog.missing;
+    }
     (before == after).then(|| wire::Cut {
+        missing,
         positions: Some((&positions).into()),
         time_ms,
         definitions: Some(after.1),
@@ -90,11 +111,20 @@ fn assemble(
 }
 
 fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
-    let wire::ClusterMap { cluster_id, mut collections, mut indexes, changes, restores, .. } = map;
+    let wire::ClusterMap {
+        cluster_id,
+        mut collections,
+        mut indexes,
+        mut subscriptions,
+        changes,
+        restores,
+        ..
+    } = map;
     let is_open = |id: u32| !restores.iter().any(|restore| restore.collections.contains(&id));
     collections.retain(|info| is_open(info.id));
     indexes.retain(|info| is_open(info.collection));
-    wire::ClusterMap { cluster_id, collections, indexes, changes, ..Default::default() }
+    subscriptions.retain(|info| is_open(info.collection));
+    wire::ClusterMap { cluster_id, collections, indexes, subscriptions, changes, ..Default::default() }
 }
 
 struct Attempt {

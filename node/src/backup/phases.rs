@@ -72,6 +72,7 @@ async fn run(
                 return Err(Refusal::Sealed);
             }
             (report.position, report.time_ms) = (header.end_of(applied), header.time_ms);
+            report.backlogs = leader.machine().queues.borrow().reports().collect();
             if defect::has(Defect::TellAndOpen) {
                 confirm(&leader, attempt, hold_max).await?;
             }

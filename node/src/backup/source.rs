@@ -2,7 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+use borough_proto::key::hash_id;
 use borough_proto::wire::{self, ChangeKind, Fault, FaultCode};
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -10,9 +12,10 @@ use super::chain_lost;
 use crate::raft::Generation;
 use crate::state::changes::Query;
 use crate::state::copy::{self, Selection};
+use crate::state::subscriptions::backup as backlogs;
 use crate::state::{self, View as _, install};
 use crate::store::StoreError;
-use crate::transactions::{Host, Leader, scan};
+use crate::transactions::{Host, Leader, scan, unreadable};
 
 /// A reply ends with the record that passes this.
 const PAGE_BYTES: u32 = 1 << 20;
@@ -55,8 +58,17 @@ pub async fn page(
     page: wire::ReadPage,
 ) -> Result<wire::BackupReply, Fault> {
     let (selection, now_ms) = (selection(leader, hashes), leader.now_ms());
+    let origin = hash_id(leader.map().cluster_id());
     let reading = read(leader, move |storage| {
-        let Some(collection) = page.probe else { return selection.page(&storage.space, &page.cursor) };
+        if page.cursor.starts_with(backlogs::FIRST_CURSOR) {
+            let (events, next) =
+                backlogs::page(&storage.space, &selection.hashes, page.cursor, selection.bytes_max)?;
+            return Ok((events.into_iter().map(|change| copy_of_backlog(change, origin)).collect(), next));
+        }
+        let Some(collection) = page.probe else {
+            let (records, next) = selection.page(&storage.space, &page.cursor)?;
+            return Ok((records, next.or(page.backlogs.then(|| Bytes::from_static(backlogs::FIRST_CURSOR)))));
+        };
         let first =
             state::page(&storage.space, &wire::Scan { collection, limit: 1, ..Default::default() }, now_ms)?;
         Ok((first.items.into_iter().map(|item| copy::document(collection, item)).collect(), None))
@@ -78,7 +90,7 @@ pub async fn changes(
     read: wire::ReadChain,
     deadline: Instant,
 ) -> Result<wire::BackupReply, Fault> {
-    let wire::ReadChain { chain, after, through, resume } = read;
+    let wire::ReadChain { chain, after, through, resume, backlogs: wants_backlogs } = read;
     if !leader.map().wire().backup_chains.contains_key(&chain) {
         return Ok(chain_lost());
     }
@@ -98,8 +110,17 @@ pub async fn changes(
     let Some(page) = page.ok().filter(|page| page.more || page.position >= end) else {
         return Ok(chain_lost());
     };
-    let selection = selection(leader, hashes);
-    let records = page.records.into_iter().map(|change| copy_of(&selection, change)).collect();
+    let (selection, origin) = (selection(leader, hashes), hash_id(leader.map().cluster_id()));
+    let mut records = Vec::new();
+    for change in page.records {
+        if wants_backlogs {
+            let backlog = backlogs::change_of(&change).map_err(|error| unreadable(&error))?;
+            records.extend(backlog.map(|backlog| copy_of_backlog(backlog, origin)));
+        }
+        if change.kind() != ChangeKind::Backlog {
+            records.push(copy_of(&selection, change));
+        }
+    }
     Ok(wire::BackupReply {
         records,
         more: page.more,
@@ -116,7 +137,15 @@ fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecor
     if kind == ChangeKind::Key {
         return selection.idempotency(key, body);
     }
-    wire::CopyRecord { collection, id, sort, version, expires_ms, flags, body, removed, idempotency: None }
+    wire::CopyRecord { collection, id, sort, version, expires_ms, flags, body, removed, ..Default::default() }
+}
+
+/// `origin` stands for this cluster, so that the events keep their ids in another.
+fn copy_of_backlog(mut change: wire::BacklogChange, origin: u64) -> wire::CopyRecord {
+    if let Some(record) = &mut change.record {
+        record.origin.get_or_insert(origin);
+    }
+    wire::CopyRecord { backlog: Some(Box::new(change)), ..Default::default() }
 }
 
 /// How far a restore has come here.

@@ -1,6 +1,7 @@
 //! Checks the steps of a restore and proposes them to a shard that this node leads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
 use borough_proto::wire::{self, Fault, FaultCode};
@@ -10,7 +11,9 @@ use tokio::time::Instant;
 
 use crate::crash;
 use crate::defect::{self, Defect};
+use crate::node::Node;
 use crate::state::install::{FLOOR_MAX, is_installable};
+use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
 
 fn invalid(detail: &str) -> Fault {
@@ -23,20 +26,50 @@ fn restore(leader: &Leader, id: u64) -> Result<wire::Restore, Fault> {
     found.ok_or_else(|| invalid("the restore has ended, or its collections were deleted"))
 }
 
+/// The restore's subscriptions, which the shard must know before it gets their events and documents.
+async fn subscriptions<'a>(
+    node: &'a Arc<Node>,
+    leader: &'a Leader,
+    restore: &wire::Restore,
+    deadline: Instant,
+) -> Result<Vec<Subscription<'a>>, Fault> {
+    let (map, mut all) = (leader.map(), Vec::new());
+    for &id in &restore.subscriptions {
+        let Some(info) = map.subscription_by_id(id) else { continue };
+        let subscription = Subscription { node, leader, id, deadline };
+        subscription.define(info).await?;
+        all.push(subscription);
+    }
+    Ok(all)
+}
+
 /// # Errors
 /// `Invalid` for records that do not belong here, or why the entry was not applied.
-pub async fn install(leader: &Leader, install: wire::Install, deadline: Instant) -> Result<(), Fault> {
+pub async fn install(
+    node: &Arc<Node>,
+    leader: &Leader,
+    install: wire::Install,
+    deadline: Instant,
+) -> Result<(), Fault> {
     let (restore, map) = (restore(leader, install.fill)?, leader.map());
     if !(1..FILL_ENDED).contains(&install.step) || install.encoded_len() > INSTALL_BYTES_MAX {
         return Err(invalid("a batch of the restore is too large or has an invalid step"));
     }
     let belongs = |record: &wire::CopyRecord| {
-        let here = || map.shard_of_id(&record.id).is_some_and(|info| info.id == leader.id().get());
-        record.idempotency.is_some() || (restore.collections.contains(&record.collection) && here())
+        let here =
+            || map.shard_of_hash(*record.hashes().start()).is_some_and(|info| info.id == leader.id().get());
+        let is_restored = match &record.backlog {
+            Some(change) => {
+                change.events.iter().all(|event| restore.subscriptions.contains(&event.subscription))
+            }
+            None => restore.collections.contains(&record.collection),
+        };
+        record.idempotency.is_some() || (is_restored && here())
     };
     if !install.records.iter().all(|record| is_installable(record) && belongs(record)) {
         return Err(invalid("a record is malformed, or belongs to another shard or collection"));
     }
+    subscriptions(node, leader, &restore, deadline).await?;
     let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
     crash::reached("page-installed");
@@ -55,13 +88,22 @@ async fn deliver_late_copy(leader: &Leader, command: wire::Command, deadline: In
 
 /// # Errors
 /// `Invalid` for a floor that would harm the shard, or why the entry was not applied.
-pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Result<(), Fault> {
-    restore(leader, raise.fill)?;
+pub async fn raise(
+    node: &Arc<Node>,
+    leader: &Leader,
+    raise: wire::Raise,
+    deadline: Instant,
+) -> Result<(), Fault> {
+    let restore = restore(leader, raise.fill)?;
     if raise.floor > FLOOR_MAX {
         return Err(invalid("the backup's versions are out of range"));
     }
     // A backup from a cluster whose clock was ahead must not expire the documents of other collections.
     let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };
     let mut command = wire::Command { raise: Some(Box::new(raise)), ..Default::default() };
-    leader.propose(&mut command, deadline).await.map(drop)
+    leader.propose(&mut command, deadline).await?;
+    for subscription in subscriptions(node, leader, &restore, deadline).await? {
+        subscription.resume_expiry().await?;
+    }
+    Ok(())
 }

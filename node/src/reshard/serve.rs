@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::ShardId;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
+use borough_proto::{ShardId, format};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -46,7 +46,10 @@ async fn answer(
     let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Fault::not_leader(None))?;
     let leader = &Leader::new(node, shard)?;
     match request.call {
-        Some(Call::Propose(task)) => propose(leader, task, deadline).await,
+        Some(Call::Propose(task)) => {
+            check_backlogs(node, leader, &task)?;
+            propose(leader, task, deadline).await
+        }
         Some(Call::Read(wanted)) => read_page(leader, wanted).await,
         Some(Call::Quiesce(_)) => quiesce(leader).await.map(|()| wire::ReshardReply::default()),
         Some(Call::Inspect(_)) => inspect(node, leader).await,
@@ -75,6 +78,24 @@ fn check(header: &Header, id: u64) -> Result<(), Fault> {
         _ => "it has stopped its journal",
     };
     Err(Fault::new(FaultCode::Invalid, reason))
+}
+
+/// Below data format 3 a merged backlog gets no extra room, so it would lose the events above the limit.
+fn check_backlogs(node: &Node, leader: &Leader, task: &wire::ReshardTask) -> Result<(), Fault> {
+    let (map, queues) = (leader.map(), Arc::clone(&leader.machine().queues.borrow()));
+    let ends_merge = matches!(&task.task, Some(Task::Finish(finish)) if finish.sources.len() > 1);
+    if !ends_merge || format::stamp(&map) >= format::V3 || leader.machine().header().is_filled() {
+        return Ok(());
+    }
+    let total_max = node.config.limits.changes_held_bytes_max;
+    let mut full = queues.all().filter(|queue| queue.bytes > queues.bytes_max(queue, total_max));
+    full.find_map(|queue| map.subscription_by_id(queue.info.id)).map_or(Ok(()), |info| {
+        let detail = format!(
+            "the backlog of subscription {:?} is too large for one shard; let its workers catch up, or run `borough cluster upgrade`",
+            info.name
+        );
+        Err(Fault::new(FaultCode::Invalid, detail))
+    })
 }
 
 async fn propose(

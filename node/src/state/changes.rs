@@ -9,6 +9,7 @@ mod tests;
 
 use std::ops::Bound;
 
+use borough_proto::format;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord, OpStatus};
 use bytes::Bytes;
 use prost::Message;
@@ -51,12 +52,12 @@ pub(super) fn record_key(position: u64, hash: u64) -> Bytes {
 }
 
 fn key_of(record: &ChangeRecord) -> Bytes {
-    let start = if record.id.is_empty() {
+    let start = if record.id.is_empty() && record.hash.is_none() {
         [&[keys::CHANGE][..], &record.position.to_be_bytes(), &[0]].concat().into()
     } else {
         record_key(record.position, record.id_hash())
     };
-    // Only the copy of an idempotency record has a key, which tells it from the others at its position.
+    // Only a record for backups has a key, which tells it from the others at its position.
     if record.key.is_empty() { start } else { [start, record.key.clone()].concat().into() }
 }
 
@@ -115,7 +116,36 @@ impl<V: View + ?Sized> Apply<'_, V> {
             ..Default::default()
         };
         record.limit_images(images);
+        if self.header.format >= format::V3 {
+            record.images = self.rules.collections.get(&collection).map(|rule| rule.images);
+        }
+        if self.records_backlogs() {
+            record.queued = self.queues.events_of(&record);
+        }
         self.store_change(&record);
+    }
+
+    fn records_backlogs(&self) -> bool {
+        self.rules.all.is_some() && self.header.format >= format::V3
+    }
+
+    /// Records that the backlog entry under `key` was added for `event` or, without one, removed, if a hold asks for it.
+    pub(super) fn record_backlog(&mut self, key: Bytes, hash: u64, event: Option<&ChangeRecord>) {
+        let position = self.header.position(self.entry, self.position);
+        // Trimming may have reached this entry, and then the hold is lost.
+        if self.records_backlogs() && position > self.header.changes_trimmed {
+            self.position += 1;
+            self.store_change(&ChangeRecord {
+                position,
+                stamp_ms: self.header.time_ms,
+                kind: ChangeKind::Backlog.into(),
+                hash: Some(hash),
+                after: event.map(|record| record.encode_to_vec().into()),
+                unit: position,
+                key,
+                ..Default::default()
+            });
+        }
     }
 
     /// Records the idempotency record that `unit` has just stored, if a hold asks for it.

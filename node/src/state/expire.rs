@@ -204,7 +204,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for entry in self.overlay.first(range, most, |entry, _| Ok(entry))? {
             let (expires_ms, key) = keys::parse_expiry(&entry)
                 .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
-            if self.transactions.conflicts(&key, true) {
+            if self.transactions.conflicts(&key, true) || self.defer_expiry(expires_ms, &key) {
                 continue;
             }
             let held = self.stored(&key)?;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::record::{CLAIM, Record};
-use super::{Apply, View, damaged, dedup, keys};
+use super::{Apply, View, damaged, dedup, keys, subscriptions};
 use crate::defect::{self, Defect};
 use crate::store::StoreError;
 
@@ -16,6 +16,9 @@ pub const FLOOR_MAX: u64 = u64::MAX / 2;
 pub fn is_installable(record: &wire::CopyRecord) -> bool {
     if let Some(idempotency) = &record.idempotency {
         return dedup::is_well_formed(idempotency);
+    }
+    if let Some(change) = &record.backlog {
+        return subscriptions::backup::is_well_formed(change);
     }
     (1..=limits::ID_BYTES_MAX).contains(&record.id.len())
         && record.sort.as_ref().is_none_or(|sort| (1..=limits::SORT_BYTES_MAX).contains(&sort.len()))
@@ -61,7 +64,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Some(wire::IdempotencyRecord { key, value, .. }) => {
                     self.install_key(number, Bytes::copy_from_slice(key), value.clone(), false)?
                 }
-                None => self.install_document(record)?,
+                None => match &record.backlog {
+                    Some(change) => self.install_backlog(change)?,
+                    None => self.install_document(record)?,
+                },
             }
         }
         Ok(())

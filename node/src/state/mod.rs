@@ -27,7 +27,7 @@
 //! | `h` | name | hold on change records |
 //! | `u` | log index, number | a key that changed during a split or merge |
 //! | `y` | source shard | how far it has been copied |
-//! | `q` | kind, subscription, event, hash | a subscription, an unacknowledged event, or a copy of its record |
+//! | `q` | kind, subscription, event, hash | a subscription, an unacknowledged event, a copy of its record, its time, or a deferred expiry |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 

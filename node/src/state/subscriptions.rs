@@ -3,8 +3,13 @@
 //! An entry is added in the batch of its change record, and removed by its acknowledgement. It points to that record,
 //! which is copied if retention removes it first. So a slow subscription keeps nobody else's records alive, and an
 //! idle one needs no log entries.
+//!
+//! Entries are kept in the order of their positions. That is also the order of their times, except for those that came
+//! from several shards, by a merge or a restore.
 
 mod backlog;
+pub mod backup;
+mod expiry;
 mod inherit;
 mod leases;
 mod select;
@@ -15,7 +20,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::subscription::position_of;
+use borough_proto::subscription::{event_number, position_of};
 use borough_proto::wire::{self, subscription_task::Task};
 use bytes::Bytes;
 use prost::Message;
@@ -32,6 +37,8 @@ const WINDOW: usize = 1000;
 const QUEUE: u8 = 0;
 const ENTRY: u8 = 1;
 const COPY: u8 = 2;
+const BY_TIME: u8 = 3;
+const DEFERRED_EXPIRY: u8 = 4;
 
 /// A subscription's definition and exact counters.
 #[derive(Clone, PartialEq, Message)]
@@ -66,6 +73,26 @@ pub struct Queue {
     /// It was deleted, and its entries are being removed.
     #[prost(bool, tag = "11")]
     pub removed: bool,
+    /// Room beyond its limit, for the backlog that a merge or a restore gave it. The lowest `bytes` since then.
+    /// Format 3, like the fields below.
+    #[prost(uint64, tag = "110")]
+    extra_bytes: u64,
+    /// Entries that are also listed by time, and a time that none of them is before.
+    #[prost(uint64, tag = "111")]
+    listed: u64,
+    #[prost(uint64, tag = "112")]
+    listed_from_ms: u64,
+    /// During a seek: the entries before this event number and hash are not before its time.
+    #[prost(uint64, tag = "113")]
+    checked_event: u64,
+    #[prost(uint64, tag = "114")]
+    checked_hash: u64,
+    /// The earliest deadline among the documents whose expiry waits for the restore.
+    #[prost(uint64, optional, tag = "115")]
+    deferred_from_ms: Option<u64>,
+    /// The restore has installed everything.
+    #[prost(bool, tag = "116")]
+    installed: bool,
 }
 
 impl Queue {
@@ -80,17 +107,41 @@ impl Queue {
         )
     }
 
+    fn listed_range(&self) -> KeyRange {
+        (
+            Bound::Included(key(BY_TIME, self.info.id, self.listed_from_ms, 0)),
+            keys::after_prefix(&key(BY_TIME, self.info.id, u64::MAX, u64::MAX)),
+        )
+    }
+
+    /// The numbers of the events that `record` adds to it.
+    fn events_of(&self, record: &wire::ChangeRecord) -> impl Iterator<Item = u64> {
+        let wanted = record.collection == self.info.collection && !self.removed;
+        let kinds = record.events().map(|event| event.kind);
+        kinds.filter(move |&kind| wanted && self.info.delivers(kind)).map(|kind| event_number(record, kind))
+    }
+
     fn count(&mut self, entry: &Entry) {
         self.first = if self.events == 0 { entry.event } else { self.first.min(entry.event) };
         self.events += 1;
         self.bytes += entry.bytes;
         self.delivered += u64::from(entry.lease != 0);
+        if entry.listed {
+            self.listed_from_ms =
+                if self.listed == 0 { entry.stamp_ms } else { self.listed_from_ms.min(entry.stamp_ms) };
+            self.listed += 1;
+        }
+        if self.info.restoring {
+            self.extra_bytes = self.bytes;
+        }
     }
 
     fn uncount(&mut self, entry: &Entry) {
         self.events = self.events.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(entry.bytes);
         self.delivered = self.delivered.saturating_sub(u64::from(entry.lease != 0));
+        self.listed = self.listed.saturating_sub(u64::from(entry.listed));
+        self.extra_bytes = self.extra_bytes.min(self.bytes);
     }
 
     fn decode_entry(&self, bytes: Bytes) -> Result<Entry, StoreError> {
@@ -120,9 +171,16 @@ pub struct Entry {
     attempts: u32,
     #[prost(bool, tag = "8")]
     copied: bool,
+    /// It is also listed by time, because an entry before it may be newer. Format 3.
+    #[prost(bool, tag = "9")]
+    listed: bool,
 }
 
 impl Entry {
+    fn time_key(&self, subscription: u64) -> Bytes {
+        [&key(BY_TIME, subscription, self.stamp_ms, self.hash)[..], &self.event.to_be_bytes()].concat().into()
+    }
+
     fn undelivered(self) -> Self {
         Self { lease: 0, until_ms: 0, attempts: 0, ..self }
     }
@@ -161,12 +219,24 @@ impl Queues {
     }
 
     /// The size at which `queue` is full. Half of `total_max` goes to whoever comes first. Each queue may also always
-    /// grow to an equal share of the other half, so an abandoned one cannot take all the room.
+    /// grow to an equal share of the other half, so an abandoned one cannot take all the room. Extra room
+    /// comes on top, and is taken from nobody.
     pub fn bytes_max(&self, queue: &Queue, total_max: u64) -> u64 {
         let others = self.all().filter(|other| other.info.id != queue.info.id && !other.removed);
+        let sizes = others.map(|other| other.bytes.saturating_sub(other.extra_bytes));
         let (count, used) =
-            others.fold((1, 0), |(count, used), other| (count + 1, other.bytes.saturating_add(used)));
-        (total_max / 2 / count).max((total_max / 2).saturating_sub(used))
+            sizes.fold((1, 0), |(count, used), bytes| (count + 1, bytes.saturating_add(used)));
+        (total_max / 2 / count).max((total_max / 2).saturating_sub(used)).saturating_add(queue.extra_bytes)
+    }
+
+    /// The events that `record` adds to all queues.
+    pub(super) fn events_of(&self, record: &wire::ChangeRecord) -> Vec<wire::QueuedEvent> {
+        let mut events = Vec::new();
+        for queue in self.all() {
+            let subscription = queue.info.id;
+            events.extend(queue.events_of(record).map(|event| wire::QueuedEvent { subscription, event }));
+        }
+        events
     }
 
     /// The full subscription that refuses one of `ops`, if any. Writes that add no event to it pass.
@@ -202,16 +272,16 @@ fn key(kind: u8, subscription: u64, event: u64, hash: u64) -> Bytes {
         .into()
 }
 
-/// The kind, the subscription and the hash in a [`key`].
-fn parse_key(key: &[u8]) -> Option<(u8, u64, u64)> {
+/// The inverse of [`key`].
+fn parse_key(key: &[u8]) -> Option<(u8, u64, u64, u64)> {
     let [keys::SUBSCRIPTION, kind, numbers @ ..] = key else { return None };
-    let [subscription, _, hash] = numbers.as_chunks().0.first_chunk()?.map(u64::from_be_bytes);
-    Some((*kind, subscription, hash))
+    let [subscription, event, hash] = numbers.as_chunks().0.first_chunk()?.map(u64::from_be_bytes);
+    Some((*kind, subscription, event, hash))
 }
 
 /// The hash of the id that the entry or copy under `key` belongs to.
 pub(super) fn hash_of(key: &[u8]) -> Option<u64> {
-    parse_key(key).filter(|(kind, ..)| *kind != QUEUE).map(|(.., hash)| hash)
+    parse_key(key).filter(|(kind, ..)| matches!(*kind, ENTRY | COPY)).map(|(.., hash)| hash)
 }
 
 /// The records of `leases`, up to the first one that is gone.
@@ -224,16 +294,28 @@ pub fn records<V: View + ?Sized>(
     leases: &[wire::Lease],
 ) -> Result<Vec<wire::ChangeRecord>, StoreError> {
     let mut records = Vec::with_capacity(leases.len());
+    let Some(queue) = view.get(&key(QUEUE, subscription, 0, 0))? else { return Ok(records) };
+    let queue = Queue::decode(queue).map_err(|error| damaged("subscription", &error))?;
     for lease in leases {
-        // In this order, because retention may move the record at any moment.
-        let stored = match view.get(&changes::record_key(position_of(lease.event), lease.hash))? {
-            Some(stored) => Some(stored),
-            None => view.get(&key(COPY, subscription, lease.event, lease.hash))?,
-        };
-        let Some(stored) = stored else { break };
-        records.push(changes::decode(stored)?);
+        let Some(record) = record_of(view, &queue, lease.event, lease.hash)? else { break };
+        records.push(record);
     }
     Ok(records)
+}
+
+fn record_of<V: View + ?Sized>(
+    view: &V,
+    queue: &Queue,
+    event: u64,
+    hash: u64,
+) -> Result<Option<wire::ChangeRecord>, StoreError> {
+    let read = |key: Bytes| view.get(&key)?.map(changes::decode::<wire::ChangeRecord>).transpose();
+    // In this order, because retention may move the record at any moment.
+    match read(changes::record_key(position_of(event), hash))? {
+        // The position of a restored event may be that of an unrelated change here.
+        Some(record) if record.collection == queue.info.collection => Ok(Some(record)),
+        Some(_) | None => read(key(COPY, queue.info.id, event, hash)),
+    }
 }
 
 /// The time of the queue's oldest event.
@@ -241,6 +323,24 @@ pub fn records<V: View + ?Sized>(
 /// # Errors
 /// [`StoreError`] of the engine.
 pub fn oldest_ms<V: View + ?Sized>(view: &V, queue: &Queue) -> Result<Option<u64>, StoreError> {
+    Ok(first_ms(view, queue)?.into_iter().chain(oldest_listed_ms(view, queue)?).min())
+}
+
+fn oldest_listed_ms<V: View + ?Sized>(view: &V, queue: &Queue) -> Result<Option<u64>, StoreError> {
+    if queue.listed == 0 { Ok(None) } else { first_listed_ms(view.scan(queue.listed_range(), false)) }
+}
+
+fn first_listed_ms(
+    mut listed: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
+) -> Result<Option<u64>, StoreError> {
+    Ok(listed.next().transpose()?.and_then(|(key, _)| parse_key(&key)).map(|(_, _, stamp_ms, _)| stamp_ms))
+}
+
+/// The time of the event that would be dropped first.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn first_ms<V: View + ?Sized>(view: &V, queue: &Queue) -> Result<Option<u64>, StoreError> {
     view.scan(queue.range(), false)
         .next()
         .map(|stored| Ok(queue.decode_entry(stored?.1)?.stamp_ms))
@@ -262,6 +362,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Some(Task::Pull(pull)), Some(queue)) => outcome = self.pull(queue, pull)?,
             (Some(Task::Update(update)), Some(queue)) => outcome = self.update_leases(queue, update)?,
             (Some(Task::DeadLetters(letters)), Some(queue)) => outcome = self.dead_letters(queue, letters)?,
+            (Some(Task::ResumeExpiry(_)), Some(queue)) => self.resume_expiry(queue)?,
             (None, _) | (_, None) => {}
         }
         Ok(wire::UnitReply { leases: Some(Box::new(outcome)), ..Default::default() })
@@ -289,11 +390,31 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.overlay.put(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.encode_to_vec().into());
     }
 
-    fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+    fn add_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+        queue.count(entry);
+        self.store_entry(queue, entry);
+        if entry.listed {
+            self.overlay.put(entry.time_key(queue.info.id), Bytes::new());
+        }
+    }
+
+    /// Undoes [`Self::add_entry`].
+    fn take_entry(&mut self, queue: &mut Queue, entry: &Entry) {
         queue.uncount(entry);
         self.overlay.remove(key(ENTRY, queue.info.id, entry.event, entry.hash));
+        if entry.listed {
+            self.overlay.remove(entry.time_key(queue.info.id));
+        }
+    }
+
+    fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+        self.take_entry(queue, entry);
         if entry.copied {
             self.overlay.remove(key(COPY, queue.info.id, entry.event, entry.hash));
+        }
+        // Later cuts lack a deleted subscription, and a restore ends all backup chains.
+        if !queue.removed && !queue.info.restoring {
+            self.record_backlog(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.hash, None);
         }
     }
 }

@@ -65,12 +65,12 @@ pub struct BackupClient {
 }
 
 impl wire::CopyRecord {
-    /// The hashes whose shards need this record. A document has one.
+    /// The hashes whose shards need this record. A document or an event has one.
     pub fn hashes(&self) -> RangeInclusive<u64> {
         match &self.idempotency {
             Some(record) => record.first..=record.last,
             None => {
-                let hash = hash_id(&self.id);
+                let hash = self.backlog.as_ref().map_or_else(|| hash_id(&self.id), |change| change.hash);
                 hash..=hash
             }
         }

@@ -76,7 +76,10 @@ pub fn parse(mut plain: Bytes) -> Result<Vec<CopyRecord>> {
         ensure!(number <= RECORDS_MAX, "too many records");
         let record =
             CopyRecord::decode_length_delimited(&mut plain).with_context(|| format!("record {number}"))?;
-        ensure!(record.idempotency.is_some() || !record.id.is_empty(), "record {number} has no id");
+        ensure!(
+            record.idempotency.is_some() || record.backlog.is_some() || !record.id.is_empty(),
+            "record {number} has no id"
+        );
         records.push(record);
     }
     Ok(records)

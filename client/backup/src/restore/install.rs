@@ -2,7 +2,7 @@
 //!
 //! Shards remember the last step of each slice, so a resumed restore must form the same batches.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
 use borough_proto::wire::{self, CopyRecord};
@@ -26,17 +26,24 @@ pub struct Installer<'a> {
     restore: u64,
     /// Collection ids in the backup and in the cluster.
     ids: HashMap<u32, u32>,
+    /// Likewise for subscriptions.
+    subscription_ids: HashMap<u64, u64>,
+    /// The collections that have any, by their id in the backup.
+    subscribed: HashSet<u32>,
     expiry_shift_ms: u64,
 }
 
 impl<'a> Installer<'a> {
     pub(super) fn new(job: &'a Job<'a>, restore: &wire::Restore, started_ms: u64) -> Self {
         let ids = job.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect();
+        let subscription_ids = job.subscriptions.iter().map(|old| old.definition.id);
         let elapsed_ms = started_ms.saturating_sub(job.plan.cut.time_ms);
         Self {
             job,
             restore: restore.id,
             ids,
+            subscription_ids: subscription_ids.zip(restore.subscriptions.iter().copied()).collect(),
+            subscribed: job.subscriptions.iter().map(|old| old.definition.collection).collect(),
             expiry_shift_ms: if job.options.remaining_expiry { elapsed_ms } else { 0 },
         }
     }
@@ -91,9 +98,20 @@ impl<'a> Installer<'a> {
         if record.idempotency.is_some() {
             return self.job.options.collection.is_none().then_some(record);
         }
+        if let Some(change) = &mut record.backlog {
+            change.events.retain_mut(|event| {
+                self.subscription_ids.get(&event.subscription).map(|&id| event.subscription = id).is_some()
+            });
+            return (!change.events.is_empty()).then_some(record);
+        }
+        let is_subscribed = self.subscribed.contains(&record.collection);
         record.collection = *self.ids.get(&record.collection)?;
         // What had expired at the cut stays expired: its unique values may belong to another document.
         if record.expires_ms.is_some_and(|at| at <= self.job.plan.cut.time_ms) {
+            if is_subscribed {
+                // It has yet to give its `expired` event. This deadline has passed by any clock.
+                return Some(CopyRecord { expires_ms: Some(1), ..record });
+            }
             record.removed = true;
             record.body.clear();
         }

@@ -2,21 +2,20 @@
 
 use anyhow::Result;
 use borough_proto::wire::CopyRecord;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 
 use super::Storage;
 use crate::format::data::Builder;
-use crate::format::{DataFile, decode_json, encode_json};
+use crate::format::{Content, DataFile, decode_json, encode_json_as};
 
 impl Storage {
     pub(crate) async fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
         Ok(decode_json(name, &self.read(name).await?)?)
     }
 
-    pub(crate) async fn write_json(&self, name: &str, content: &impl Serialize) -> Result<()> {
-        self.write(name, encode_json(content)?).await
+    pub(crate) async fn write_json(&self, name: &str, content: &impl Content) -> Result<()> {
+        self.write(name, encode_json_as(content.format(), content)?).await
     }
 
     pub(crate) async fn read_records(&self, file: &DataFile) -> Result<Vec<CopyRecord>> {

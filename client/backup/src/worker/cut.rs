@@ -9,7 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::Worker;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Collection, Cut, DataFile, Head};
+use crate::format::{Collection, Cut, DataFile, Head, Subscription};
 use crate::{Chain, CutSummary, Event, Phase};
 
 const PARALLEL_RANGES: usize = 4;
@@ -30,6 +30,10 @@ impl Worker<'_> {
             taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
         (cut.time_ms, cut.positions) = (taken.time_ms, positions.try_into()?);
         cut.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
+        let subscription = |info: &borough_proto::wire::SubscriptionInfo| {
+            Subscription::new(info, &map, taken.missing.get(&info.id).copied().unwrap_or(0))
+        };
+        cut.subscriptions = head.subscriptions.then(|| map.subscriptions.iter().map(subscription).collect());
         cut.changes = self.copy_changes(&cut, head.ranges.clone()).await?;
         self.commit(chain, head, &cut).await?;
         (self.observer)(Event::Cut((&cut).into()));
@@ -42,6 +46,7 @@ impl Worker<'_> {
         (self.observer)(Event::Phase(Phase::Changes, ranges.len()));
         let read = |(first, last)| {
             let changes = self.client.changes(&cut.chain, first..=last, &cut.after, &cut.positions);
+            let changes = changes.with_backlogs(cut.subscriptions.is_some());
             let batches = stream::try_unfold(changes, move |mut changes| async move {
                 let batch = changes.next_batch().await?;
                 (self.observer)(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::Worker;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Damage, DataFile, Head};
+use crate::format::{Content, Damage, DataFile, Head};
 use crate::{Chain, Event, Phase};
 
 /// One range is read while another is compressed and written. More would compete with the cluster's requests.
@@ -70,12 +70,18 @@ struct Progress {
     next: Option<(u64, Vec<u8>)>,
 }
 
+impl Content for Progress {
+    fn format(&self) -> u32 {
+        1
+    }
+}
+
 impl Worker<'_> {
     /// The work of a part other than the first.
     pub(super) async fn assist(&self) -> Result<()> {
         let deadline = Instant::now() + START_WAIT;
         loop {
-            match self.newest_chain().await?.filter(|chain| !self.is_closed(chain)) {
+            match self.open_chain().await? {
                 Some(chain) if chain.cuts.is_empty() => {
                     let files = self.copy_pages(&chain, &chain.head.clone()?).await?;
                     self.notice(format!("copied this part of chain {} (files: {})", chain.name, files.len()));
@@ -94,7 +100,7 @@ impl Worker<'_> {
     pub(super) async fn copy_pages(&self, chain: &Chain, head: &Head) -> Result<Vec<DataFile>> {
         let ranges = self.options.part.ranges(head);
         (self.observer)(Event::Phase(Phase::Documents, ranges.len()));
-        let copies = stream::iter(ranges).map(|(first, last)| self.copy_range(chain, first, last));
+        let copies = stream::iter(ranges).map(|(first, last)| self.copy_range(chain, head, first, last));
         copies.buffer_unordered(PARALLEL_RANGES).boxed().try_concat().await
     }
 
@@ -104,7 +110,7 @@ impl Worker<'_> {
         Ok(head.is_ok_and(|head| head.last_cut.is_none() && !head.deleted))
     }
 
-    async fn copy_range(&self, chain: &Chain, first: u64, last: u64) -> Result<Vec<DataFile>> {
+    async fn copy_range(&self, chain: &Chain, head: &Head, first: u64, last: u64) -> Result<Vec<DataFile>> {
         let stem = format!("{}/pages/{first:016x}-{last:016x}", chain.name);
         let progress_file = format!("{}/progress/{first:016x}-{last:016x}.json", chain.name);
         let saved = Damage::split(self.storage.read_json(&progress_file).await)?;
@@ -113,7 +119,8 @@ impl Worker<'_> {
             if !self.options.part.is_first() && !self.needs_pages(chain).await? {
                 break;
             }
-            let (mut pages, mut records) = (self.client.pages_from(hash..=last, cursor), Builder::default());
+            let mut pages = self.client.pages_from(hash..=last, cursor).with_backlogs(head.subscriptions);
+            let mut records = Builder::default();
             while !records.is_full()
                 && let Some(batch) = pages.next_batch().await?
             {

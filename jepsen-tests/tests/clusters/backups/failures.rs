@@ -60,7 +60,13 @@ pub async fn subscribed(cluster: &Cluster) -> Result<()> {
         shell.ok(line).await?;
     }
     shell.fails("restore --from @ --collection jobs", "used by subscription mailer").await?;
-    shell.says("restore --from @ --collection jobs --replace", "subscription mailer").await.map(drop)
+    shell.says("restore --from @ --collection jobs --replace", "restored subscription mailer").await?;
+    shell
+        .says("restore --from @ --collection jobs --replace --no-subscriptions", "mailer used a replaced")
+        .await?;
+    shell.ok("subscription create mailer --collection users").await?;
+    shell.fails("restore --from @ --collection jobs", "mailer already exists for another collection").await?;
+    shell.ok("subscription delete mailer").await.map(drop)
 }
 
 pub async fn vanished(cluster: &Cluster) -> Result<()> {

@@ -97,6 +97,26 @@ pub async fn dead_letters(http: &Http) -> Result<()> {
     Ok(())
 }
 
+pub async fn indexed_dead_letters(http: &Http) -> Result<()> {
+    let queue = Queue::new(http, "malformed", json!({"maxAttempts": 1, "deadLetters": "indexed"})).await?;
+    crate::transfer::borough(http, "index create indexed n --field event.data.document.n --wait", "", 0)
+        .await?;
+    for n in [json!(17), json!("17")] {
+        queue.add("a", n).await?;
+    }
+    // The jobs keep the documents that they were queued with.
+    http.put("/admin/v1/collections/malformed", &json!({"changes": {"images": "none"}})).expect(200).await?;
+    for _ in 0..2 {
+        queue.extend(&queue.take(1).await?, "0s").await?;
+    }
+    queue.wait_at_most("events", 0).await?;
+    let page = http.get("/v1/indexed/a").expect(200).await?.json()?;
+    let dead = page["items"].as_array().context("items")?;
+    check_eq!(numbers(dead), [Value::Null, json!("17")]);
+    check_eq!(each(dead, "/original.event/data/document/n"), [json!(17), Value::Null]);
+    Ok(())
+}
+
 pub async fn seeks(http: &Http) -> Result<()> {
     let queue = Queue::new(http, "seeks", json!({})).await?;
     queue.add("a", 1).await?;

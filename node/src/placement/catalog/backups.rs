@@ -2,7 +2,7 @@
 
 use borough_proto::wire::{self, backup_change::Action};
 
-use super::{changed, put_collection, refuse};
+use super::{changed, put_collection, refuse, subscriptions};
 
 /// Chains, leases and restores, each (I8).
 const COUNT_MAX: usize = 16;
@@ -107,7 +107,7 @@ fn begin_restore(
     map.epoch += 1;
     let collections = (id + 1..).take(begin.collections.len()).collect();
     map.restores.retain(|restore| restore.name != name);
-    map.restores.push(wire::Restore { id: id.into(), name, collections });
+    map.restores.push(wire::Restore { id: id.into(), name, collections, subscriptions: Vec::new() });
     // On a copy, so that a refusal deletes nothing.
     let mut draft = wire::Catalog { map: Some(map), ..Default::default() };
     for wanted in begin.collections.drain(..) {
@@ -116,6 +116,11 @@ fn begin_restore(
             reply if reply.refused.is_empty() => return Err("two collections have the same name".to_owned()),
             reply => return Err(reply.refused),
         }
+    }
+    for wanted in begin.subscriptions {
+        let id = subscriptions::restore(&mut draft, wanted)?;
+        let restore = draft.map.as_mut().and_then(|map| map.restores.last_mut());
+        restore.ok_or("the cluster is not initialised")?.subscriptions.push(id);
     }
     catalog.map = draft.map;
     Ok(())

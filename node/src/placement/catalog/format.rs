@@ -10,6 +10,10 @@ use super::refuse;
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
+        Some(Change::Backup(wire::BackupChange {
+            action: Some(wire::backup_change::Action::BeginRestore(begin)),
+            ..
+        })) if !begin.subscriptions.is_empty() => format::V3,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {

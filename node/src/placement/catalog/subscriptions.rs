@@ -11,8 +11,12 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChan
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     let revision = map.epoch + 1;
     match (change.action, map.subscriptions.iter_mut().find(|info| info.name == change.name)) {
-        (Some(Action::Put(wanted)), _) => {
-            return put(catalog, SubscriptionInfo { name: change.name, ..wanted });
+        (Some(Action::Put(wanted)), known) => {
+            let restoring = known.is_some_and(|info| info.restoring);
+            return put(catalog, SubscriptionInfo { name: change.name, restoring, ..wanted });
+        }
+        (Some(Action::Seek(_)), Some(info)) if info.restoring => {
+            return refuse(format!("subscription {:?} is being restored; seek afterwards", info.name));
         }
         (Some(Action::Seek(seek)), Some(info)) => {
             (info.revision, info.resume_revision) = (revision, revision);
@@ -48,6 +52,37 @@ fn put(catalog: &mut wire::Catalog, wanted: SubscriptionInfo) -> wire::CatalogRe
         changes::set(catalog, wire::SetChanges { collection, images: Some(wire::Images::After.into()) });
     }
     changed()
+}
+
+/// Creates a subscription of a restore, with the options that it had, and returns its id.
+pub(super) fn restore(
+    catalog: &mut wire::Catalog,
+    restored: wire::RestoredSubscription,
+) -> Result<u64, String> {
+    // Frees the names of the replaced collections' subscriptions.
+    reconcile(catalog);
+    let map = catalog.map.as_ref().ok_or("the cluster is not initialised")?;
+    let id_of = |name: &str| map.collections.iter().find(|info| info.name == name).map_or(0, |info| info.id);
+    let mut wanted = SubscriptionInfo {
+        collection: id_of(&restored.collection),
+        dead_letters: id_of(&restored.dead_letters),
+        seek_revision: 0,
+        seek_ms: 0,
+        resume_revision: 0,
+        restoring: true,
+        ..restored.info.unwrap_or_default()
+    };
+    if map.subscriptions.iter().any(|info| info.name == wanted.name) {
+        return Err(format!(
+            "subscription {} already exists for another collection; delete it, or restore with --no-subscriptions",
+            wanted.name
+        ));
+    }
+    if check_dead_letters(map, &wanted).is_err() {
+        (wanted.dead_letters, wanted.max_attempts) = (0, 0);
+    }
+    let (id, reply) = (map.epoch + 1, put(catalog, wanted));
+    if reply.changed { Ok(id) } else { Err(reply.refused) }
 }
 
 fn check_source(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {
@@ -101,13 +136,20 @@ pub(super) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::C
 }
 
 /// Runs after every command, because a restore deletes collections too. A subscription ends with its collection.
-/// Without its dead letter collection, it retries for ever. The deletion has raised the epoch.
+/// Without its dead letter collection, it retries for ever. A restored one opens with its collection.
+/// The deletion, or the end of the restore, has raised the epoch.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
-    let Some(wire::ClusterMap { subscriptions, collections, epoch, .. }) = &mut catalog.map else { return };
+    let Some(wire::ClusterMap { subscriptions, collections, restores, epoch, .. }) = &mut catalog.map else {
+        return;
+    };
     let exists = |id: u32| collections.iter().any(|info| info.id == id);
     subscriptions.retain(|info| exists(info.collection));
     for info in subscriptions.iter_mut().filter(|info| info.dead_letters != 0 && !exists(info.dead_letters)) {
         (info.dead_letters, info.max_attempts, info.revision) = (0, 0, *epoch);
+    }
+    let is_closed = |id: u32| restores.iter().any(|restore| restore.collections.contains(&id));
+    for info in subscriptions.iter_mut().filter(|info| info.restoring && !is_closed(info.collection)) {
+        (info.restoring, info.revision) = (false, *epoch);
     }
 }
 
@@ -156,12 +198,72 @@ mod tests {
         assert_eq!(catalog.map.unwrap().format, 2);
     }
 
+    fn backup(catalog: &mut wire::Catalog, action: wire::backup_change::Action) -> wire::CatalogReply {
+        apply(catalog, Change::Backup(wire::BackupChange { action: Some(action), ..Default::default() }))
+    }
+
+    /// Begins to restore the subscription `s0` on the collection `name`, which replaces `users` if that is its name.
+    fn begin_restore(catalog: &mut wire::Catalog, name: &str, dead_letters: &str) -> wire::CatalogReply {
+        let info = SubscriptionInfo {
+            name: "s0".to_owned(),
+            max_attempts: 3,
+            seek_revision: 99,
+            ..Default::default()
+        };
+        let restored = wire::RestoredSubscription {
+            info: Some(info),
+            collection: name.to_owned(),
+            dead_letters: dead_letters.to_owned(),
+        };
+        let begin = wire::BeginRestore {
+            collections: vec![collection(name)],
+            replaces: vec![1],
+            subscriptions: vec![restored],
+        };
+        backup(catalog, wire::backup_change::Action::BeginRestore(begin))
+    }
+
+    #[test]
+    fn a_restored_subscription_needs_format_3_and_a_free_name_and_opens_with_its_collection() {
+        assert!(begin_restore(&mut catalog("0.2.0+f2.run"), "users", "dead").outdated_node);
+        for (dead_letters, expected) in [("dead", (2, 3)), ("absent", (0, 0))] {
+            let mut catalog = catalog("0.3.0+f3.run");
+            subscribe(&mut catalog, 0);
+            assert!(begin_restore(&mut catalog, "other", dead_letters).refused.contains("already exists"));
+            assert_eq!(catalog.map.as_ref().unwrap().collections.len(), 2);
+
+            assert_eq!(begin_restore(&mut catalog, "users", dead_letters).refused, "");
+            let map = catalog.map.clone().unwrap();
+            let ([info], [restore]) = (&map.subscriptions[..], &map.restores[..]) else { panic!("{map:?}") };
+            assert_eq!((info.dead_letters, info.max_attempts), expected);
+            assert_eq!(
+                (&restore.subscriptions, &restore.collections),
+                (&vec![info.id], &vec![info.collection])
+            );
+            assert!(info.restoring && info.seek_revision == 0 && map.format == 3);
+            let mut change = |action| {
+                let change = wire::SubscriptionChange { name: "s0".to_owned(), action: Some(action) };
+                apply(&mut catalog, Change::Subscription(change)).refused
+            };
+            assert_eq!(change(Action::Put(SubscriptionInfo { restoring: false, ..info.clone() })), "");
+            assert!(change(Action::Seek(Default::default())).contains("being restored"));
+
+            backup(&mut catalog, wire::backup_change::Action::FinishRestore(restore.id));
+            let opened = &catalog.map.as_ref().unwrap().subscriptions[0];
+            assert!(!opened.restoring && opened.revision > info.revision);
+        }
+    }
+
     #[test]
     fn a_restore_leaves_no_reference_to_a_replaced_collection() {
         let mut catalog = catalog("0.1.0+f2.run");
         subscribe(&mut catalog, 0);
         for (id, name, left) in [(2, "dead", 1), (1, "users", 0)] {
-            let begin = wire::BeginRestore { collections: vec![collection(name)], replaces: vec![id] };
+            let begin = wire::BeginRestore {
+                collections: vec![collection(name)],
+                replaces: vec![id],
+                ..Default::default()
+            };
             let action = Some(wire::backup_change::Action::BeginRestore(begin));
             apply(
                 &mut catalog,

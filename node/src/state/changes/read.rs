@@ -63,9 +63,14 @@ impl Query {
     fn select(&self, rules: &Rules, mut record: ChangeRecord) -> Option<ChangeRecord> {
         let rule =
             if self.filter.all { rules.all.as_ref() } else { rules.collections.get(&record.collection) };
-        record.limit_images(rule?.images());
+        let images = rule?.images();
+        // A backup keeps queued events whole.
+        if !self.filter.all || record.queued.is_empty() {
+            record.limit_images(images);
+        }
         // An idempotency record without an id belongs to every part of its shard.
-        let hash = if record.id.is_empty() { self.range.first } else { record.id_hash() };
+        let hash =
+            if record.id.is_empty() && record.hash.is_none() { self.range.first } else { record.id_hash() };
         let selected = self.range.contains(hash)
             && self.filter.collection.is_none_or(|collection| collection == record.collection)
             && self.filter.partition.as_ref().is_none_or(|id| *id == record.id)
@@ -155,7 +160,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if is_full && records.last().is_none_or(|last| last.position != record.position) {
                 break;
             }
-            if record.kind() != ChangeKind::Key {
+            if !matches!(record.kind(), ChangeKind::Key | ChangeKind::Backlog) {
                 bytes += record.encoded_len();
                 records.push(record);
             }

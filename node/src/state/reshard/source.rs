@@ -221,6 +221,7 @@ pub fn sealed<V: View + ?Sized>(
         rules: Rules::load(view, header)?.encode_to_vec().into(),
         queues: Queues::load(view)?.all().map(|queue| queue.encode_to_vec().into()).collect(),
         holds: holds(view)?.into_iter().collect(),
+        format: header.format,
     })
 }
 

@@ -76,6 +76,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.lift_above(source.position);
             }
             self.header.time_ms = self.header.time_ms.max(source.time_ms);
+            self.header.format = self.header.format.max(source.format);
         }
         let hashes = finish.hashes.unwrap_or_default();
         self.inherit_changes(hashes, &finish.sources)?;

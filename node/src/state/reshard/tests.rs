@@ -1,5 +1,7 @@
 //! Splits and merges over random logs: the targets end up equal to their sources, whatever is written meanwhile.
 
+mod backlogs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::key::hash_id;

@@ -1,13 +1,15 @@
 //! How events enter a queue, and leave it without being delivered: definitions, retention, seeks and limits.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
+use borough_proto::format;
 use borough_proto::subscription::{event_number, position_of};
 use borough_proto::wire::{self, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{COPY, Entry, QUEUE, Queue, WINDOW, key};
+use super::{COPY, ENTRY, Entry, QUEUE, Queue, WINDOW, key};
 use crate::state::apply::bytes_u64;
 use crate::state::reshard::Phase;
 use crate::state::{Apply, View, changes};
@@ -16,18 +18,21 @@ use crate::store::StoreError;
 /// An upper estimate of an entry with its key and the key of its copy.
 const ENTRY_BYTES: u64 = 112;
 
+impl Entry {
+    pub(super) fn new(record: &ChangeRecord, event: u64) -> Self {
+        let bytes = bytes_u64(record.encoded_len()) + ENTRY_BYTES;
+        Self { event, hash: record.id_hash(), stamp_ms: record.stamp_ms, bytes, ..Self::default() }
+    }
+}
+
 /// The entries that `record` adds to `queue`.
 fn entries_of(queue: &Queue, record: &ChangeRecord) -> Vec<Entry> {
-    let wanted =
-        |kind| record.collection == queue.info.collection && !queue.removed && queue.info.delivers(kind);
-    let entry = |kind| Entry {
-        event: event_number(record, kind),
-        hash: record.id_hash(),
-        stamp_ms: record.stamp_ms,
-        bytes: bytes_u64(record.encoded_len()) + ENTRY_BYTES,
-        ..Entry::default()
-    };
-    record.events().map(|event| event.kind).filter(|&kind| wanted(kind)).map(entry).collect()
+    queue.events_of(record).map(|event| Entry::new(record, event)).collect()
+}
+
+/// Whether the last seek discards the entry.
+fn is_skipped(queue: &Queue, entry: &Entry) -> bool {
+    entry.stamp_ms < queue.info.seek_ms && position_of(entry.event) <= queue.seek_position
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -86,11 +91,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.queues.all().filter(|queue| queue.info.collection == record.collection).cloned().collect()
     }
 
-    fn add_entry(&mut self, queue: &mut Queue, entry: &Entry) {
-        queue.count(entry);
-        self.store_entry(queue, entry);
-    }
-
     pub(super) fn define_queue(&mut self, info: &wire::SubscriptionInfo) {
         let mut queue = self.queues.get(info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
         if info.revision <= queue.info.revision {
@@ -104,6 +104,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.header.set_phase(Phase::Rewound);
             }
             (queue.seek_position, queue.delivered) = (self.header.end_of(self.entry), 0);
+            (queue.checked_event, queue.checked_hash) = (0, 0);
             let since = self.rules.collections.get(&info.collection).map(|rule| rule.since);
             queue.replayed =
                 Some(since.filter(|_| info.seek_ms <= self.header.time_ms).unwrap_or(queue.seek_position));
@@ -114,10 +115,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// First removes the entries before the seek's time, then queues the retained records after it.
     pub(super) fn continue_seek(&mut self, mut queue: Queue) -> Result<(), StoreError> {
         let Some(replayed) = queue.replayed else { return Ok(()) };
-        let skipped = |queue: &Queue, entry: &Entry| {
-            entry.stamp_ms < queue.info.seek_ms && position_of(entry.event) <= queue.seek_position
-        };
-        if self.remove_oldest(&mut queue, skipped)? < WINDOW {
+        if self.remove_oldest(&mut queue, is_skipped)? < WINDOW && self.remove_skipped(&mut queue)? {
             let records = self.changes_after(replayed, WINDOW)?;
             for record in &records {
                 self.replay(&mut queue, record)?;
@@ -129,11 +127,33 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    /// Removes the entries before the seek's time that lie behind newer ones. Returns whether it has seen all entries.
+    fn remove_skipped(&mut self, queue: &mut Queue) -> Result<bool, StoreError> {
+        if self.header.format < format::V3 || queue.info.seek_ms == 0 {
+            return Ok(true);
+        }
+        let (event, hash) = (queue.checked_event, queue.checked_hash).max((queue.first, 0));
+        let range = (Bound::Included(key(ENTRY, queue.info.id, event, hash)), queue.range().1);
+        let entries = self.overlay.first(range, WINDOW, |_, stored| queue.decode_entry(stored))?;
+        for entry in &entries {
+            if is_skipped(queue, entry) {
+                self.remove_entry(queue, entry);
+            }
+        }
+        let next = entries.get(WINDOW - 1).filter(|last| position_of(last.event) <= queue.seek_position);
+        (queue.checked_event, queue.checked_hash) =
+            next.map_or((u64::MAX, 0), |last| (last.event, last.hash));
+        Ok(next.is_none())
+    }
+
     fn replay(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<(), StoreError> {
         if record.stamp_ms >= queue.info.seek_ms && record.position <= queue.seek_position {
             for entry in entries_of(queue, record) {
                 if self.find_entry(queue, entry.event, entry.hash)?.is_none() {
-                    self.add_entry(queue, &entry);
+                    // The record may be from before a merge.
+                    self.add_entry(queue, &Entry { listed: self.header.format >= format::V3, ..entry });
+                    let key = key(ENTRY, queue.info.id, entry.event, entry.hash);
+                    self.record_backlog(key, entry.hash, Some(record));
                 }
             }
         }
@@ -157,8 +177,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn remove_queue(&mut self, mut queue: Queue) -> Result<(), StoreError> {
-        if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW {
-            self.store_queue(Queue { removed: true, ..queue });
+        queue.removed = true;
+        if queue.deferred_from_ms.is_some() {
+            self.resume_expiry(queue)?;
+        } else if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW {
+            self.store_queue(queue);
         } else {
             self.overlay.remove(key(QUEUE, queue.info.id, 0, 0));
             Arc::make_mut(&mut self.queues).0.remove(&queue.info.id);

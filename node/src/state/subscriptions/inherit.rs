@@ -1,10 +1,11 @@
 //! The backlogs that a shard inherits in a split or merge.
 
+use borough_proto::format;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{ENTRY, Queue, Queues, parse_key};
+use super::{ENTRY, Entry, Queue, Queues, parse_key};
 use crate::state::{Apply, View, damaged};
 use crate::store::StoreError;
 
@@ -14,7 +15,7 @@ impl Queues {
     /// # Errors
     /// `Damaged`.
     pub fn for_copy(&self, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
-        match parse_key(key).filter(|(kind, ..)| *kind == ENTRY).and_then(|(_, id, _)| self.get(id)) {
+        match parse_key(key).filter(|(kind, ..)| *kind == ENTRY).and_then(|(_, id, ..)| self.get(id)) {
             Some(queue) => Ok(queue.decode_entry(value)?.encode_to_vec().into()),
             None => Ok(value),
         }
@@ -28,16 +29,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
         key: Bytes,
         value: Option<&Bytes>,
     ) -> Result<(), StoreError> {
-        if let Some((ENTRY, id, _)) = parse_key(&key) {
+        if let Some((ENTRY, id, ..)) = parse_key(&key) {
             let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
             queue.info.id = id;
             if let Some(held) = self.overlay.get(&key)? {
-                queue.uncount(&queue.decode_entry(held)?);
+                let held = queue.decode_entry(held)?;
+                self.take_entry(&mut queue, &held);
             }
             if let Some(value) = value {
-                queue.count(&queue.decode_entry(value.clone())?);
+                let entry = queue.decode_entry(value.clone())?;
+                self.add_entry(&mut queue, &Entry { listed: self.header.format >= format::V3, ..entry });
             }
             self.store_queue(queue);
+            return Ok(());
         }
         match value {
             Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
@@ -65,6 +69,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 queue.used_ms = queue.used_ms.max(from.used_ms);
                 queue.removed |= from.removed;
+                queue.installed |= from.installed;
+                if self.header.format >= format::V3 {
+                    // Each source of a merge had the whole limit to itself.
+                    queue.extra_bytes =
+                        if sources.len() > 1 { queue.bytes } else { from.extra_bytes.min(queue.bytes) };
+                }
                 self.store_queue(queue);
             }
         }

@@ -6,11 +6,11 @@ use borough_proto::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use borough_proto::wire::{self, LeaseOutcome};
 
 use super::select::select;
-use super::{Entry, Queue, WINDOW};
+use super::{Entry, Queue, WINDOW, first_listed_ms};
 use crate::state::{Apply, View};
 use crate::store::StoreError;
 
-/// The pause after a dead letter was locked, or rejected by an index.
+/// The pause after a dead letter was locked, or rejected by an index that was newer than it.
 const DEAD_LETTER_RETRY_MS: u64 = 5000;
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -29,6 +29,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             outcome.leases.iter().filter(|lease| lease.attempt > 1).map(|lease| lease.hash).collect();
         self.reset_followers(&mut queue, &retried)?;
         if !outcome.leases.is_empty() {
+            if queue.listed > 0 {
+                // Later scans start past the engine's tombstones.
+                queue.listed_from_ms = first_listed_ms(self.overlay.scan(queue.listed_range()))?.unwrap_or(0);
+            }
             self.store_queue(Queue { first: selection.first, used_ms: now_ms, ..queue });
         }
         Ok(outcome)
@@ -108,7 +112,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         letters: &wire::DeadLetters,
         item: &wire::dead_letters::Item,
     ) -> Result<bool, StoreError> {
-        let put = wire::Put { document: item.document.clone(), flags: DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT };
+        let flags = if item.omit_key { 0 } else { DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT };
+        let put = wire::Put { document: item.document.clone(), flags };
         let op = wire::Op {
             collection: letters.collection,
             id: item.id.clone(),

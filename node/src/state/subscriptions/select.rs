@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
-use super::{Entry, Queue, WINDOW};
+use super::{Entry, Queue, WINDOW, oldest_listed_ms};
 use crate::defect::{self, Defect};
 use crate::state::View;
 use crate::store::StoreError;
@@ -38,9 +38,11 @@ pub fn peek<V: View + ?Sized>(
     pull: &wire::Pull,
     now_ms: u64,
 ) -> Result<Selection, StoreError> {
-    select(queue, pull, now_ms, |limit| {
+    let found = select(queue, pull, now_ms, |limit| {
         view.scan(queue.range(), false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
-    })
+    })?;
+    let oldest_ms = found.oldest_ms.into_iter().chain(oldest_listed_ms(view, queue)?).min();
+    Ok(Selection { oldest_ms, ..found })
 }
 
 /// Reads the whole window only if its start lacks a lease or enough ready events.

@@ -1,5 +1,8 @@
 //! Random work on a subscription, compared with a list of its unacknowledged events.
 
+mod backups;
+
+use borough_proto::format;
 use borough_proto::key::hash_id;
 use borough_proto::subscription::{TYPES, event_number};
 use proptest::prelude::*;
@@ -26,6 +29,7 @@ struct World {
     shard: Shard,
     log: Vec<(u64, wire::Command)>,
     now_ms: u64,
+    format: u32,
     all: Vec<Pending>,
     pending: Vec<Pending>,
     granted: Vec<wire::Lease>,
@@ -65,7 +69,7 @@ impl World {
     }
 
     fn apply(&mut self, command: wire::Command) -> wire::CommandReply {
-        let command = wire::Command { stamp_ms: self.now_ms, ..command };
+        let command = wire::Command { stamp_ms: self.now_ms, format: self.format, ..command };
         self.log.push((self.shard.index + 1, command.clone()));
         self.shard.apply(command)
     }
@@ -161,8 +165,13 @@ impl World {
         for Pending { event, lease, record, .. } in expected {
             let sort = event.to_string();
             let key = keys::document_key(DEAD, &record.id, Some(&sort));
-            let item =
-                wire::dead_letters::Item { lease: Some(lease), id: record.id, sort, document: "{}".into() };
+            let item = wire::dead_letters::Item {
+                lease: Some(lease),
+                id: record.id,
+                sort,
+                document: "{}".into(),
+                omit_key: false,
+            };
             let letters =
                 wire::DeadLetters { collection: DEAD, ttl_ms: None, items: vec![item.clone(), item] };
             assert_eq!(self.run(Task::DeadLetters(letters)).accepted, [true]);
@@ -247,6 +256,9 @@ impl World {
                 self.missing
             ]
         );
+        assert_eq!([queue.listed, stored(BY_TIME).count() as u64], [sum(|entry| entry.listed.into()); 2]);
+        let oldest = entries.iter().map(|entry| entry.stamp_ms).min();
+        assert_eq!(oldest_ms(&self.shard.view, &queue).unwrap(), oldest);
         let on_disk: usize =
             stored(ENTRY).chain(stored(COPY)).flatten().map(|(key, value)| key.len() + value.len()).sum();
         assert!(on_disk as u64 <= queue.bytes);
@@ -268,8 +280,9 @@ proptest! {
     fn a_queue_follows_its_model_however_entries_are_batched(
         steps in prop::collection::vec((0..100_u8, any::<u8>()), 1..200),
         batch in 1..30_usize,
+        format in prop::sample::select(&[0, format::V3][..]),
     ) {
-        let mut world = World::new();
+        let mut world = World { format, ..World::new() };
         steps.into_iter().for_each(|(kind, n)| world.step(kind, n));
         let replica = MemoryView::default();
         for entries in world.log.chunks(batch) {
@@ -308,6 +321,30 @@ fn a_resent_pull_gets_the_same_leases_and_its_session_stores_no_body() {
             .iter()
             .all(|(key, value)| !keys::is_memory_of_requests(key) || value.len() < 100)
     );
+}
+
+#[test]
+fn an_event_has_the_images_that_its_collection_had_at_the_time() {
+    use wire::Images::{After, Both, None};
+    let mut world = World { format: format::V3, ..World::new() };
+    // A backup has the documents recorded in any case.
+    world.start_backup();
+    for (version, images) in (2..).zip([After, Both, None]) {
+        let settings = wire::ChangeSettings { version, collections: [(1, images.into())].into() };
+        world.change(wire::ChangeTask { settings: Some(settings), ..Default::default() });
+        world.write(vec![put("a", "{}")]);
+    }
+    for now in [None, Both] {
+        let changes = Some(wire::ChangeSettings { version: 9, collections: [(1, now.into())].into() });
+        let map = wire::ClusterMap { changes, ..Default::default() }.try_into().unwrap();
+        let shown = world.pending.iter().map(|pending| {
+            let mut out = bytes::BytesMut::new();
+            borough_proto::subscription::write_event(&mut out, &map, &pending.record, pending.event, Both);
+            let event: serde_json::Value = serde_json::from_slice(&out).unwrap();
+            ["document", "previous"].map(|image| event["data"][image].is_object())
+        });
+        assert_eq!(shown.collect::<Vec<_>>(), [[true, false], [true, true], [false, false]]);
+    }
 }
 
 #[test]

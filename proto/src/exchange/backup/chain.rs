@@ -82,7 +82,7 @@ impl BackupClient {
         };
         Records {
             part_last,
-            ..self.records(hashes, Call::Page(wire::ReadPage { cursor: key.into(), probe: None }))
+            ..self.records(hashes, Call::Page(wire::ReadPage { cursor: key.into(), ..Default::default() }))
         }
     }
 
@@ -97,7 +97,7 @@ impl BackupClient {
         let (after, through) = (Some(after.into()), Some(through.into()));
         self.records(
             hashes,
-            Call::Changes(wire::ReadChain { chain: chain.to_owned(), after, through, resume: 0 }),
+            Call::Changes(wire::ReadChain { chain: chain.to_owned(), after, through, ..Default::default() }),
         )
     }
 
@@ -123,6 +123,17 @@ pub struct Records {
 }
 
 impl Records {
+    /// Also reads the backlogs of subscriptions, if `wanted`. The chain must have started at data format 3.
+    #[must_use]
+    pub fn with_backlogs(mut self, wanted: bool) -> Self {
+        if let Call::Page(wire::ReadPage { backlogs, .. }) | Call::Changes(wire::ReadChain { backlogs, .. }) =
+            &mut self.call
+        {
+            *backlogs = wanted;
+        }
+        self
+    }
+
     /// Where a read of pages continues, or `None` at its end.
     pub fn cursor(&self) -> Option<(u64, Vec<u8>)> {
         let Call::Page(page) = &self.call else { return None };

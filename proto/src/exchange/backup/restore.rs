@@ -33,8 +33,19 @@ impl BackupClient {
         collections: Vec<wire::CollectionInfo>,
         replaces: Vec<u32>,
     ) -> Result<wire::Restore, BackupError> {
-        let begin = Action::BeginRestore(wire::BeginRestore { collections, replaces });
-        let map = self.change(name, Duration::ZERO, begin).await?;
+        self.begin_restore_of(name, wire::BeginRestore { collections, replaces, ..Default::default() }).await
+    }
+
+    /// [`Self::begin_restore`] with subscriptions.
+    ///
+    /// # Errors
+    /// Also [`BackupError::Refused`] if another collection has a subscription of the same name.
+    pub async fn begin_restore_of(
+        &self,
+        name: &str,
+        begin: wire::BeginRestore,
+    ) -> Result<wire::Restore, BackupError> {
+        let map = self.change(name, Duration::ZERO, Action::BeginRestore(begin)).await?;
         let restore = map.wire().restores.iter().find(|restore| restore.name == name).cloned();
         restore.ok_or_else(|| BackupError::Refused("the restore was ended by another command".to_owned()))
     }
