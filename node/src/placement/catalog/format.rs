@@ -16,6 +16,10 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
         {
             format::V3
         }
+        Some(Change::Backup(wire::BackupChange {
+            action: Some(wire::backup_change::Action::BeginRestore(begin)),
+            ..
+        })) if !begin.subscriptions.is_empty() => format::V3,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {
