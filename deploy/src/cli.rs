@@ -29,7 +29,7 @@ pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
-pub use transfer::{ColumnType, ExportArgs, Format, ImportArgs};
+pub use transfer::{ColumnType, DecimalMark, ExportArgs, Format, ImportArgs};
 pub use watch::{SinkCommand, WatchArgs, WatchStart};
 
 /// A sharded, Raft-replicated JSON store with a built-in cache.

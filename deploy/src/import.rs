@@ -1,7 +1,8 @@
 //! `borough import`: loads a file in parallel requests, in bounded memory, and can resume.
 //!
 //! A blocking thread [`read`]s the input into windows of [`rows`]. The [`pump`] splits each window into [`requests`] and
-//! [`send`]s them. The [`report`] counts the results and saves the [`progress`].
+//! [`send`]s them, in the order that [`unique`] values need. The [`report`] counts the results and saves the
+//! [`progress`].
 
 use std::fs::File;
 use std::io::Read;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use borough_client::{Client, Error};
+use borough_proto::document::{DOCUMENT_ADD_ID, present};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
@@ -30,12 +32,15 @@ mod read;
 mod report;
 mod requests;
 mod rows;
+mod schema;
 mod send;
+mod unique;
 
 use progress::Progress;
 use read::{Findings, Resemblance};
 use report::Report;
 use rows::{Status, Window, counted};
+use schema::Schema;
 
 /// Time for one request, including the client's own retries.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
@@ -63,9 +68,9 @@ pub async fn run(args: ImportArgs) -> Result<()> {
                 progress = resume(&client, &args, &cluster).await?;
             }
         }
-        anyhow::Ok((input, size, progress))
+        anyhow::Ok((input, size, progress, Schema::load(&client, &args).await?))
     };
-    let (input, size, progress) = stop.run_until_cancelled(start).await.context("interrupted")??;
+    let (input, size, progress, schema) = stop.run_until_cancelled(start).await.context("interrupted")??;
     let bar = bar(size);
     let (sender, windows) = mpsc::channel(2);
     let sink = read::Sink::new(&args, progress.done.clone(), sender, {
@@ -75,10 +80,10 @@ pub async fn run(args: ImportArgs) -> Result<()> {
     let mut report = Report::new(&args, progress, bar.clone())?;
     let reader = tasks.spawn_blocking({
         let args = args.clone();
-        move || read::read(Box::new(bar.wrap_read(input)), &args, sink)
+        move || read::read(Box::new(bar.wrap_read(input)), &args, &schema, sink)
     });
     let mut result = if args.dry_run {
-        stop.run_until_cancelled(preview(windows, &mut report)).await.context("interrupted").flatten()
+        stop.run_until_cancelled(preview(&args, windows, &mut report)).await.context("interrupted").flatten()
     } else {
         pump::run(&client, &args, windows, &mut report, stop.clone()).await
     };
@@ -139,7 +144,11 @@ async fn resume(client: &Client, args: &ImportArgs, cluster: &str) -> Result<Pro
     Ok(progress)
 }
 
-async fn preview(mut windows: mpsc::Receiver<Window>, report: &mut Report<'_>) -> Result<()> {
+async fn preview(
+    args: &ImportArgs,
+    mut windows: mpsc::Receiver<Window>,
+    report: &mut Report<'_>,
+) -> Result<()> {
     let mut shown = Vec::new();
     while let Some(window) = windows.recv().await {
         for (place, status) in window.settled {
@@ -147,7 +156,9 @@ async fn preview(mut windows: mpsc::Receiver<Window>, report: &mut Report<'_>) -
         }
         for document in window.documents {
             if shown.len() < PREVIEW {
-                shown.push(format!("{}\n", one_line(document.item.text())));
+                let flags = if args.generate_ids.is_some() { DOCUMENT_ADD_ID } else { 0 };
+                let body = present(&document.item.id, None, flags, &document.item.text().to_owned().into());
+                shown.push(format!("{}\n", one_line(&String::from_utf8_lossy(&body))));
             }
             report.row(document.place, Status::Valid)?;
         }

@@ -29,13 +29,17 @@ pub struct ImportArgs {
     #[arg(long)]
     pub all: bool,
     /// Field that holds the id, a string or an integer
-    #[arg(long, default_value = "id", value_name = "FIELD")]
+    #[arg(long, default_value = "id", value_name = "FIELD", group = "key")]
     pub id: String,
+    /// Derive ids from the rows' content, so that a rerun adds no copies. Another LABEL gives other ids
+    #[arg(long, value_name = "LABEL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(group = "key", conflicts_with_all = ["sort", "all"])]
+    pub generate_ids: Option<String>,
     /// Field that holds the sort key. Keys sort as text ("10" before "9"), so pad numbers with zeros
     #[arg(long, value_name = "FIELD")]
     pub sort: Option<String>,
-    /// New name for the rows' own `id` field, when --id names another field
-    #[arg(long, value_name = "NAME", requires = "id")]
+    /// New name for the rows' own `id` field, with --id or --generate-ids
+    #[arg(long, value_name = "NAME", requires = "key")]
     pub rename_id: Option<String>,
     /// Field that holds the expiry time: RFC 3339, Unix seconds or milliseconds, or null for never
     #[arg(long, value_name = "FIELD")]
@@ -43,15 +47,21 @@ pub struct ImportArgs {
     /// Input format [default: detected]
     #[arg(long)]
     pub format: Option<Format>,
-    /// CSV column types (text, number, boolean, json), such as age:number,zip:text [default: inferred]
+    /// CSV column types (text, number, boolean, json), such as age:number,zip:text [default: from indexes, or inferred]
     #[arg(long, value_name = "NAME:TYPE", value_delimiter = ',', value_parser = column)]
     pub columns: Vec<(String, ColumnType)>,
     /// CSV value that means null, such as '\N'
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Option<String>,
-    /// Treat quotes in a table as ordinary text, as in TSV from sqlite3 or mysql
+    /// Decimal mark of CSV numbers, which may then have thousands separators
+    #[arg(long, value_name = "MARK")]
+    pub decimal: Option<DecimalMark>,
+    /// Treat quotes in a table as ordinary text, as in TSV from sqlite3
     #[arg(long)]
     pub no_quotes: bool,
+    /// Decode backslash escapes and read \N as null, as in PostgreSQL's COPY text format and in MySQL's output
+    #[arg(long)]
+    pub escapes: bool,
     /// Keep existing documents and write only the missing ones
     #[arg(long)]
     pub if_absent: bool,
@@ -116,6 +126,17 @@ pub enum ColumnType {
     Number,
     Boolean,
     Json,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum DecimalMark {
+    /// 1,234.5
+    #[value(alias = ".")]
+    Point,
+    /// 1.234,5
+    #[value(alias = ",")]
+    Comma,
 }
 
 fn column(text: &str) -> Result<(String, ColumnType), &'static str> {

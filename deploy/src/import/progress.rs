@@ -112,7 +112,10 @@ fn fingerprint(args: &ImportArgs, cluster: &str) -> std::io::Result<String> {
     let ImportArgs { id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent, .. } = args;
     let options = format!(
         "{:?}",
-        (args.collection(), id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent)
+        (
+            (args.collection(), id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent),
+            (&args.generate_ids, args.decimal, args.escapes)
+        )
     );
     let mut hasher = DefaultHasher::new();
     (metadata.len(), metadata.modified().ok(), head, cluster, options).hash(&mut hasher);

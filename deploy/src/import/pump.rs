@@ -1,6 +1,7 @@
 //! Keeps requests in flight, within limits on their number and bytes.
 //!
 //! Two rows with the same key are never in flight together, so the result is that of writing them in input order.
+//! [`Order`] does the same for unique values.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -14,14 +15,18 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::report::Report;
-use super::rows::{Destination, Document, Window};
+use super::rows::{Destination, Document, Status, Window};
 use super::send::Sender;
-use super::{collections, requests};
+use super::unique::Order;
+use super::{collections, requests, schema};
 use crate::cli::ImportArgs;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// How long requests in flight may take after an interruption. Later ones count as not sent.
 const GRACE: Duration = Duration::from_secs(3);
+
+const RACE_WARNING: &str = "warning: if rows share a unique value, the one that is kept may not be the first. \
+    To keep the first, use a token with the `admin` right, or `--batch 1 --concurrency 1`";
 
 /// Sends all windows.
 ///
@@ -52,51 +57,50 @@ async fn pump(
     stop: &CancellationToken,
 ) -> Result<()> {
     let (mut queue, mut in_flight) = (Queue::default(), FuturesUnordered::new());
-    let mut prepared = None;
     // Once set, nothing new is sent, but requests in flight still count.
-    let mut end = None;
+    let mut failure = None;
+    let (mut input_ended, mut warned_of_race) = (false, false);
     let mut save = tokio::time::interval(SAVE_EVERY);
     loop {
-        while end.is_none()
+        if failure.is_none() {
+            failure = Box::pin(queue.refill(client, args, report)).await.err();
+        }
+        while failure.is_none()
             && in_flight.len() < usize::from(args.concurrency)
-            && let Some((destination, documents)) = queue.next(usize::from(args.batch))
+            && let Some((destination, documents)) = queue.next()
         {
             in_flight.push(async move {
                 let sent = Sender { client, args, destination: &destination }.send(&documents).await;
                 (destination, documents, sent)
             });
         }
-        if let Some(result) = end.take_if(|_| in_flight.is_empty()) {
-            return result;
+        if in_flight.is_empty() && (failure.is_some() || input_ended) {
+            return failure.map_or(Ok(()), Err);
         }
         tokio::select! {
-            window = windows.recv(), if end.is_none() && queue.is_empty() => {
+            window = windows.recv(), if failure.is_none() && !input_ended && queue.wants_window() => {
                 let Some(Window { destination, documents, settled }) = window else {
-                    end = Some(Ok(()));
+                    input_ended = true;
                     continue;
                 };
                 for (place, status) in settled {
                     report.row(place, status)?;
                 }
-                let Some(destination) = destination else { continue };
-                if prepared.as_ref() != Some(&destination) {
-                    match collections::prepare(client, args, &destination).await {
-                        Ok(note) => note.iter().for_each(|note| report.note(note)),
-                        Err(error) => end = Some(Err(error)),
-                    }
-                    prepared = Some(Arc::clone(&destination));
-                }
-                queue.held = Some((destination, documents));
+                queue.held = destination.map(|destination| (destination, documents));
             }
             Some((destination, documents, (statuses, result))) = in_flight.next() => {
-                queue.release(&documents);
-                report.request(&destination.name, &documents, statuses)?;
-                if result.is_err() {
-                    end = Some(result);
+                let results = queue.settle(documents, statuses);
+                if queue.order.is_blind()
+                    && results.iter().any(|(_, status)| matches!(status, Status::Taken(_)))
+                    && !std::mem::replace(&mut warned_of_race, true)
+                {
+                    report.note(RACE_WARNING);
                 }
+                report.request(&destination.name, results)?;
+                failure = result.err().or(failure);
             }
             _ = save.tick() => report.save(),
-            () = stop.cancelled(), if end.is_none() => end = Some(Err(anyhow!("interrupted"))),
+            () = stop.cancelled(), if failure.is_none() => failure = Some(anyhow!("interrupted")),
         }
     }
 }
@@ -105,41 +109,82 @@ type Batch = (Arc<Destination>, Vec<Document>);
 
 #[derive(Default)]
 struct Queue {
-    /// A window that waits until none of its keys is in flight.
+    /// A window that waits for earlier rows.
     held: Option<Batch>,
-    ready: VecDeque<Batch>,
+    /// Where the rows that are ready or in flight go.
+    destination: Option<Arc<Destination>>,
+    order: Order,
+    ready: VecDeque<Vec<Document>>,
     /// Hashes of the keys that are ready or in flight.
     keys: HashSet<u64>,
     bytes_in_flight: usize,
 }
 
 impl Queue {
-    fn is_empty(&self) -> bool {
+    fn wants_window(&self) -> bool {
         self.held.is_none() && self.ready.is_empty()
     }
 
-    /// The next request that may be sent now.
-    fn next(&mut self, batch: usize) -> Option<Batch> {
-        let free = |(_, documents): &mut Batch| {
-            !documents.iter().any(|document| self.keys.contains(&document.key_hash))
-        };
-        if let Some((destination, documents)) = self.held.take_if(free) {
-            self.keys.extend(documents.iter().map(|document| document.key_hash));
-            let requests = requests::side_by_side(requests::split(documents, batch));
-            self.ready.extend(requests.into_iter().map(|documents| (Arc::clone(&destination), documents)));
+    /// Makes the next wave or window ready, if it may start. Afterwards `keys` is empty only if no row is left.
+    async fn refill(&mut self, client: &Client, args: &ImportArgs, report: &Report<'_>) -> Result<()> {
+        if self.keys.is_empty()
+            && let Some(wave) = self.order.next_wave()
+        {
+            self.add(args, wave);
+            return Ok(());
         }
-        let bytes = self.bytes_in_flight + requests::bytes(&self.ready.front()?.1);
+        let may_start = |(destination, documents): &mut Batch| {
+            self.keys.is_empty()
+                || (self.destination.as_ref() == Some(&*destination)
+                    && self.order.allows_overlap()
+                    && !documents.iter().any(|document| self.keys.contains(&document.key_hash)))
+        };
+        let Some((destination, documents)) = self.held.take_if(may_start) else { return Ok(()) };
+        if self.destination.as_ref() != Some(&destination) {
+            collections::prepare(client, args, &destination).await?.iter().for_each(|note| report.note(note));
+            self.order = if args.verify || is_sequential(args) {
+                Order::default()
+            } else {
+                Order::new(schema::indexes(client, &destination.name).await?)
+            };
+            self.destination = Some(Arc::clone(&destination));
+        }
+        let wave = self.order.start(&Sender { client, args, destination: &destination }, documents).await?;
+        self.add(args, wave);
+        Ok(())
+    }
+
+    fn add(&mut self, args: &ImportArgs, documents: Vec<Document>) {
+        self.keys.extend(documents.iter().map(|document| document.key_hash));
+        if is_sequential(args) {
+            self.ready.extend(documents.into_iter().map(|document| vec![document]));
+        } else {
+            self.ready.extend(requests::side_by_side(requests::split(documents, usize::from(args.batch))));
+        }
+    }
+
+    /// The next request that may be sent now.
+    fn next(&mut self) -> Option<Batch> {
+        let bytes = self.bytes_in_flight + requests::bytes(self.ready.front()?);
         if bytes > requests::IN_FLIGHT_BYTES_MAX {
             return None;
         }
         self.bytes_in_flight = bytes;
-        self.ready.pop_front()
+        self.destination.clone().zip(self.ready.pop_front())
     }
 
-    fn release(&mut self, documents: &[Document]) {
-        self.bytes_in_flight -= requests::bytes(documents);
-        for document in documents {
+    /// Ends a request. Returns the rows that are finished.
+    fn settle(&mut self, documents: Vec<Document>, statuses: Vec<Option<Status>>) -> Vec<(Document, Status)> {
+        self.bytes_in_flight -= requests::bytes(&documents);
+        let settle = |(document, status): (Document, Option<Status>)| {
             self.keys.remove(&document.key_hash);
-        }
+            self.order.settle(document, status?)
+        };
+        documents.into_iter().zip(statuses).filter_map(settle).collect()
     }
+}
+
+/// One row at a time gains nothing from another order, so it keeps that of the input.
+fn is_sequential(args: &ImportArgs) -> bool {
+    args.batch == 1 && args.concurrency == 1
 }

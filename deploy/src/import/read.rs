@@ -9,6 +9,7 @@ use std::io::{BufReader, Cursor, Read};
 use anyhow::{Context, Result, ensure};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
+use super::schema::Schema;
 use crate::cli::{Format, ImportArgs};
 use crate::export::format::NamedIndex;
 
@@ -17,12 +18,16 @@ mod csv;
 mod decode;
 mod detect;
 mod duplicates;
+mod escapes;
 mod fields;
 mod full;
+mod header;
+mod ids;
 mod json;
 mod lines;
 mod members;
 mod mongodb;
+mod numbers;
 mod sink;
 mod table;
 
@@ -45,12 +50,12 @@ pub struct Findings {
 }
 
 /// Reads `input` to its end, or until the windows' receiver is gone.
-pub fn read(input: Box<dyn Read>, args: &ImportArgs, mut sink: Sink) -> Findings {
-    let result = read_rows(input, args, &mut sink);
+pub fn read(input: Box<dyn Read>, args: &ImportArgs, schema: &Schema, mut sink: Sink) -> Findings {
+    let result = read_rows(input, args, schema, &mut sink);
     sink.finish(result)
 }
 
-fn read_rows(input: Box<dyn Read>, args: &ImportArgs, sink: &mut Sink) -> Result<()> {
+fn read_rows(input: Box<dyn Read>, args: &ImportArgs, schema: &Schema, sink: &mut Sink) -> Result<()> {
     let mut input = decode::to_utf8(input)?;
     let head = detect::head(&mut input).context("read the input")?;
     let format =
@@ -62,16 +67,20 @@ fn read_rows(input: Box<dyn Read>, args: &ImportArgs, sink: &mut Sink) -> Result
     ensure!(
         matches!(format, Format::Csv | Format::Tsv)
             || head.is_empty()
-            || (args.columns.is_empty() && args.null.is_none()),
-        "--columns and --null apply to CSV, but the input is JSON"
+            || (args.columns.is_empty() && args.null.is_none() && args.decimal.is_none()),
+        "--columns, --null and --decimal apply to CSV, but the input is JSON"
+    );
+    ensure!(
+        !args.escapes || matches!(format, Format::Csv | Format::Tsv | Format::Ndjson),
+        "--escapes applies to tables and to one JSON object per line"
     );
     let input = BufReader::with_capacity(256 << 10, Cursor::new(&head).chain(input));
     match format {
         Format::Full => full::read(lines::Lines::new(input, &head), args, sink),
-        Format::Ndjson | Format::Mongodb => lines::read(lines::Lines::new(input, &head), sink),
+        Format::Ndjson | Format::Mongodb => lines::read(lines::Lines::new(input, &head), args.escapes, sink),
         Format::Json => json::read(input, sink),
         Format::JsonCsv => table::read_json_column(input, sink),
-        Format::Csv | Format::Tsv => table::read(input, &head, args, sink),
+        Format::Csv | Format::Tsv => table::read(input, &head, args, schema, sink),
     }
 }
 

@@ -71,7 +71,7 @@ impl<'a> Report<'a> {
             Status::Valid => (&mut progress.valid, None),
             Status::Missing(error) => (&mut progress.missing, Some(error)),
             Status::Different(error) => (&mut progress.different, Some(error)),
-            Status::Rejected(error) => (&mut progress.rejected, Some(error)),
+            Status::Rejected(error) | Status::Taken(error) => (&mut progress.rejected, Some(error)),
         };
         *count += 1;
         let Some(error) = error else { return Ok(()) };
@@ -86,16 +86,10 @@ impl<'a> Report<'a> {
         Ok(())
     }
 
-    /// Records the results of one request. Documents without a status stay unfinished.
-    pub fn request(
-        &mut self,
-        collection: &str,
-        documents: &[Document],
-        statuses: Vec<Option<Status>>,
-    ) -> Result<()> {
+    /// Records the results of one request.
+    pub fn request(&mut self, collection: &str, results: Vec<(Document, Status)>) -> Result<()> {
         let mut stored = false;
-        for (document, status) in documents.iter().zip(statuses) {
-            let Some(status) = status else { continue };
+        for (document, status) in results {
             stored |= matches!(status, Status::Created | Status::Replaced | Status::Kept);
             if matches!(status, Status::Created | Status::Replaced) {
                 self.written += 1;
@@ -129,6 +123,12 @@ impl<'a> Report<'a> {
                 None => "--errors FILE lists them all".to_owned(),
             };
             say(&format!("and {} ({hint})", counted(self.errors - ERRORS_SHOWN, "more error")));
+        }
+        if self.args.generate_ids.is_some() && self.progress.replaced + self.progress.kept > 0 {
+            say(&format!(
+                "note: {} had been imported before; to add them again, use --generate-ids=LABEL with a new label",
+                counted(self.progress.replaced + self.progress.kept, "row")
+            ));
         }
         if rows > 0 || result.is_ok() {
             self.summarize();

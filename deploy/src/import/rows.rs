@@ -100,6 +100,8 @@ pub enum Status {
     Missing(String),
     Different(String),
     Rejected(String),
+    /// Rejected because another document has one of its unique values.
+    Taken(String),
 }
 
 /// "1 row", "2,000 rows".

@@ -1,4 +1,4 @@
-//! Writes or verifies one batch, retrying until every document has a result.
+//! Writes, verifies or reads one batch, retrying until every document has a result.
 
 use std::fmt::Display;
 use std::io::{IsTerminal as _, stderr};
@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use borough_client::{Client, Error, ItemKey, Json};
+use borough_client::{Client, Error, ItemKey, Json, ProblemKind};
 use borough_proto::http_api::Record;
 
 use super::compare::compare;
@@ -56,10 +56,18 @@ enum Condition {
     Present,
 }
 
+#[derive(Clone, Copy)]
+enum Action {
+    Write,
+    Verify,
+    Read,
+}
+
 struct Task<'a> {
     item: &'a Item,
     condition: Condition,
     status: Option<Status>,
+    stored: Option<Record>,
 }
 
 type Results = Result<Vec<Result<Status, Error>>, Error>;
@@ -67,14 +75,25 @@ type Results = Result<Vec<Result<Status, Error>>, Error>;
 impl Sender<'_> {
     /// The status of each document, and the error that left some without one.
     pub async fn send(&self, documents: &[Document]) -> (Vec<Option<Status>>, Result<()>) {
-        let condition = if self.args.if_absent { Condition::Absent } else { Condition::None };
-        let tasks = documents.iter().map(|document| Task { item: &document.item, condition, status: None });
-        let mut tasks: Vec<_> = tasks.collect();
-        let result = self.complete(&mut tasks).await;
+        let mut tasks = self.tasks(documents);
+        let action = if self.args.verify { Action::Verify } else { Action::Write };
+        let result = self.complete(action, &mut tasks).await;
         (tasks.into_iter().map(|task| task.status).collect(), result)
     }
 
-    async fn complete(&self, tasks: &mut [Task<'_>]) -> Result<()> {
+    /// What is stored under the key of each document.
+    pub async fn stored(&self, documents: &[Document]) -> Result<Vec<Option<Record>>> {
+        let mut tasks = self.tasks(documents);
+        self.complete(Action::Read, &mut tasks).await?;
+        Ok(tasks.into_iter().map(|task| task.stored).collect())
+    }
+
+    fn tasks<'d>(&self, documents: &'d [Document]) -> Vec<Task<'d>> {
+        let condition = if self.args.if_absent { Condition::Absent } else { Condition::None };
+        documents.iter().map(|row| Task { item: &row.item, condition, status: None, stored: None }).collect()
+    }
+
+    async fn complete(&self, action: Action, tasks: &mut [Task<'_>]) -> Result<()> {
         let (mut pause, mut progressed, mut batch) = (PAUSE_MIN, Instant::now(), tasks.len());
         loop {
             let mut pending: Vec<_> =
@@ -82,8 +101,11 @@ impl Sender<'_> {
             if pending.is_empty() {
                 return Ok(());
             }
-            let results =
-                if self.args.verify { self.verify(&pending).await } else { self.write(&pending).await };
+            let results = match action {
+                Action::Write => self.write(&pending).await,
+                Action::Verify => self.verify(&pending).await,
+                Action::Read => self.read(&mut pending).await,
+            };
             let results = match results {
                 Ok(results) => results,
                 Err(error) if router_lacks_records(&error) => return Err(explain(error)),
@@ -137,7 +159,13 @@ impl Sender<'_> {
                 let reason = format!("{} requires preconditions: use --if-absent", self.destination.name);
                 task.status = Some(Status::Rejected(reason));
             }
-            Err(error) => task.status = Some(Status::Rejected(error.to_string())),
+            Err(error @ Error::Taken { .. }) => task.status = Some(Status::Taken(error.to_string())),
+            Err(error) => {
+                let mistyped = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::INDEX_VALUE);
+                let hint =
+                    if mistyped && !self.destination.restore { "; in CSV, --columns sets types" } else { "" };
+                task.status = Some(Status::Rejected(format!("{error}{hint}")));
+            }
         }
         None
     }
@@ -164,7 +192,21 @@ impl Sender<'_> {
     }
 
     async fn verify(&self, tasks: &[&mut Task<'_>]) -> Results {
-        let Destination { name, options, restore, .. } = self.destination;
+        let results = tasks.iter().zip(self.records(tasks).await?);
+        let exact = self.destination.restore;
+        Ok(results.map(|(task, stored)| stored.map(|stored| compare(task.item, stored, exact))).collect())
+    }
+
+    async fn read(&self, tasks: &mut [&mut Task<'_>]) -> Results {
+        let mut results = Vec::new();
+        for (stored, task) in self.records(tasks).await?.into_iter().zip(tasks.iter_mut()) {
+            results.push(stored.map(|stored| task.stored = stored).map(|()| Status::Valid));
+        }
+        Ok(results)
+    }
+
+    async fn records(&self, tasks: &[&mut Task<'_>]) -> Result<Vec<Result<Option<Record>, Error>>, Error> {
+        let Destination { name, options, .. } = self.destination;
         let items = || tasks.iter().map(|task| task.item);
         let request = if options.sort_key {
             let keys = items().map(|item| (&item.id, item.sort.as_deref().unwrap_or_default()));
@@ -172,11 +214,7 @@ impl Sender<'_> {
         } else {
             self.client.raw(name).batch_get(items().map(|item| &item.id))
         };
-        let stored = request.records().await?;
-        Ok(items()
-            .zip(stored)
-            .map(|(item, stored)| stored.map(|stored| compare(item, stored, *restore)))
-            .collect())
+        request.records().await
     }
 }
 

@@ -161,6 +161,8 @@ async fn serve(script: Scripted) -> (Arc<Mutex<Scripted>>, String, TaskTracker) 
         .route("/admin/v1/cluster", get(|| async { Body(ClusterStatus::default()) }))
         .route("/admin/v1/collections/{name}", get(get_collection).put(put_collection))
         .route("/v1/{call}", post(batch_write).get(list))
+        // As a router from before indexes answers.
+        .fallback(|| async { problem(ProblemType::NotFound) })
         .layer(axum::middleware::map_response(crate::testing::as_router))
         .with_state(Arc::clone(&script));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

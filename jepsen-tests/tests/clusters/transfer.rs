@@ -12,6 +12,7 @@ use jepsen_tests::http::Http;
 use jepsen_tests::process::run;
 use serde_json::json;
 
+mod indexes;
 mod memory;
 mod round_trip;
 mod servers;
@@ -60,6 +61,10 @@ async fn export_and_import() -> Result<()> {
     cases.run("rows are counted and errors are capped", counts(&cluster)).await;
     cases.run("a backfill keeps newer writes and is verified", backfill(&http)).await;
     cases.run("an export names the settings that it omits", omitted_settings(&http)).await;
+    cases.run("a table takes its types from the collection", indexes::types(&http)).await;
+    cases.run("unique values go as if rows were written one by one", indexes::input_order(&http)).await;
+    cases.run("a token without `admin` hands unique values over", indexes::without_admin(&cluster)).await;
+    cases.run("generated ids survive a rerun", generated_ids(&http)).await;
     cases.finish()
 }
 
@@ -155,6 +160,22 @@ async fn counts(cluster: &Cluster) -> Result<()> {
         .says("\"1\" on line 4")?;
     check_eq!(std::fs::read_to_string(errors)?.lines().count(), 25);
     check_eq!(http.document("/v1/counted/1").await?, Some(json!({"id": 1, "n": "c"})));
+    Ok(())
+}
+
+async fn generated_ids(http: &Http) -> Result<()> {
+    let import = "import visits - --generate-ids";
+    borough(http, import, "page,zip\na,1\na,1\nb,2,3\n", 1)
+        .await?
+        .says("2 created, 0 replaced, 1 rejected")?;
+    let corrected = "page,zip\nb,2\na,1\na,1\n";
+    borough(http, import, corrected, 0).await?.says("1 created, 2 replaced")?.says("imported before")?;
+    borough(http, &format!("{import} --verify"), corrected, 0).await?.says("3 equal")?;
+    borough(http, &format!("{import}=tuesday"), corrected, 0).await?.says("3 created")?;
+    let stored = borough(http, "export visits", "", 0).await?.out;
+    check_eq!(stored.lines().count(), 6);
+    let preview = borough(http, &format!("{import} --dry-run"), corrected, 0).await?.out;
+    check_eq!(preview.lines().filter(|line| stored.contains(line)).count(), 3, "{preview}");
     Ok(())
 }
 

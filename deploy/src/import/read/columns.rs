@@ -1,12 +1,36 @@
-//! Infers the types of CSV columns and converts their values to JSON. Ambiguous values stay text.
+//! Infers the types of CSV columns and converts their values to JSON. Ambiguous values stay text, with a warning.
+
+use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 
 use super::csv::Field;
 use super::fields::NOT_UTF8;
 use super::members::{is_number, quote, whole_number};
-use crate::cli::ColumnType;
+use super::{escapes, numbers};
+use crate::cli::{ColumnType, DecimalMark};
 use crate::import::rows::excerpt;
+
+/// An integer with a plus sign and more characters than this is taken for a phone number.
+const SIGNED_CHARS_MAX: usize = 7;
+
+/// How a table writes its values.
+#[derive(Clone)]
+pub struct Dialect {
+    pub null: Option<String>,
+    pub decimal: Option<DecimalMark>,
+    pub escapes: bool,
+    /// Whether it has tabs or no quoting, as the output of a database does.
+    pub like_dump: bool,
+}
+
+/// What the point in `1.500` probably is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Points {
+    Decimal,
+    Unknown,
+    Thousands,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -15,97 +39,184 @@ pub enum Role {
     Expiry,
 }
 
+/// Where a column's type comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// Nowhere yet: the column has had no value.
+    Pending,
+    Sample,
+    Index,
+    Flag,
+}
+
+/// The warnings that a column gives once each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Warning {
+    Type,
+    Spaces,
+    Key,
+    Points,
+    Escapes,
+    Null,
+}
+
 pub struct Column {
     pub name: String,
     pub role: Role,
-    /// The type given with `--columns`.
-    pub declared: Option<ColumnType>,
-    kind: ColumnType,
-    null: Option<String>,
+    pub source: Source,
+    pub kind: ColumnType,
+    dialect: Dialect,
     /// A writer that quotes the header may quote everything, so its quotes carry no meaning.
     always_quoted: bool,
-    /// Whether the sample mixes numbers and text.
+    points: Points,
+    /// Whether the sample has a negative number, which shows that `+` is a sign.
+    signed: bool,
+    /// Whether the column is text although most of its sample looks like numbers.
     mixed: bool,
-    warned_type: bool,
-    warned_spaces: bool,
-    warned_key: bool,
+    /// Whether an empty string was stored.
+    has_empty_text: bool,
+    warned: Vec<Warning>,
 }
 
 impl Column {
-    pub fn new(name: String, null: Option<String>, always_quoted: bool) -> Self {
-        let (role, kind) = (Role::Data, ColumnType::Text);
+    pub fn new(name: String, dialect: Dialect, always_quoted: bool) -> Self {
         Self {
             name,
-            role,
-            declared: None,
-            kind,
-            null,
+            role: Role::Data,
+            source: Source::Pending,
+            kind: ColumnType::Text,
+            dialect,
             always_quoted,
+            points: Points::Unknown,
+            signed: false,
             mixed: false,
-            warned_type: false,
-            warned_spaces: false,
-            warned_key: false,
+            has_empty_text: false,
+            warned: Vec::new(),
         }
     }
 
-    pub fn infer<'a>(&mut self, sample: impl Iterator<Item = &'a Field>, separator: u8) {
-        let values = sample.filter(|field| !self.is_null(field) && !field.value().is_empty());
-        let values: Vec<_> = values.filter_map(|field| std::str::from_utf8(field.value()).ok()).collect();
-        let matching = |kind| values.iter().filter(|value| self.convert(kind, value).is_some()).count();
-        let numbers = matching(ColumnType::Number);
-        // Where semicolons separate fields, 1.234 often means 1234.
-        let mut fractions = values.iter().filter_map(|value| value.split_once('.')).peekable();
-        let thousands = separator == b';'
-            && fractions.peek().is_some()
-            && fractions.all(|(whole, fraction)| fraction.len() == 3 && whole != "0");
-        self.kind = match self.declared {
-            Some(kind) => kind,
-            None if values.is_empty() || thousands => ColumnType::Text,
-            None if numbers == values.len() => ColumnType::Number,
-            None if self.role == Role::Data && matching(ColumnType::Boolean) == values.len() => {
-                ColumnType::Boolean
-            }
-            None => ColumnType::Text,
-        };
-        self.mixed = self.declared.is_none() && self.kind == ColumnType::Text && 2 * numbers > values.len();
+    /// The field's text, unless it says nothing about the type.
+    pub fn sample<'a>(&self, field: &'a Field) -> Option<&'a str> {
+        let value = Some(self.text(field)).filter(|value| !value.is_empty() && !self.is_null(field))?;
+        std::str::from_utf8(value).ok()
     }
 
-    pub fn is_numeric(&self) -> bool {
-        self.kind == ColumnType::Number
+    /// `points` is what the table as a whole suggests.
+    pub fn infer(&mut self, values: &[&str], points: Points) {
+        let certain = self.dialect.decimal.is_some() || numbers::mark_of(values) == Some(DecimalMark::Point);
+        self.points = if certain { Points::Decimal } else { points };
+        if self.source != Source::Pending || values.is_empty() {
+            return;
+        }
+        self.source = Source::Sample;
+        self.signed = values.iter().any(|value| value.starts_with(['-', '−']) && self.parse(value).is_some());
+        let all =
+            |kind| !self.has_empty_text && values.iter().all(|value| self.convert(kind, value).is_some());
+        self.kind = if all(ColumnType::Number) {
+            ColumnType::Number
+        } else if self.role == Role::Data && all(ColumnType::Boolean) {
+            ColumnType::Boolean
+        } else {
+            ColumnType::Text
+        };
+        let numeric = values.iter().filter(|value| self.looks_numeric(value)).count();
+        self.mixed = self.kind == ColumnType::Text && 2 * numeric > values.len();
     }
 
     /// In the syntax of `--columns`.
     pub fn describe(&self) -> String {
-        format!("{}:{}", excerpt(&self.name), format!("{:?}", self.kind).to_lowercase())
+        self.describe_as(self.kind)
     }
 
-    /// The field as JSON, or `None` if it is left out. Each kind of warning is given once.
+    pub fn describe_as(&self, kind: ColumnType) -> String {
+        format!("{}:{}", excerpt(&self.name), format!("{kind:?}").to_lowercase())
+    }
+
+    /// The field as JSON, or `None` if it is left out.
     pub fn json(&mut self, field: &Field, warn: impl Fn(String)) -> Result<Option<String>, String> {
-        let value = if self.declared == Some(ColumnType::Text) { &field.raw } else { field.value() };
-        let value = std::str::from_utf8(value).map_err(|_| NOT_UTF8)?;
-        if self.is_null(field) || (value.is_empty() && self.role == Role::Expiry) {
+        let text = self.text(field);
+        if self.is_null(field) || (text.is_empty() && self.role == Role::Expiry) {
             return Ok(Some("null".to_owned()));
         }
-        let is_text = self.kind == ColumnType::Text;
-        if value.is_empty() {
-            return Ok((is_text && field.quoted && !self.always_quoted).then(|| quote("")));
+        if text.is_empty() {
+            let meant = (field.quoted && !self.always_quoted) || self.is_exact();
+            let stored = meant && self.kind == ColumnType::Text;
+            self.has_empty_text |= stored;
+            return Ok(stored.then(|| quote("")));
         }
-        if is_text && value.len() < field.raw.len() && !std::mem::replace(&mut self.warned_spaces, true) {
+        let decoded =
+            if self.dialect.escapes { Cow::Owned(escapes::decode(text)?) } else { Cow::Borrowed(text) };
+        let value = std::str::from_utf8(&decoded).map_err(|_| NOT_UTF8)?;
+        if self.kind == ColumnType::Text && text.len() < field.raw.len() && self.first(Warning::Spaces) {
             warn(format!("removed spaces around a value; `--columns {}` keeps them", self.describe()));
         }
-        if self.mixed && self.convert(ColumnType::Number, value).is_none() {
-            self.mixed = false;
+        if !self.dialect.escapes && !field.quoted {
+            self.check_escapes(value, &warn);
+        }
+        if self.kind == ColumnType::Text {
+            self.check_text(value, &warn);
+        }
+        if let Some(json) = self.convert(self.kind, value) {
+            if self.kind == ColumnType::Number
+                && self.points != Points::Decimal
+                && numbers::is_ambiguous(value)
+                && self.first(Warning::Points)
+            {
+                warn(format!(
+                    "column `{}`: the point in {value} was read as a decimal point. `--decimal point` confirms \
+                     that; use `--decimal comma` if it separates thousands",
+                    excerpt(&self.name)
+                ));
+            }
+            return Ok(Some(json));
+        }
+        let mismatch = format!("{:?} does not fit the column {}", excerpt(value), self.describe());
+        let advice = if self.kind == ColumnType::Number { self.readings(value) } else { String::new() };
+        match self.source {
+            Source::Flag => return Err(format!("{mismatch}{advice}")),
+            Source::Index => return Err(format!("{mismatch}, whose type comes from an index{advice}")),
+            Source::Pending | Source::Sample => {}
+        }
+        if self.first(Warning::Type) {
+            warn(format!("{mismatch}; such values stay text (set the type with --columns){advice}"));
+        }
+        Ok(Some(quote(value)))
+    }
+
+    /// Escapes are never decoded on a guess: `C:\new` is also a path.
+    fn check_escapes(&mut self, value: &str, warn: impl Fn(String)) {
+        if value.as_bytes() == escapes::NULL {
+            if self.first(Warning::Null) {
+                warn(format!(
+                    r"column `{}` has the text \N; if that means null, use `--null '\N'`, or --escapes for the output of PostgreSQL or MySQL",
+                    excerpt(&self.name)
+                ));
+            }
+        } else if self.dialect.like_dump && escapes::is_likely(value) && self.first(Warning::Escapes) {
             warn(format!(
-                "column `{}` is text because of the value {:?}",
+                "column `{}` keeps the backslashes in `{}`; if PostgreSQL or MySQL wrote them, use --escapes",
                 excerpt(&self.name),
                 excerpt(value)
             ));
         }
+    }
+
+    /// Explains text that could have been a number.
+    fn check_text(&mut self, value: &str, warn: impl Fn(String)) {
+        if self.mixed && (self.has_empty_text || self.number(value).is_none()) {
+            self.mixed = false;
+            let cause = if self.number(value).is_some() { "" } else { value };
+            warn(format!(
+                "column `{}` is text because of the value {:?}{}",
+                excerpt(&self.name),
+                excerpt(cause),
+                self.readings(value)
+            ));
+        }
         if self.role == Role::Key
-            && is_text
-            && self.declared.is_none()
+            && self.source != Source::Flag
             && let Some(integer) = without_zero_fraction(value)
-            && !std::mem::replace(&mut self.warned_key, true)
+            && self.first(Warning::Key)
         {
             let name = excerpt(&self.name);
             warn(format!(
@@ -116,37 +227,97 @@ impl Column {
                 excerpt(integer)
             ));
         }
-        if let Some(json) = self.convert(self.kind, value) {
-            return Ok(Some(json));
+    }
+
+    /// The flags that would make `value` a number, as the end of a message.
+    fn readings(&self, value: &str) -> String {
+        if self.role == Role::Key {
+            return String::new();
         }
-        let mismatch = format!("{:?} does not fit the column {}", excerpt(value), self.describe());
-        if self.declared.is_some() {
-            return Err(mismatch);
+        let reading =
+            |flag: &str, json: String| format!("; `{flag}` reads {} as {}", excerpt(value), excerpt(&json));
+        if let Some(json) = self.parse(value) {
+            return reading(&format!("--columns {}", self.describe_as(ColumnType::Number)), json);
         }
-        if !std::mem::replace(&mut self.warned_type, true) {
-            warn(format!("{mismatch}; such values stay text (set the type with --columns)"));
-        }
-        Ok(Some(quote(value)))
+        [("--decimal point", DecimalMark::Point), ("--decimal comma", DecimalMark::Comma)]
+            .into_iter()
+            .filter_map(|(flag, mark)| Some(reading(flag, numbers::with_mark(value, mark)?)))
+            .collect()
+    }
+
+    /// Whether this is the first time that `warning` applies.
+    fn first(&mut self, warning: Warning) -> bool {
+        let first = !self.warned.contains(&warning);
+        self.warned.extend(first.then_some(warning));
+        first
+    }
+
+    /// A database neither pads nor omits a value, so its spaces and empty strings are data.
+    fn is_exact(&self) -> bool {
+        self.dialect.escapes && self.dialect.like_dump
+    }
+
+    fn text<'a>(&self, field: &'a Field) -> &'a [u8] {
+        let declared_text = self.source == Source::Flag && self.kind == ColumnType::Text;
+        if declared_text || self.is_exact() { &field.raw } else { field.value() }
     }
 
     fn is_null(&self, field: &Field) -> bool {
-        (self.always_quoted || !field.quoted)
-            && self.null.as_ref().is_some_and(|null| null.as_bytes() == field.value())
+        (self.dialect.escapes && field.raw == escapes::NULL)
+            || ((self.always_quoted || !field.quoted)
+                && self.dialect.null.as_ref().is_some_and(|null| null.as_bytes() == field.value()))
+    }
+
+    /// Whether the type is known instead of inferred, so that less common spellings are safe to accept.
+    fn is_declared(&self) -> bool {
+        matches!(self.source, Source::Flag | Source::Index)
+    }
+
+    /// The number that `value` spells, whether or not it is meant as one.
+    fn parse(&self, value: &str) -> Option<String> {
+        match self.dialect.decimal {
+            Some(mark) => numbers::with_mark(value, mark),
+            None if self.points == Points::Thousands
+                && self.source != Source::Flag
+                && numbers::is_ambiguous(value) =>
+            {
+                None
+            }
+            None => numbers::plain(value),
+        }
     }
 
     /// Numbers keep their digits exactly as written.
+    fn number(&self, value: &str) -> Option<String> {
+        let json = self.parse(value)?;
+        if self.role == Role::Key {
+            let unchanged = json == value || (self.dialect.decimal.is_some() && !value.starts_with('+'));
+            return whole_number(&json).filter(|_| unchanged).map(str::to_owned);
+        }
+        // Codes such as 12E3, very long digit strings, phone numbers and ordinals are rarely meant as numbers.
+        let likely = || {
+            (json.trim_start_matches('-').contains(['.', '+', '-']) || whole_number(&json).is_some())
+                && (self.signed || !value.starts_with('+'))
+                && !value.ends_with(['.', ','])
+        };
+        (self.is_declared() || likely()).then_some(json)
+    }
+
+    fn looks_numeric(&self, value: &str) -> bool {
+        let unsigned = value.strip_prefix('+').filter(|_| value.len() > SIGNED_CHARS_MAX).unwrap_or(value);
+        let is_code = unsigned.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let spelled = |mark| numbers::with_mark(value, mark).is_some();
+        self.number(value).is_some()
+            || (self.role != Role::Key
+                && !is_code
+                && (spelled(DecimalMark::Point) || spelled(DecimalMark::Comma)))
+    }
+
     fn convert(&self, kind: ColumnType, value: &str) -> Option<String> {
-        let declared = self.declared.is_some();
         match kind {
             ColumnType::Text => Some(quote(value)),
-            ColumnType::Number if self.role == Role::Key => whole_number(value).map(str::to_owned),
-            ColumnType::Number => {
-                // Codes such as 12E3 and very long digit strings are valid JSON numbers, but rarely meant as such.
-                let likely =
-                    value.trim_start_matches('-').contains(['.', '+', '-']) || whole_number(value).is_some();
-                (is_number(value) && (declared || likely)).then(|| value.to_owned())
-            }
-            ColumnType::Boolean => match (value.to_ascii_lowercase().as_str(), declared) {
+            ColumnType::Number => self.number(value),
+            ColumnType::Boolean => match (value.to_ascii_lowercase().as_str(), self.is_declared()) {
                 ("true", _) | ("t" | "yes" | "y" | "1", true) => Some("true".to_owned()),
                 ("false", _) | ("f" | "no" | "n" | "0", true) => Some("false".to_owned()),
                 _ => None,

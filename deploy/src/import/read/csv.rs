@@ -8,7 +8,7 @@ use std::io::BufRead;
 use anyhow::{Result, ensure};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
-use super::ROW_BYTES_MAX;
+use super::{ROW_BYTES_MAX, escapes};
 
 #[derive(Default)]
 pub struct Field {
@@ -48,6 +48,8 @@ pub enum Quotes {
 
 pub struct Reader<R> {
     pub quotes: Quotes,
+    /// Whether a backslash hides a separator, quote or line end. The backslash stays in the field.
+    pub escapes: bool,
     input: R,
     separator: u8,
     line: u64,
@@ -58,7 +60,7 @@ pub struct Reader<R> {
 
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R, separator: u8) -> Self {
-        Self { quotes: Quotes::Enclose, input, separator, line: 1, start: 1, bytes: 0 }
+        Self { quotes: Quotes::Enclose, escapes: false, input, separator, line: 1, start: 1, bytes: 0 }
     }
 
     /// The line that will be read next.
@@ -142,7 +144,13 @@ impl<R: BufRead> Reader<R> {
             let used = text.len() + usize::from(end.is_some());
             self.input.consume(used);
             self.bytes += used;
-            if end.is_some() || used == 0 {
+            if let Some(byte) = end.filter(|_| self.escapes)
+                // MySQL escapes only the second byte of a CRLF.
+                && (escapes::is_pending(out) || (byte == b'\r' && self.input.fill_buf()?.starts_with(b"\\")))
+            {
+                self.line += u64::from(byte == b'\n');
+                out.push(byte);
+            } else if end.is_some() || used == 0 {
                 return Ok(end);
             }
         }

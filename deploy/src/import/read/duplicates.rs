@@ -83,7 +83,8 @@ pub struct SortedExport {
 
 impl SortedExport {
     pub fn new(args: &ImportArgs) -> Self {
-        Self { possible: args.sort.is_none() && args.format.is_none(), repeated: false, previous: None }
+        let possible = args.sort.is_none() && args.format.is_none() && args.generate_ids.is_none();
+        Self { possible, repeated: false, previous: None }
     }
 
     pub fn resemblance(&self) -> Resemblance {

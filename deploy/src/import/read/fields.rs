@@ -7,34 +7,46 @@ use borough_proto::http_api::parse_time;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 
 use super::members::{Members, whole_number};
-use super::mongodb;
-use crate::cli::{Format, ImportArgs};
+use super::mongodb::{self, Wrappers};
+use crate::cli::ImportArgs;
 use crate::import::rows::{Body, Item, excerpt};
 
 pub const NOT_UTF8: &str =
     "the text is not UTF-8: convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`";
 
-/// The row as an item, or why it is rejected.
-pub fn item(row: &[u8], args: &ImportArgs) -> Result<Item, String> {
+/// The row as an item, or why it is rejected. A `generated` id replaces the `--id` field.
+pub fn item(
+    row: &[u8],
+    generated: Option<String>,
+    args: &ImportArgs,
+    wrappers: &mut Wrappers,
+) -> Result<Item, String> {
     let text = std::str::from_utf8(row).map_err(|_| NOT_UTF8)?;
     let own_id = document::inspect(row).map_err(|error| explain(text, &error))?.id;
-    let from_mongodb = args.format == Some(Format::Mongodb);
     // The common case needs no second look at the fields.
-    if let (KeyField::Text(id), "id", None, None, None, false) =
-        (&own_id, args.id.as_str(), &args.sort, &args.expires, &args.rename_id, from_mongodb)
+    if let (KeyField::Text(id), None, "id", None, None, None, false) =
+        (&own_id, &generated, args.id.as_str(), &args.sort, &args.expires, &args.rename_id, wrappers.convert)
     {
         return Ok(Item { id: checked("id", id.to_string(), ID_BYTES_MAX)?, sort: None, body: plain(text)? });
     }
     let members = Members::parse(text)?;
-    if from_mongodb || members.find(&args.id).is_some_and(|id| id.starts_with('{')) {
+    let wrapped_id = generated.is_none() && members.find(&args.id).is_some_and(|id| id.starts_with('{'));
+    if wrappers.convert || wrapped_id {
         let text = mongodb::unwrap(text)?;
-        return keyed(&text, Members::parse(&text)?, args);
+        let item = keyed(&text, Members::parse(&text)?, generated, args)?;
+        wrappers.convert = true;
+        return Ok(item);
     }
-    keyed(text, members, args)
+    keyed(text, members, generated, args)
 }
 
-fn keyed<'a>(text: &str, mut members: Members<'a>, args: &'a ImportArgs) -> Result<Item, String> {
-    let id = key(&members, &args.id, "--id", ID_BYTES_MAX)?;
+fn keyed<'a>(
+    text: &str,
+    mut members: Members<'a>,
+    generated: Option<String>,
+    args: &'a ImportArgs,
+) -> Result<Item, String> {
+    let id = generated.map_or_else(|| key(&members, &args.id, "--id", ID_BYTES_MAX), Ok)?;
     let sort = args.sort.as_ref().map(|field| key(&members, field, "--sort", SORT_BYTES_MAX)).transpose()?;
     let expires = args.expires.as_ref().map(|field| expiry(&members, field)).transpose()?;
     if let Some(name) = args.rename_id.as_ref().filter(|name| members.get(name).is_some()) {
@@ -76,7 +88,7 @@ fn explain(text: &str, error: &DocumentError) -> String {
         DocumentError::Malformed { .. } if text.starts_with("```") => " (remove the Markdown code fence)",
         DocumentError::Malformed { .. } if text == "{" || text.ends_with("},") => " (try --format json)",
         DocumentError::Malformed { .. } if text.contains(r#"\\""#) => {
-            " (if PostgreSQL's COPY wrote this, add its CSV option)"
+            " (if PostgreSQL's COPY wrote this, use --escapes)"
         }
         DocumentError::Malformed { .. } if text.contains("NaN") || text.contains("Infinity") => {
             " (JSON has no NaN or Infinity)"
@@ -96,6 +108,8 @@ fn required<'a>(members: &'a Members<'_>, field: &str, flag: &str) -> Result<&'a
         let nested = members.0.iter().any(|(_, value)| value.starts_with("[{") || value.starts_with('{'));
         let hint = if nested && flag == "--id" {
             ", or extract nested documents first, as with `jq '.NAME[]'`"
+        } else if flag == "--id" {
+            ", or use --generate-ids"
         } else {
             ""
         };

@@ -27,6 +27,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         args.id == "id" && args.sort.is_none() && args.expires.is_none() && args.rename_id.is_none(),
         "a full export has its own keys and expiry times: remove --id, --sort, --rename-id and --expires"
     );
+    ensure!(args.generate_ids.is_none(), "a full export has its own keys: remove --generate-ids");
     sink.note("format: full export");
     let (mut open, mut complete, mut source) = (None::<Export>, false, None);
     while let Some((number, text)) = lines.next()? {

@@ -6,13 +6,19 @@ use anyhow::Result;
 
 use super::ROW_BYTES_MAX;
 use super::decode::BOM;
+use super::escapes;
 use super::sink::Sink;
 
-pub fn read(mut lines: Lines<impl BufRead>, sink: &mut Sink) -> Result<()> {
+pub fn read(mut lines: Lines<impl BufRead>, escaped: bool, sink: &mut Sink) -> Result<()> {
     sink.note("format: NDJSON");
     while let Some((number, line)) = lines.next()? {
         match line {
             Some([]) => {}
+            Some(escapes::END) if escaped => {}
+            Some(line) if escaped => {
+                let id = sink.generate_id([line]);
+                sink.document(number, escapes::decode(line).as_deref().map_err(String::clone), id)?;
+            }
             Some(line) => sink.json(number, line)?,
             None => sink.oversized(number)?,
         }

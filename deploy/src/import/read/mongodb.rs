@@ -1,11 +1,53 @@
 //! Replaces the wrappers of MongoDB Extended JSON with plain values. Unknown wrappers stay as they are.
 
+use base64::Engine as _;
+use jiff::{SignedDuration, Timestamp, civil};
 use serde_json::value::RawValue;
 
 use super::members::{Members, is_number, quote};
+use crate::cli::{Format, ImportArgs};
 
 /// A bare `$date` below this is milliseconds around 1970 from some tools and seconds from others.
 const AMBIGUOUS_DATES: u64 = 100_000_000_000;
+
+/// The wrappers that can become plain values.
+const CONVERTED: [&str; 8] =
+    ["$oid", "$uuid", "$binary", "$date", "$numberInt", "$numberLong", "$numberDouble", "$numberDecimal"];
+
+/// Whether the input is converted, and what the user has been told about it.
+pub struct Wrappers {
+    /// Set by `--format mongodb`, or by the first wrapped id: other rows of that export may have plain ids.
+    pub convert: bool,
+    warned: Vec<(bool, &'static str)>,
+}
+
+impl Wrappers {
+    pub fn new(args: &ImportArgs) -> Self {
+        Self { convert: args.format == Some(Format::Mongodb), warned: Vec::new() }
+    }
+
+    /// A warning if the document has kept a wrapper that other rows may lose.
+    pub fn check(&mut self, document: &str) -> Option<String> {
+        let (convert, warned) = (self.convert, &mut self.warned);
+        let wrapper = memchr::memchr_iter(b'$', document.as_bytes()).find_map(|start| {
+            let (before, rest) = document.split_at(start);
+            let first_member = before.strip_suffix('"')?.trim_ascii_end().ends_with('{');
+            let name = rest.split_once('"')?.0;
+            CONVERTED
+                .into_iter()
+                .find(|&known| first_member && known == name && !warned.contains(&(convert, known)))
+        })?;
+        if convert {
+            warned.push((true, wrapper));
+            Some(format!("a `{wrapper}` has no certain plain form and stays wrapped, here and in later rows"))
+        } else {
+            warned.extend(CONVERTED.map(|known| (false, known)));
+            Some(format!(
+                "MongoDB's `{wrapper}` is stored as written; `--format mongodb` converts it in every row"
+            ))
+        }
+    }
+}
 
 /// `json` must be validated, which bounds the recursion.
 pub fn unwrap(json: &str) -> Result<String, String> {
@@ -18,10 +60,16 @@ pub fn unwrap(json: &str) -> Result<String, String> {
         return Ok(json.to_owned());
     }
     let mut members = Members::parse(json)?;
-    if let [(wrapper, value)] = members.0.as_slice()
-        && wrapper.starts_with('$')
-    {
-        return Ok(plain_value(wrapper, value).unwrap_or_else(|| json.to_owned()));
+    let plain = match members.0.as_slice() {
+        [(wrapper, value)] if wrapper.starts_with('$') => {
+            return Ok(plain_value(wrapper, value).unwrap_or_else(|| json.to_owned()));
+        }
+        // Version 1 of the format.
+        [_, _] => uuid(&members, "$binary", "$type"),
+        _ => None,
+    };
+    if let Some(plain) = plain {
+        return Ok(plain);
     }
     for (_, value) in &mut members.0 {
         *value = unwrap(value)?.into();
@@ -31,12 +79,16 @@ pub fn unwrap(json: &str) -> Result<String, String> {
 
 fn plain_value(wrapper: &str, value: &str) -> Option<String> {
     match wrapper {
-        "$oid" | "$uuid" | "$date" if value.starts_with('"') => Some(value.to_owned()),
+        "$oid" | "$uuid" if value.starts_with('"') => Some(value.to_owned()),
+        "$binary" => uuid(&Members::parse(value).ok()?, "base64", "subType"),
+        "$date" if value.starts_with('"') => {
+            let time = serde_json::from_str::<String>(value).ok()?.parse::<Timestamp>().ok();
+            let time = time.filter(|time| time.subsec_nanosecond() % 1_000_000 == 0);
+            time.and_then(|time| date(time.as_millisecond())).or_else(|| Some(value.to_owned()))
+        }
         "$date" => {
             let millis: i64 = unwrap(value).ok()?.parse().ok()?;
-            let certain = value.starts_with('{') || millis.unsigned_abs() >= AMBIGUOUS_DATES;
-            let time = jiff::Timestamp::from_millisecond(millis).ok().filter(|_| certain)?;
-            Some(quote(&time.to_string()))
+            date(millis).filter(|_| value.starts_with('{') || millis.unsigned_abs() >= AMBIGUOUS_DATES)
         }
         "$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal" => {
             let digits: String = serde_json::from_str(value).ok()?;
@@ -45,4 +97,20 @@ fn plain_value(wrapper: &str, value: &str) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Always in UTC and with three decimals, so that the strings sort by time.
+fn date(millis: i64) -> Option<String> {
+    // A `Timestamp` ends before 9999-12-31, which databases use for "never".
+    let epoch = civil::date(1970, 1, 1).at(0, 0, 0, 0);
+    let time = epoch.checked_add(SignedDuration::from_millis(millis)).ok()?;
+    Some(quote(&format!("{time:.3}Z")))
+}
+
+/// Binary data of subtype 4. The older subtype 3 is not converted, because its byte order depends on the driver.
+fn uuid(members: &Members<'_>, data: &str, subtype: &str) -> Option<String> {
+    members.get(subtype).filter(|subtype| matches!(*subtype, r#""04""# | r#""4""#))?;
+    let text: String = serde_json::from_str(members.get(data)?).ok()?;
+    let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok()?;
+    Some(quote(&uuid::Uuid::from_slice(&bytes).ok()?.to_string()))
 }

@@ -11,11 +11,13 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use super::duplicates::{Duplicates, SortedExport};
+use super::ids::{self, Ids};
+use super::mongodb::Wrappers;
 use super::{Findings, fields};
 use crate::cli::ImportArgs;
 use crate::export::format::NamedIndex;
 use crate::import::progress::RowSet;
-use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window};
+use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window, counted};
 
 /// Requests per window: enough that each request covers a narrow range of hashes, and so few shards.
 const WINDOW_REQUESTS: usize = 512;
@@ -36,6 +38,8 @@ pub struct Sink {
     hasher: RandomState,
     duplicates: Duplicates,
     sorted_export: SortedExport,
+    ids: Option<Ids>,
+    wrappers: Wrappers,
     pub(super) age_max: Duration,
     window: Window,
     keys: HashSet<u64>,
@@ -70,6 +74,8 @@ impl Sink {
             hasher: RandomState::new(),
             duplicates: Duplicates::default(),
             sorted_export: SortedExport::new(args),
+            ids: args.generate_ids.as_deref().map(Ids::new),
+            wrappers: Wrappers::new(args),
             age_max: WINDOW_AGE_MAX,
             window: Window::default(),
             keys: HashSet::new(),
@@ -91,11 +97,25 @@ impl Sink {
         Ok(())
     }
 
-    /// Adds a row whose key is in its own fields.
+    /// Adds a row that is JSON in the input.
     pub fn json(&mut self, line: u64, json: &[u8]) -> Result<()> {
-        let item = fields::item(json, &self.args);
+        let id = self.generate_id([json]);
+        self.document(line, Ok(json), id)
+    }
+
+    /// With `--generate-ids`, the id of the next row.
+    pub fn generate_id<'a>(&mut self, values: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
+        self.ids.as_mut().map(|ids| ids.next(values))
+    }
+
+    /// Adds a row that was converted to JSON. Without a generated `id`, its key is in its own fields.
+    pub fn document(&mut self, line: u64, json: Result<&[u8], String>, id: Option<String>) -> Result<()> {
+        let item = json.and_then(|json| fields::item(json, id, &self.args, &mut self.wrappers));
         if let Ok(item) = &item {
             self.sorted_export.check(line, item)?;
+            if let Some(warning) = self.wrappers.check(item.text()) {
+                self.note(&format!("warning: line {line}: {warning}"));
+            }
         }
         self.row(line, item)
     }
@@ -115,7 +135,9 @@ impl Sink {
         };
         let key_hash = self.hasher.hash_one((&self.destination.name, &item.id, &item.sort));
         let in_window = self.keys.contains(&key_hash);
-        self.duplicates.add(key_hash, in_window, line, &item);
+        if self.ids.is_none() {
+            self.duplicates.add(key_hash, in_window, line, &item);
+        }
         if has_expired(&item) {
             return self.settle(place, Status::Expired);
         }
@@ -160,6 +182,12 @@ impl Sink {
     pub fn finish(mut self, result: Result<()>) -> Findings {
         let result = self.flush_last(result);
         self.duplicates.overflow().iter().for_each(|note| self.note(note));
+        if self.ids.as_ref().is_some_and(Ids::is_full) {
+            self.note(&format!(
+                "note: after the first {}, generated ids also depend on a row's position",
+                counted(ids::ROWS_MAX as u64, "distinct row")
+            ));
+        }
         Findings {
             result,
             duplicates: self.duplicates.describe(&self.args).filter(|_| self.sent_any),

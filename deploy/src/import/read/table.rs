@@ -1,27 +1,34 @@
-//! Reads CSV and TSV tables: finds the separator and the header, then turns each row into a JSON object.
+//! Reads CSV and TSV tables: types the columns, then turns each row into a JSON object.
 
-use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::io::BufRead;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::columns::{Column, Role};
-use super::csv::{Field, Quotes, Reader, Row};
+use super::columns::{Column, Dialect, Points, Role, Source};
+use super::csv::{Field, Reader, Row};
 use super::decode::BOM;
 use super::detect::is_column_name;
 use super::fields::NOT_UTF8;
-use super::members::{Members, is_number};
+use super::header::{self, COLUMNS_SHOWN};
+use super::members::Members;
 use super::sink::Sink;
-use crate::cli::{Format, ImportArgs};
+use super::{escapes, numbers};
+use crate::cli::{ColumnType, DecimalMark, ImportArgs};
 use crate::import::rows::{counted, excerpt};
+use crate::import::schema::Schema;
 
-/// Column types are inferred from this much of the table.
+/// A column's type is inferred from this much of the table.
 const SAMPLE_ROWS: usize = 1000;
 const SAMPLE_BYTES: usize = 16 << 20;
-const COLUMNS_SHOWN: usize = 40;
 
-pub fn read(input: impl BufRead, head: &[u8], args: &ImportArgs, sink: &mut Sink) -> Result<()> {
+pub fn read(
+    input: impl BufRead,
+    head: &[u8],
+    args: &ImportArgs,
+    schema: &Schema,
+    sink: &mut Sink,
+) -> Result<()> {
     if head.is_empty() {
         return Ok(());
     }
@@ -29,41 +36,59 @@ pub fn read(input: impl BufRead, head: &[u8], args: &ImportArgs, sink: &mut Sink
         !matches!(head.get(257..263), Some(b"ustar\0" | b"ustar ")) || !head.contains(&0),
         "the input is a tar archive: pipe it through `tar -xO`"
     );
-    let (separator, line) = find_header(head, args)?;
+    let (separator, line) = header::find(head, args)?;
     sink.note(&format!("format: CSV separated by {:?}, header on line {line}", char::from(separator)));
-    let mut reader = Reader::new(input, separator);
-    if args.no_quotes {
-        reader.quotes = Quotes::Literal;
-    } else if separator == b'\t' && args.format != Some(Format::Csv) {
-        reader.quotes = Quotes::Unknown;
-    }
-    let mut rows = std::iter::from_fn(|| reader.next().transpose())
-        .skip_while(|row| row.as_ref().is_ok_and(|row| row.line < line))
-        .fuse();
-    let mut table = Table::new(rows.next().context("the table has no header")??, args)?;
-    let (mut sample, mut bytes) = (Vec::new(), 0);
-    while sample.len() < SAMPLE_ROWS
-        && bytes < SAMPLE_BYTES
-        && let Some(row) = rows.next()
-    {
-        bytes += sample.push_mut(row?).bytes;
-    }
-    let usable: Vec<_> =
-        sample.iter().filter(|row| table.check(row).is_ok() && !table.is_total(row)).collect();
-    for (index, column) in table.columns.iter_mut().enumerate() {
-        column.infer(usable.iter().filter_map(|row| row.fields.get(index)), separator);
-    }
-    let mut shown: Vec<_> = table.columns.iter().take(COLUMNS_SHOWN).map(Column::describe).collect();
-    shown.extend(table.columns.get(COLUMNS_SHOWN).map(|_| "...".to_owned()));
-    sink.note(&format!("columns: {}", shown.join(",")));
-    for row in sample.into_iter().map(Ok).chain(rows) {
-        let row = row?;
-        match table.document(&row, sink) {
-            Ok(json) => sink.json(row.line, json.as_bytes())?,
-            Err(reason) => sink.row(row.line, Err(reason))?,
+    let mut reader = header::reader(input, separator, args);
+    let is_end =
+        |row: &Row| args.escapes && matches!(row.fields.as_slice(), [field] if field.raw == escapes::END);
+    let mut rows =
+        std::iter::from_fn(|| reader.next().transpose()).filter(|row| !row.as_ref().is_ok_and(is_end)).fuse();
+    let mut skipped = 0;
+    let header = loop {
+        let row = rows.next().context("the table has no header")??;
+        if row.line >= line {
+            break row;
         }
+        skipped += 1;
+    };
+    let mut table = Table::new(header, separator, args, schema)?;
+    if !table.keyed {
+        table.check_guessed_header(skipped, sink);
+    }
+    let mut ahead = VecDeque::new();
+    look_ahead(&mut ahead, &mut rows);
+    if let Some(damage) = ahead.pop_back_if(|row| row.is_err()) {
+        damage?;
+    }
+    table.infer_all(&ahead, separator, sink);
+    while let Some(mut row) = ahead.pop_front().or_else(|| rows.next()).transpose()? {
+        let starting = table.starting_columns(&row);
+        if !starting.is_empty() {
+            ahead.push_front(Ok(row));
+            look_ahead(&mut ahead, &mut rows);
+            table.infer_late(&ahead, &starting, sink);
+            row = ahead.pop_front().context("the sample is empty")??;
+        }
+        let id = sink.generate_id(row.fields.iter().take(row.width()).map(Field::value));
+        let json = table.document(&row, sink);
+        sink.document(row.line, json.as_ref().map(String::as_bytes).map_err(String::clone), id)?;
     }
     Ok(())
+}
+
+/// Rows that are read but not converted yet. Only the last can be an error.
+type Sample = VecDeque<Result<Row>>;
+
+fn look_ahead(sample: &mut Sample, rows: &mut impl Iterator<Item = Result<Row>>) {
+    let mut bytes: usize = sample.iter().flatten().map(|row| row.bytes).sum();
+    while sample.len() < SAMPLE_ROWS
+        && bytes < SAMPLE_BYTES
+        && sample.back().is_none_or(Result::is_ok)
+        && let Some(row) = rows.next()
+    {
+        bytes += row.as_ref().map_or(0, |row| row.bytes);
+        sample.push_back(row);
+    }
 }
 
 /// Reads one column of JSON objects, with or without a header.
@@ -82,70 +107,26 @@ pub fn read_json_column(input: impl BufRead, sink: &mut Sink) -> Result<()> {
     Ok(())
 }
 
-/// The separator and line of the header: the first row that names the id column and stands out from the rows above,
-/// by more values or by a blank line. That keeps a data row with the value "ID" from being taken for the header.
-/// A row that says "ID" for `id` and has no table right below it may be a title, so it gives way to an exact match.
-fn find_header(head: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
-    let separators: &[u8] = if args.format == Some(Format::Tsv) { b"\t" } else { b",;\t|" };
-    let (mut best, mut widest) = (None, Vec::new());
-    for &separator in separators {
-        let (mut reader, mut above, mut previous_line) = (Reader::new(head, separator), 0_usize, 0);
-        // The head may end in the middle of a row.
-        let mut rows = std::iter::from_fn(|| Some((reader.next().ok()??, reader.line()))).peekable();
-        let mut only_prose_above = true;
-        while let Some((row, next_line)) = rows.next() {
-            let names = row.fields.iter().map(|field| String::from_utf8_lossy(&field.raw).trim().to_owned());
-            let names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
-            let count = names.len();
-            let after_blank = std::mem::replace(&mut previous_line, next_line) < row.line;
-            // A data row has more values than a header with unnamed columns, but those usually hold numbers.
-            let wider =
-                count > above && (after_blank || above == 0 || !names.iter().any(|name| is_number(name)));
-            let exact = names.contains(&args.id);
-            // "Customers, March 2024" has a space after each comma.
-            let prose = row.fields.iter().skip(1).all(|field| field.raw.starts_with(b" "));
-            let below_title = exact && (count > above || (only_prose_above && !prose));
-            only_prose_above &= prose;
-            let stands_out = wider || below_title || above == 1 || (after_blank && count == above);
-            if stands_out && names.iter().any(|name| name.eq_ignore_ascii_case(&args.id)) {
-                let table_below =
-                    rows.peek().is_some_and(|(next, _)| next.line == next_line && next.fields.len() >= count);
-                let first = best.is_none_or(|((_, line, _), _)| row.line <= line);
-                let doubtful = !(exact || (table_below && first));
-                let rank = (doubtful, row.line, Reverse(count));
-                if best.is_none_or(|(other, _)| rank < other) {
-                    best = Some((rank, separator));
-                }
-                if !doubtful {
-                    break;
-                }
-            }
-            above = above.max(count);
-            if count > widest.len() && (widest.is_empty() || wider) {
-                widest = names;
-            }
-        }
-    }
-    if let Some(((_, line, _), separator)) = best {
-        return Ok((separator, line));
-    }
-    ensure!(!head.contains(&0), "the input is binary data, not JSON or CSV");
-    let names: Vec<_> = widest.iter().take(COLUMNS_SHOWN).map(|name| excerpt(name)).collect();
-    bail!(
-        "read as CSV, the header has no column `{}` (found: {}); name the id column with --id, or remove the rows above the header",
-        args.id,
-        names.join(", ")
-    )
-}
-
-struct Table {
+struct Table<'a> {
     header: Row,
     columns: Vec<Column>,
+    /// Whether a column holds the ids.
+    keyed: bool,
+    /// That column, or else the first.
     id: usize,
+    points: Points,
+    args: &'a ImportArgs,
+    schema: &'a Schema,
 }
 
-impl Table {
-    fn new(mut header: Row, args: &ImportArgs) -> Result<Self> {
+impl<'a> Table<'a> {
+    fn new(mut header: Row, separator: u8, args: &'a ImportArgs, schema: &'a Schema) -> Result<Self> {
+        let dialect = Dialect {
+            null: args.null.clone(),
+            decimal: args.decimal,
+            escapes: args.escapes,
+            like_dump: args.no_quotes || matches!(separator, b'\t' | b'|'),
+        };
         header.fields.truncate(header.width());
         let (mut columns, mut names) = (Vec::new(), HashSet::new());
         for (field, number) in header.fields.iter().zip(1_usize..) {
@@ -159,12 +140,14 @@ impl Table {
                 header.line,
                 excerpt(&name)
             );
-            columns.push(Column::new(name, args.null.clone(), field.quoted));
+            columns.push(Column::new(name, dialect.clone(), field.quoted));
         }
-        let mut table = Self { header, columns, id: 0 };
-        for (name, kind) in &args.columns {
-            table.column(name, "--columns")?.1.declared = Some(*kind);
-        }
+        let keyed = args.generate_ids.is_none();
+        ensure!(
+            keyed || args.rename_id.is_some() || !names.contains("id"),
+            "--generate-ids: the table has a column `id`; keep it under another name with --rename-id NAME"
+        );
+        let mut table = Self { header, columns, keyed, id: 0, points: Points::Unknown, args, schema };
         for (name, flag, role) in
             [(&args.expires, "--expires", Role::Expiry), (&args.sort, "--sort", Role::Key)]
         {
@@ -172,11 +155,128 @@ impl Table {
                 table.column(name, flag)?.1.role = role;
             }
         }
-        let (index, id) = table.column(&args.id, "--id")?;
-        id.role = Role::Key;
-        id.name.clone_from(&args.id);
-        table.id = index;
+        if keyed {
+            let (index, id) = table.column(&args.id, "--id")?;
+            id.role = Role::Key;
+            id.name.clone_from(&args.id);
+            table.id = index;
+        }
+        for column in &mut table.columns {
+            if let Some(&kind) = schema.indexed.get(field_name(column, args)) {
+                (column.kind, column.source) = (kind, Source::Index);
+            }
+        }
+        for (name, kind) in &args.columns {
+            let column = table.column(name, "--columns")?.1;
+            (column.kind, column.source) = (*kind, Source::Flag);
+        }
         Ok(table)
+    }
+
+    /// Without an id column to look for, a row of data can be taken for a title or for the header.
+    fn check_guessed_header(&self, skipped: u64, sink: &Sink) {
+        let line = self.header.line;
+        if skipped > 0 {
+            sink.note(&format!(
+                "warning: skipped {} above the header on line {line}",
+                counted(skipped, "row")
+            ));
+        }
+        if let Some(column) = self.columns.iter().find(|column| numbers::plain(&column.name).is_some()) {
+            sink.note(&format!(
+                "warning: line {line}: a column is named `{}`; if this row is data, add a header above it",
+                excerpt(&column.name)
+            ));
+        }
+    }
+
+    /// The values of the given columns in the rows that are data.
+    fn values<'s>(&self, sample: &'s Sample, columns: &[usize]) -> Vec<Vec<&'s str>> {
+        let rows: Vec<&Row> = sample.iter().flatten().filter(|row| self.is_data(row)).collect();
+        let value = |row: &'s Row, index: usize| self.columns.get(index)?.sample(row.fields.get(index)?);
+        columns.iter().map(|&index| rows.iter().filter_map(|&row| value(row, index)).collect()).collect()
+    }
+
+    fn infer_all(&mut self, sample: &Sample, separator: u8, sink: &Sink) {
+        let values = self.values(sample, &Vec::from_iter(0..self.columns.len()));
+        let marks: Vec<_> = values.iter().filter_map(|values| numbers::mark_of(values)).collect();
+        self.points = match (marks.contains(&DecimalMark::Point), marks.contains(&DecimalMark::Comma)) {
+            // Spreadsheets separate fields with semicolons where the comma is the decimal mark.
+            _ if separator == b';' => Points::Thousands,
+            (false, true) => Points::Thousands,
+            (true, false) => Points::Decimal,
+            (true, true) | (false, false) => Points::Unknown,
+        };
+        for (column, values) in self.columns.iter_mut().zip(&values) {
+            column.infer(values, self.points);
+        }
+        let mut typed = self.columns.iter().filter(|column| column.source != Source::Pending);
+        let mut shown: Vec<_> = typed.by_ref().take(COLUMNS_SHOWN).map(Column::describe).collect();
+        shown.extend(typed.next().map(|_| "...".to_owned()));
+        sink.note(&format!("columns: {}", shown.join(",")));
+        if let Some(column) = self.columns.iter().find(|column| column.name.contains('.')) {
+            sink.note(&format!(
+                "warning: column names with a dot, such as `{}`, do not become nested fields, and indexes and \
+                 queries cannot use them; rename such columns",
+                excerpt(&column.name)
+            ));
+        }
+        for column in &self.columns {
+            self.check_name(column, sink);
+            self.check_type(column, sink);
+        }
+    }
+
+    /// The columns whose first value is in this row.
+    fn starting_columns(&self, row: &Row) -> Vec<usize> {
+        let starts = |(column, field): (&Column, &Field)| {
+            column.source == Source::Pending && column.sample(field).is_some() && self.is_data(row)
+        };
+        self.columns
+            .iter()
+            .zip(&row.fields)
+            .enumerate()
+            .filter_map(|(index, pair)| starts(pair).then_some(index))
+            .collect()
+    }
+
+    /// Types columns that were empty until this sample.
+    fn infer_late(&mut self, sample: &Sample, columns: &[usize], sink: &Sink) {
+        for (&index, values) in columns.iter().zip(&self.values(sample, columns)) {
+            let Some(column) = self.columns.get_mut(index) else { continue };
+            column.infer(values, self.points);
+            sink.note(&format!("column that was empty so far: {}", column.describe()));
+            self.columns.get(index).into_iter().for_each(|column| self.check_type(column, sink));
+        }
+    }
+
+    /// Warns of a column that misses its index by letter case.
+    fn check_name(&self, column: &Column, sink: &Sink) {
+        let (name, indexed) = (field_name(column, self.args), &self.schema.indexed);
+        if !indexed.contains_key(name)
+            && let Some(field) = indexed.keys().find(|field| field.eq_ignore_ascii_case(name))
+        {
+            sink.note(&format!(
+                "warning: column `{}` is not indexed, because the index is on `{field}`; rename the column",
+                excerpt(name)
+            ));
+        }
+    }
+
+    /// Warns of an inferred type that would give the collection two types in one field.
+    fn check_type(&self, column: &Column, sink: &Sink) {
+        let stored = self.schema.stored.get(field_name(column, self.args)).copied().flatten();
+        // A listing shows the key as a string, whatever was imported.
+        if let Some(stored) = stored.filter(|&stored| stored != column.kind)
+            && column.source == Source::Sample
+            && column.role != Role::Key
+        {
+            sink.note(&format!(
+                "warning: read the column as {}, but stored documents have another type; `--columns {}` matches them",
+                column.describe(),
+                column.describe_as(stored)
+            ));
+        }
     }
 
     /// Prefers the exact name to one in another letter case.
@@ -208,13 +308,17 @@ impl Table {
         if expected > 1 && row.fields.iter().zip(&self.header.fields).all(same) {
             return Err("the row repeats the header".to_owned());
         }
-        if self.id_of(row).is_empty() {
+        if self.keyed && self.id_of(row).is_empty() {
             return Err("the id column is empty".to_owned());
         }
         Ok(())
     }
 
-    fn id_of<'a>(&self, row: &'a Row) -> &'a [u8] {
+    fn is_data(&self, row: &Row) -> bool {
+        self.check(row).is_ok() && !self.is_total(row)
+    }
+
+    fn id_of<'r>(&self, row: &'r Row) -> &'r [u8] {
         row.fields.get(self.id).map(Field::value).unwrap_or_default()
     }
 
@@ -226,9 +330,11 @@ impl Table {
 
     fn document(&mut self, row: &Row, sink: &Sink) -> Result<String, String> {
         self.check(row)?;
-        if self.is_total(row) && self.columns.get(self.id).is_some_and(Column::is_numeric) {
-            return Err("this looks like a totals row; to import it, make the id column text with --columns"
-                .to_owned());
+        if let Some(column) = self.columns.get(self.id).filter(|column| column.kind == ColumnType::Number)
+            && self.is_total(row)
+        {
+            let text = column.describe_as(ColumnType::Text);
+            return Err(format!("this looks like a totals row; to import it, use `--columns {text}`"));
         }
         let mut members = Members::default();
         for (column, field) in self.columns.iter_mut().zip(&row.fields) {
@@ -239,4 +345,9 @@ impl Table {
         }
         Ok(members.to_json())
     }
+}
+
+/// The name under which a column is stored.
+fn field_name<'a>(column: &'a Column, args: &'a ImportArgs) -> &'a str {
+    args.rename_id.as_ref().filter(|_| column.name == "id").unwrap_or(&column.name)
 }

@@ -13,6 +13,8 @@ use crate::cli::{Cli, Command};
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Status, Window};
 
+mod values;
+
 pub fn arguments(line: &str) -> ImportArgs {
     let cli = Cli::try_parse_from(["borough", "import"].into_iter().chain(line.split_whitespace())).unwrap();
     let Command::Import(args) = cli.command else { panic!("not an import") };
@@ -24,7 +26,7 @@ fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<Windo
     let (sender, mut receiver) = mpsc::channel(1000);
     let mut sink = Sink::new(&args, RowSet::default(), sender, |_| {});
     sink.age_max = age_max;
-    let result = read(Box::new(input), &args, sink).result;
+    let result = read(Box::new(input), &args, &Schema::default(), sink).result;
     (std::iter::from_fn(|| receiver.try_recv().ok()).collect(), result)
 }
 
@@ -39,7 +41,10 @@ pub fn findings(input: &str, args: &ImportArgs) -> (Findings, Vec<String>) {
     let (sender, _windows) = mpsc::channel(1000);
     let (note, notes) = std::sync::mpsc::channel();
     let sink = Sink::new(args, RowSet::default(), sender, move |text| note.send(text.to_owned()).unwrap());
-    (read(Box::new(Cursor::new(input.to_owned())), args, sink), notes.try_iter().collect())
+    (
+        read(Box::new(Cursor::new(input.to_owned())), args, &Schema::default(), sink),
+        notes.try_iter().collect(),
+    )
 }
 
 /// The documents, and the errors with their lines.
@@ -199,7 +204,7 @@ fn an_endless_row_is_reported_without_reading_to_its_end() {
         let sink = Sink::new(&args, RowSet::default(), sender, |_| {});
         let counter = ProgressBar::hidden();
         let input = counter.wrap_read(start.as_bytes().chain(std::io::repeat(b'x').take(64 << 20)));
-        read(Box::new(input), &args, sink).result.unwrap_err();
+        read(Box::new(input), &args, &Schema::default(), sink).result.unwrap_err();
         assert!((1 << 20..4 << 20).contains(&counter.position()), "{start}: {}", counter.position());
     }
 }
@@ -292,13 +297,20 @@ fn fields_written_by_the_csv_crate_are_read_back() {
 
 #[test]
 fn mongodb_wrappers_become_plain_values() {
+    const UUID: &str = r#""00112233-4455-4677-8899-aabbccddeeff""#;
+    const OLD_UUID: &str = r#"{"$binary":{"base64":"ABEiM0RVRneImaq7zN3u/w==","subType":"03"}}"#;
     for (wrapped, plain) in [
         (r#"{"$numberLong":"9007199254740993"}"#, "9007199254740993"),
         (r#"{"$numberDecimal":"0.10000000000000000001"}"#, "0.10000000000000000001"),
         (r#"{"$numberDouble":"NaN"}"#, r#""NaN""#),
-        (r#"[{"$date":"2020-01-01T00:00:00Z"}]"#, r#"["2020-01-01T00:00:00Z"]"#),
-        (r#"{"$date":{"$numberLong":"-1000"}}"#, r#""1969-12-31T23:59:59Z""#),
+        (r#"[{"$date":"2020-01-01T00:00:00Z"}]"#, r#"["2020-01-01T00:00:00.000Z"]"#),
+        (r#"{"$date":{"$numberLong":"-1000"}}"#, r#""1969-12-31T23:59:59.000Z""#),
         (r#"{"$date":1700000000123}"#, r#""2023-11-14T22:13:20.123Z""#),
+        (r#"{"$date":"2020-01-01T02:00:00.1+0200"}"#, r#""2020-01-01T00:00:00.100Z""#),
+        (r#"{"$date":{"$numberLong":"253402300799999"}}"#, r#""9999-12-31T23:59:59.999Z""#),
+        (r#"{"$binary":{"base64":"ABEiM0RVRneImaq7zN3u/w==","subType":"04"}}"#, UUID),
+        (r#"{"$binary":"ABEiM0RVRneImaq7zN3u/w==","$type":"04"}"#, UUID),
+        (OLD_UUID, OLD_UUID),
         (r#"{"$date":1700000000}"#, r#"{"$date":1700000000}"#),
     ] {
         let expected = [format!(r#"{{"_id":"5f","v":{plain}}}"#)];

@@ -29,6 +29,8 @@ async fn postgresql() -> Result<()> {
     check_eq!(http.document(&format!("/v1/users/{id}")).await?, Some(expected));
     let table = sql("COPY users TO STDOUT CSV HEADER")?;
     borough(http, "import users - --verify --columns tags:json,ok:boolean --null=", &table, 0).await?;
+    let text = sql("COPY users TO STDOUT (HEADER)")?;
+    borough(http, "import users - --verify --columns tags:json,ok:boolean --escapes", &text, 0).await?;
 
     // Dual writes: an update and a delete arrive before the backfill of an older snapshot.
     http.create_collection("dual", &json!({})).await?;

@@ -1,0 +1,210 @@
+//! A value is read as it was meant, or a message names the cause.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::super::ids::Ids;
+use super::*;
+use crate::cli::ColumnType;
+
+/// The JSON of the field `v` in each document, and all warnings and errors.
+fn column_in(schema: &Schema, text: &str, flags: &str) -> (Vec<String>, String) {
+    let args = arguments(&format!("c - {flags}"));
+    let (sender, mut receiver) = mpsc::channel(1000);
+    let (note, notes) = std::sync::mpsc::channel();
+    let sink = Sink::new(&args, RowSet::default(), sender, move |text| note.send(text.to_owned()).unwrap());
+    read(Box::new(Cursor::new(text.to_owned())), &args, schema, sink).result.unwrap();
+    let mut messages: Vec<_> = notes.try_iter().filter(|note| note.starts_with("warning")).collect();
+    let mut values = Vec::new();
+    while let Ok(window) = receiver.try_recv() {
+        for document in window.documents {
+            values.extend(members::Members::parse(document.item.text()).unwrap().get("v").map(str::to_owned));
+        }
+        messages.extend(window.settled.into_iter().map(|(_, status)| format!("{status:?}")));
+    }
+    (values, messages.join("\n"))
+}
+
+/// An empty `message` expects none.
+#[track_caller]
+fn check_in(schema: &Schema, text: &str, flags: &str, expected: &str, message: &str) {
+    let (values, messages) = column_in(schema, text, flags);
+    assert_eq!(values.join(" "), expected, "{text:.80} {flags}");
+    assert!(
+        messages.contains(message) && messages.is_empty() == message.is_empty(),
+        "{text:.80}: {messages}"
+    );
+}
+
+#[track_caller]
+fn check(text: &str, flags: &str, expected: &str, message: &str) {
+    check_in(&Schema::default(), text, flags, expected, message);
+}
+
+/// A TSV table with these values in the column `v`.
+fn table(values: &[&str]) -> String {
+    values.iter().zip(1..).fold("id\tv\n".to_owned(), |text, (value, id)| format!("{text}{id}\t{value}\n"))
+}
+
+#[test]
+fn signs_and_bare_points_are_numbers_unless_they_look_like_something_else() {
+    check(&table(&[".097", "-.5", "+1.25", "−3", ".5e-3"]), "", "0.097 -0.5 1.25 -3 0.5e-3", "");
+    check(&table(&["+4930123456", "+15550100123"]), "", r#""+4930123456" "+15550100123""#, "");
+    check(&table(&["+1.25", "2."]), "", r#""+1.25" "2.""#, "`--columns v:number` reads +1.25 as 1.25");
+    check(&table(&["+1.25", "2."]), "--columns v:number", "1.25 2", "");
+    for odd in [".", "-", "+-1", "--1", "1..2", "007", "e5", ".e5", "1.5.", "1,5"] {
+        check(&table(&[odd]), "--columns v:number", "", "does not fit");
+    }
+    assert_eq!(documents("id\n+7\n-8", ""), [r#"{"id":"+7"}"#, r#"{"id":"-8"}"#]);
+}
+
+#[test]
+fn a_point_that_may_separate_thousands_is_never_read_silently() {
+    let both = "`--decimal point` reads 1.500 as 1.500; `--decimal comma` reads 1.500 as 1500";
+    for separator in ["\t", "|", ";", ","] {
+        let text = "id:price:v\n1:\"19,99\":12\n2:\"7,25\":1.500\n".replace(':', separator);
+        check(&text, "", r#""12" "1.500""#, both);
+        check(&text, "--decimal comma", "12 1500", "");
+    }
+    check("id,v\n1,12\n2,1.500", "", "12 1.500", "was read as a decimal point");
+    check("id,v\n1,12\n2,1.500", "--decimal point", "12 1.500", "");
+    check("id,x,v\n1,0.25,1.500", "", "1.500", "");
+    check("id;v\n1;0.125\n2;1.500", "", "0.125 1.500", "");
+    let sample: String = (0..1000).map(|id| format!("{id};5\n")).collect();
+    let (values, messages) = column_in(&Schema::default(), &format!("id;v\n{sample}1000;1.500"), "");
+    assert!(values[1000] == r#""1.500""# && messages.contains(both), "{messages}");
+    assert_eq!(documents("id\n1.000\n1.001", "--decimal comma"), [r#"{"id":1000}"#, r#"{"id":1001}"#]);
+}
+
+#[test]
+fn grouped_numbers_stay_text_until_the_decimal_mark_is_given() {
+    for (value, mark, number) in [
+        ("1,234,567.50", "point", "1234567.50"),
+        ("12,34,567", "point", "1234567"),
+        ("1'234.5", "point", "1234.5"),
+        ("-1.234.567,50", "comma", "-1234567.50"),
+        ("1\u{202f}234,5", "comma", "1234.5"),
+        (",5", "comma", "0.5"),
+        ("1,5E+03", "comma", "1.5E+03"),
+    ] {
+        let flag = format!("--decimal {mark}");
+        check(&table(&[value]), "", &members::quote(value), &format!("`{flag}` reads {value} as {number}"));
+        check(&table(&[value]), &flag, number, "");
+    }
+    for odd in ["1.5", "12.34.567", "1.2345", "0.123", "1,2,3", "1,500.25", "1.500 000"] {
+        check(&table(&[odd]), "--decimal comma --columns v:number", "", "does not fit");
+    }
+}
+
+#[test]
+fn a_column_is_typed_where_its_values_begin() {
+    let late = |empty: &str, values: &[&str]| table(&[vec![empty; 1100].as_slice(), values].concat());
+    check(&late("", &["12.5", "7"]), "", "12.5 7", "");
+    check(&late("", &["10001", "01234"]), "", r#""10001" "01234""#, "");
+    check(&late("", &["true"]), "", "true", "");
+    let (values, messages) = column_in(&Schema::default(), &late("\"\"", &["7"]), "");
+    assert!(values[1100] == r#""7""# && messages.contains("v:number"), "{messages}");
+    let damaged = late("", &["1", "2", "\"3"]);
+    let (windows, result) = run(Cursor::new(damaged), "--batch 1", Duration::MAX);
+    assert_eq!(windows.iter().map(|window| window.documents.len()).sum::<usize>(), 1102);
+    assert!(result.unwrap_err().to_string().contains("not closed"));
+}
+
+#[test]
+fn backslash_escapes_are_decoded_on_request_and_reported_otherwise() {
+    let text = table(&[r"C:\\new", r"a\tb\r\nc", r"\N", r"\\N", " \"x ", "", "a\\\tb\r\\\nc"]) + "\\.\n";
+    check(&text, "--escapes", r#""C:\\new" "a\tb\r\nc" null "\\N" " \"x " "" "a\tb\r\nc""#, "");
+    check(&table(&[r"C:\\new"]), r"--no-quotes --null \N", r#""C:\\\\new""#, "--escapes");
+    check("id,v\n1,\\N", "", r#""\\N""#, "--null");
+    check(&table(&[r"C:\Users"]), "", r#""C:\\Users""#, "");
+    check(&table(&[r"C:\Users"]), "--escapes", "", "unknown escape");
+    check("id,v\n1,\"a\\\",b\"\n2,\\N\n3,\"c\\\\\"", "--escapes", r#""a\",b" null "c\\""#, "");
+    check(r#"{"id":1,"v":"a\\"\\n"}"#, "--escapes", r#""a\"\n""#, "");
+}
+
+#[test]
+fn indexes_decide_types_and_stored_documents_draw_a_warning() {
+    let indexed =
+        |field: &str, kind| Schema { indexed: [(field.to_owned(), kind)].into(), ..Schema::default() };
+    check_in(&indexed("v", ColumnType::Text), &table(&["10001"]), "", r#""10001""#, "");
+    check_in(&indexed("v", ColumnType::Text), &table(&["10001"]), "--columns v:number", "10001", "");
+    check_in(&indexed("v", ColumnType::Boolean), &table(&["t", "0"]), "", "true false", "");
+    check_in(&indexed("v", ColumnType::Number), &table(&["2", "n/a"]), "", "2", "comes from an index");
+    check_in(&indexed("v", ColumnType::Number), "id;v\n1;1.500", "", "", "--decimal comma");
+    check_in(&indexed("v", ColumnType::Text), "k,id\na,7", "--id k --rename-id v", r#""7""#, "");
+    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "", "7", "the index is on `V`");
+    let mut schema = Schema::default();
+    schema.add_stored(r#"{"id":"1","v":"01234"}"#);
+    schema.add_stored(r#"{"v":null}"#);
+    check_in(&schema, &table(&["10001"]), "", "10001", "`--columns v:text` matches them");
+    schema.add_stored(r#"{"v":true}"#);
+    check_in(&schema, &table(&["10001"]), "", "10001", "");
+    check("id,address.city\n1,Oslo", "", "", "`address.city`");
+}
+
+#[test]
+fn rows_of_a_mongodb_export_are_converted_alike_or_draw_a_warning() {
+    let (wrapped, plain) = (r#"{"$numberInt":"1"}"#, "1");
+    let [object, text] =
+        [r#"{"$oid":"5f"}"#, r#""admin""#].map(|id| format!("{{\"_id\":{id},\"v\":{wrapped}}}\n"));
+    check(&format!("{object}{text}"), "--id _id", &format!("{plain} {plain}"), "");
+    check(&format!("{text}{object}"), "--id _id", &format!("{wrapped} {plain}"), "--format mongodb");
+    check(r#"{"id":1,"v":{"$date":5}}"#, "--format mongodb", r#"{"$date":5}"#, "stays wrapped");
+    check(r#"{"id":1,"v":["$date","{\"$date\":1}"]}"#, "", r#"["$date","{\"$date\":1}"]"#, "");
+}
+
+fn ids(text: &str, flags: &str) -> Vec<String> {
+    let windows = windows(text, &format!("--generate-ids{flags}"));
+    windows.into_iter().flat_map(|window| window.documents).map(|document| document.item.id).collect()
+}
+
+#[test]
+fn a_generated_id_depends_only_on_the_row_its_repeats_and_the_label() {
+    let [a, b, again] = ids("x,y\n1,23\n12,3\n1,23", "").try_into().unwrap();
+    assert_eq!(
+        [a.as_str(), again.as_str()],
+        ["1e956992-e08c-8b41-894d-e3406de115e8", "c0b36682-fa31-8abd-a787-59964cffd91e"]
+    );
+    assert_ne!(a, b);
+    assert_eq!(ids("p;q\r\n12;3\r\n1;\"23\"\r\n", " --columns p:text"), [b.as_str(), a.as_str()]);
+    assert_ne!(ids("x,y\n1,23", "=other"), [a]);
+    assert_eq!(ids("{\"x\":1}\n{\"x\":1}", ""), ids("[{\"x\": 1}, {\"x\": 1}]", ""));
+    let mut limited = Ids::new("");
+    limited.rows_max = 2;
+    let made: HashSet<_> = "abcacbcdd".as_bytes().chunks(1).map(|row| limited.next([row])).collect();
+    assert_eq!(made.len(), 9);
+}
+
+#[test]
+fn generated_ids_never_replace_a_row_s_own() {
+    assert!(failure("id,v\n1,a", "--generate-ids").contains("--rename-id"));
+    check(r#"{"id":1}"#, "--generate-ids", "", "--rename-id");
+    check("id,x\n1,a\n1,b", "--generate-ids --rename-id v", "1 1", "");
+    for flags in ["--generate-ids --id k", "--generate-ids --sort k", "--rename-id k"] {
+        let line = format!("borough import c - {flags}");
+        assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{flags}");
+    }
+}
+
+#[test]
+fn the_header_of_a_table_without_ids_is_found_by_its_shape() {
+    for (title, warning) in [
+        ("", ""),
+        ("\u{feff}\n\n", ""),
+        ("Report\n", "skipped 1 row"),
+        ("Report:\n:\n", "skipped 1 row"),
+        ("Exported:today\n\n", "skipped 1 row"),
+        ("Customers, March 2024\n", "skipped 1 row"),
+    ] {
+        for separator in [",", ";", "\t", "|"] {
+            let text = format!("{title}name:v\n\"Doe, J\":1\nBo:\n\nAl:3\n").replace(':', separator);
+            check(&text, "--generate-ids", "1 3", warning);
+        }
+    }
+    check("v\na;b\nc\nd", "--generate-ids", r#""a;b" "c" "d""#, "");
+    check("x,v\n\na,1\nb,2", "--generate-ids", "1 2", "");
+    check("a,1\nb,2", "--generate-ids", "", "add a header");
+    let first: Value = serde_json::from_str(&documents(",v\n0,a\n1,b", "--generate-ids")[0]).unwrap();
+    assert_eq!(first, json!({"column1": 0, "v": "a"}));
+}
