@@ -7,6 +7,7 @@ use std::time::Duration;
 #[cfg(feature = "direct")]
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::valid_bearer_token;
+use borough_proto::http_client;
 use borough_proto::limits;
 use borough_proto::secret::Secret;
 #[cfg(feature = "direct")]
@@ -14,7 +15,6 @@ use borough_proto::tls::{ClusterTlsConfig, Mode};
 use http::header::HeaderValue;
 
 use crate::client::{Client, Inner};
-use crate::tls;
 use crate::transport::Transport;
 use crate::transport::rest::{Endpoint, Endpoints, Pool, Rest};
 
@@ -220,13 +220,12 @@ impl ClientBuilder {
                 Ok(header)
             })
             .transpose()?;
-        // Loading the system's roots is slow, so plain HTTP clients skip it.
         let tls = if endpoints.iter().any(|endpoint| endpoint.base.starts_with("https:")) {
-            tls::tls_config(self.ca_file.as_deref())
+            http_client::tls_config(self.ca_file.as_deref()).map_err(|source| BuildError::Http { source })?
         } else {
-            tls::trusting(rustls::RootCertStore::empty())
+            http_client::no_tls()
         };
-        let http = Pool::new(tls.map_err(|source| BuildError::Http { source })?);
+        let http = Pool::new(tls);
         let retries = borough_proto::budget::Budget::for_retries(std::time::Instant::now());
         Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints), authorization })
     }

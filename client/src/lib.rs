@@ -54,7 +54,6 @@ mod query;
 mod request;
 mod session;
 mod subscription;
-mod tls;
 mod transaction;
 mod transport;
 mod watch;
@@ -82,7 +81,7 @@ pub use transaction::{DocumentKey, Snapshot, Transact};
 pub use watch::Watch;
 // For `borough bench`, which opens its own connections. Not part of the stable API.
 #[doc(hidden)]
-pub use tls::tls_config;
+pub use borough_proto::http_client::tls_config;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

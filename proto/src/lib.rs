@@ -2,7 +2,8 @@
 //!
 //! The `.proto` services (`wire`), distinct id types, the hash that places a document, the
 //! cluster map, documents as they are stored and shown, session tokens, errors with what the
-//! caller may do about them, and the JSON types of the REST API. Only the `exchange` feature uses sockets.
+//! caller may do about them, and the JSON types of the REST API. Only the features `exchange` and
+//! `http-client` use sockets.
 
 pub mod add;
 pub mod budget;
@@ -16,6 +17,8 @@ pub mod error;
 pub mod exchange;
 pub mod format;
 pub mod http_api;
+#[cfg(feature = "http-client")]
+pub mod http_client;
 pub mod id;
 pub mod idempotency;
 pub mod index;

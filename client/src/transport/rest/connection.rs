@@ -2,28 +2,19 @@
 
 use std::error::Error as StdError;
 use std::io;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use borough_proto::limits;
+use borough_proto::{http_client, limits};
 use bytes::{Bytes, BytesMut};
-use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Uri};
+use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::client::legacy;
 use tokio::time::timeout;
-use tower::Service;
 
 use crate::error::Cause;
 
 /// Time limit for name resolution, connecting and the TLS handshake together.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Idle connections are closed after this long, well before a router closes them.
-const IDLE_MAX: Duration = Duration::from_secs(90);
-const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// A complete response.
 #[derive(Debug)]
@@ -91,23 +82,11 @@ impl From<legacy::Error> for Broken {
 }
 
 #[derive(Debug)]
-pub(crate) struct Pool(Box<Client<Connector, Full<Bytes>>>);
+pub(crate) struct Pool(Box<http_client::Client<Full<Bytes>>>);
 
 impl Pool {
     pub fn new(tls: rustls::ClientConfig) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        // Divided among a host's addresses, so that a dead one leaves time for the next.
-        tcp.set_connect_timeout(Some(CONNECT_MAX));
-        tcp.set_keepalive(Some(KEEPALIVE));
-        tcp.set_keepalive_interval(Some(KEEPALIVE));
-        tcp.set_keepalive_retries(Some(3));
-        #[cfg(target_os = "linux")]
-        tcp.set_tcp_user_timeout(Some(2 * KEEPALIVE));
-        let mut client = Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
-        Self(Box::new(client.build(Connector((tcp, tls).into()))))
+        Self(Box::new(http_client::build(tls, CONNECT_MAX)))
     }
 
     /// Sends the request and reads the whole response within `limit`.
@@ -130,23 +109,4 @@ async fn receive(response: legacy::ResponseFuture) -> Result<Answer, Broken> {
         body.extend_from_slice(&chunk);
     }
     Ok(Answer { status: head.status.as_u16(), headers: head.headers, body: body.freeze() })
-}
-
-/// Opens a connection within [`CONNECT_MAX`].
-#[derive(Clone)]
-struct Connector(HttpsConnector<HttpConnector>);
-
-impl Service<Uri> for Connector {
-    type Response = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
-    type Error = Cause;
-    type Future = BoxFuture<'static, Result<Self::Response, Cause>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cause>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.call(uri);
-        Box::pin(async move { timeout(CONNECT_MAX, connecting).await.map_err(io::Error::from)? })
-    }
 }

@@ -1,6 +1,6 @@
-//! TLS settings for `https://` routers.
+//! TLS settings for connections to servers outside the cluster, and to routers.
 //!
-//! The crypto provider is always explicit, so the client neither needs nor installs a process-wide default.
+//! The crypto provider is always explicit, so that no process-wide default is needed or installed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,23 +9,30 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::error::Cause;
+use super::Cause;
 
 /// Settings that trust the certificates in the PEM file `ca`, or the system's roots if there is none.
 ///
 /// # Errors
 /// When `ca` cannot be read or holds no usable certificate.
 pub fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, Cause> {
-    trusting(match ca {
+    Ok(trusting(match ca {
         Some(path) => file_roots(path).map_err(|error| format!("CA file {}: {error}", path.display()))?,
         None => system_roots(),
-    })
+    }))
+}
+
+/// Settings that trust nobody, for clients of `http://` URLs. Loading the system's roots is slow.
+pub fn no_tls() -> ClientConfig {
+    trusting(RootCertStore::empty())
 }
 
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds much faster than aws-lc")]
-pub(crate) fn trusting(roots: RootCertStore) -> Result<ClientConfig, Cause> {
+#[expect(clippy::expect_used, reason = "depends on no input")]
+fn trusting(roots: RootCertStore) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
+    let builder = builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
+    builder.with_root_certificates(roots).with_no_client_auth()
 }
 
 fn file_roots(path: &Path) -> Result<RootCertStore, Cause> {

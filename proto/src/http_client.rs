@@ -1,0 +1,81 @@
+//! Builds every HTTP/1.1 client: a pool of plain and TLS connections. It ignores proxy variables and follows no redirects.
+
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use hyper::Uri;
+use hyper::body::Body;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{Connect, HttpConnector};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::ClientConfig;
+use tower::Service;
+
+mod roots;
+
+pub use roots::{no_tls, tls_config};
+
+/// Idle connections are closed after this long, well before a router closes them.
+const IDLE_MAX: Duration = Duration::from_secs(90);
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Sends requests with bodies of type `B`, over connections that `T` opens.
+pub type Client<B, T = HttpConnector> = legacy::Client<Connector<HttpsConnector<T>>, B>;
+
+/// `connect_max` limits name resolution, connecting and the TLS handshake together.
+pub fn build<B: Body<Data: Send> + Send>(tls: ClientConfig, connect_max: Duration) -> Client<B> {
+    build_over(|tcp| tcp, tls, connect_max)
+}
+
+/// Like [`build`], with a layer between TCP and TLS, such as a proxy.
+pub fn build_over<B: Body<Data: Send> + Send, T>(
+    layer: impl FnOnce(HttpConnector) -> T,
+    tls: ClientConfig,
+    connect_max: Duration,
+) -> Client<B, T>
+where
+    Connector<HttpsConnector<T>>: Connect + Clone,
+{
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    // Divided among a host's addresses, so that a dead one leaves time for the next.
+    tcp.set_connect_timeout(Some(connect_max));
+    tcp.set_keepalive(Some(KEEPALIVE));
+    tcp.set_keepalive_interval(Some(KEEPALIVE));
+    tcp.set_keepalive_retries(Some(3));
+    #[cfg(target_os = "linux")]
+    tcp.set_tcp_user_timeout(Some(connect_max.max(2 * KEEPALIVE)));
+    let connector = Connector { inner: HttpsConnector::from((layer(tcp), tls)), connect_max };
+    legacy::Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_MAX)
+        .build(connector)
+}
+
+/// Opens a connection within a time limit.
+#[derive(Debug, Clone)]
+pub struct Connector<C> {
+    inner: C,
+    connect_max: Duration,
+}
+
+impl<C: Service<Uri, Error = Cause, Future: Send + 'static>> Service<Uri> for Connector<C> {
+    type Response = C::Response;
+    type Error = Cause;
+    type Future = BoxFuture<'static, Result<Self::Response, Cause>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cause>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = tokio::time::timeout(self.connect_max, self.inner.call(uri));
+        Box::pin(async move { connecting.await.map_err(io::Error::from)? })
+    }
+}
