@@ -476,10 +476,10 @@ mod tests {
 
     #[test]
     fn bearer_tokens_are_b64tokens() {
-        for token in ["a", "mF_9.B5f-4.1JqM", "a+/~==", &"x".repeat(4096)] {
+        for token in ["a", "mF_9.B5f-4.1JqM", "a+/~==", &"x".repeat(16_384)] {
             assert!(valid_bearer_token(token), "{token}");
         }
-        for token in ["", "=", "a=b", "a b", "a,b", "a\"", "\u{e9}", &"x".repeat(4097)] {
+        for token in ["", "=", "a=b", "a b", "a,b", "a\"", "\u{e9}", &"x".repeat(16_385)] {
             assert!(!valid_bearer_token(token), "{token}");
         }
     }

@@ -26,8 +26,8 @@ pub const PAGE_BYTES_MAX: u32 = 8 << 20;
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// Longest note kept with an idempotency key, in bytes.
 pub const IDEMPOTENCY_NOTE_BYTES_MAX: usize = 64;
-/// Longest bearer token, in bytes.
-pub const BEARER_TOKEN_BYTES_MAX: usize = 4096;
+/// Longest bearer token, in bytes. A JWT that lists 200 group ids has about 12 KiB.
+pub const BEARER_TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Tokens in the catalog, and in one router's settings.
 pub const TOKENS_MAX: usize = 1000;
 /// Collections that one catalog token may name. Tokens travel with the cluster map.

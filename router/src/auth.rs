@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use borough_proto::ClusterMap;
 use borough_proto::http_api::{Grant, valid_bearer_token};
+use borough_proto::limits::BEARER_TOKEN_BYTES_MAX;
 use borough_proto::token::{self, Digest};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -73,6 +74,14 @@ impl Auth {
         let token = match bearer(headers) {
             Ok(token) => token,
             Err(Reason::Missing) => return Ok(Arc::clone(&self.anonymous)),
+            Err(reason)
+                if headers.get(AUTHORIZATION).is_some_and(|value| value.len() > BEARER_TOKEN_BYTES_MAX) =>
+            {
+                return Err(Denied::new(
+                    reason,
+                    format!("the token is longer than {BEARER_TOKEN_BYTES_MAX} bytes"),
+                ));
+            }
             Err(reason) => {
                 return Err(Denied::new(
                     reason,

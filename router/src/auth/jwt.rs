@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::caller::{Principal, Source};
 use super::denied::{Denied, Reason};
 use super::key_source::{KeySource, Keys, Location};
+use super::keys::Algorithm;
 use crate::config::{GrantConfig, JwtConfig};
 
 /// Allowed difference between our clock and the issuer's.
@@ -21,6 +22,8 @@ const LEEWAY_MS: u64 = 60_000;
 /// Verifying a signature costs more than serving a read, so results are cached.
 const CACHED_MAX: usize = 10_000;
 const CACHED_FOR: Duration = Duration::from_secs(300);
+/// Bounds the work for a token without `kid`, which is tried with every key.
+const CANDIDATES_MAX: usize = 100;
 
 /// The configured issuers.
 pub struct Issuers {
@@ -90,19 +93,7 @@ impl Issuers {
             ));
         }
         let (config, source) = self.issuer_of(&jwt.claims)?;
-        let (kid, algorithm) = (text(jwt.header.get("kid")), text(jwt.header.get("alg")));
-        let keys = source.including(kid).await?;
-        let mut candidates =
-            keys.iter().filter(|key| key.matches(kid) && algorithm == Some(key.algorithm())).peekable();
-        if candidates.peek().is_none() {
-            return Err(Denied::new(
-                Reason::Signature,
-                "the token's algorithm (alg) is not that of its issuer's key",
-            ));
-        }
-        if !candidates.any(|key| key.verifies(jwt.signed.as_bytes(), &jwt.signature)) {
-            return Err(Denied::new(Reason::Signature, "the token's signature is invalid"));
-        }
+        let keys = jwt.check_signature(source).await?;
         let principal = Arc::new(principal(config, &jwt.claims, public)?);
         let verified = Verified {
             principal: Arc::clone(&principal),
@@ -115,17 +106,22 @@ impl Issuers {
     }
 
     fn issuer_of(&self, claims: &Value) -> Result<&(JwtConfig, Arc<KeySource>), Denied> {
-        let mut named = self
-            .issuers
-            .iter()
-            .filter(|(config, _)| text(claims.get("iss")) == Some(&config.issuer))
-            .peekable();
-        named
-            .peek()
+        let issuer = text(claims.get("iss"));
+        let named = || self.issuers.iter().filter(|(config, _)| issuer == Some(&config.issuer));
+        let (first, _) = named()
+            .next()
             .ok_or_else(|| Denied::new(Reason::Unknown, "the token's issuer (iss) is not configured"))?;
-        let found = named.find(|(config, _)| has(claims, "aud", &config.audience.as_str().into()));
+        let found = named()
+            .find(|(config, _)| has(claims, config.audience_claim(), &config.audience.as_str().into()));
         found.ok_or_else(|| {
-            Denied::new(Reason::Audience, "the token's audience (aud) is not the configured one")
+            let name = first.audience_claim();
+            let detail = match claim(claims, name) {
+                Some(_) => format!("the token's audience ({name}) is not the configured one"),
+                None => format!(
+                    "the token has no audience ({name}); the issuer's audience-claim can name another claim"
+                ),
+            };
+            Denied::new(Reason::Audience, detail)
         })
     }
 }
@@ -149,6 +145,30 @@ impl<'a> Jwt<'a> {
             signed,
             signature: URL_SAFE_NO_PAD.decode(signature).ok()?,
         })
+    }
+
+    /// Returns the set that has the token's key.
+    async fn check_signature(&self, source: &KeySource) -> Result<Keys, Denied> {
+        let algorithm = text(self.header.get("alg")).and_then(Algorithm::named).ok_or_else(|| {
+            let detail = format!("the token's algorithm (alg) must be HS256, {}", Algorithm::PUBLIC_NAMES);
+            Denied::new(Reason::Signature, detail)
+        })?;
+        let kid = text(self.header.get("kid"));
+        let keys = source.including(kid).await?;
+        let candidates: Vec<_> =
+            keys.iter().filter(|key| key.matches(kid) && key.algorithm == algorithm).collect();
+        let detail = if candidates.is_empty() {
+            "the token's algorithm (alg) is not that of its issuer's key"
+        } else if candidates.len() > CANDIDATES_MAX {
+            "too many of the issuer's keys could have signed the token; it needs a unique key id (kid)"
+        } else if candidates.iter().all(|key| key.has_unsupported_size()) {
+            "the issuer's RSA key must have 2,048 to 8,192 bits"
+        } else if !candidates.iter().any(|key| key.verifies(self.signed.as_bytes(), &self.signature)) {
+            "the token's signature is invalid"
+        } else {
+            return Ok(keys);
+        };
+        Err(Denied::new(Reason::Signature, detail))
     }
 }
 

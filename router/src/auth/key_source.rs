@@ -1,21 +1,23 @@
-//! Keeps an issuer's keys current, from a URL or a file. After a failure the old keys stay in use for a day.
+//! Keeps an issuer's keys current, from a URL or a file.
+//!
+//! Every well-formed key set replaces the old keys, even an empty one, because that is how an issuer revokes a key. After a
+//! failure the old keys stay in use for a day.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::http_client;
 use borough_proto::reload::{self, FILE_BYTES_MAX};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, USER_AGENT};
 use http::{Request, Uri};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::denied::{Denied, Reason};
-use super::keys::Key;
+use super::keys::{Algorithm, Key};
 use crate::config::JwtConfig;
 
 const FETCH_MAX: Duration = Duration::from_secs(5);
@@ -77,7 +79,8 @@ pub struct KeySource {
 }
 
 struct State {
-    keys: Keys,
+    /// `None` until a URL has been fetched.
+    keys: Option<Keys>,
     loaded: Instant,
     max_age: Duration,
     failed: bool,
@@ -86,8 +89,12 @@ struct State {
 impl KeySource {
     /// Reads a file at once. A URL is fetched later, so that a router starts while the issuer is down.
     pub fn open(location: Location) -> Result<Self, String> {
+        let keys = (!matches!(location, Location::Url(_))).then(|| location.read()).transpose()?;
+        if keys.as_ref().is_some_and(Vec::is_empty) {
+            return Err(no_signing_key());
+        }
         let state = State {
-            keys: Arc::new(location.read()?),
+            keys: keys.map(Arc::new),
             loaded: Instant::now(),
             max_age: Duration::ZERO,
             failed: false,
@@ -102,8 +109,7 @@ impl KeySource {
     /// The usable keys. The `Arc` stays the same while the keys do.
     pub fn current(&self) -> Option<Keys> {
         let state = self.state.read();
-        (!state.keys.is_empty() && state.loaded.elapsed() < state.max_age + DAY)
-            .then(|| Arc::clone(&state.keys))
+        state.keys.clone().filter(|_| state.loaded.elapsed() < state.max_age + DAY)
     }
 
     /// Keys that include `kid`, fetched if necessary.
@@ -118,15 +124,14 @@ impl KeySource {
             // After a failure, the background refresh retries and logs the cause.
             let _failed = self.refresh().await;
         }
-        known().ok_or_else(|| {
-            if self.current().is_none() || self.state.read().failed {
-                Denied::new(
-                    Reason::Keys,
-                    "the token cannot be checked, because its issuer's keys are unavailable",
-                )
-            } else {
-                Denied::new(Reason::Signature, "the token's key id is not among its issuer's keys")
-            }
+        let failed = self.state.read().failed;
+        known().ok_or_else(|| match self.current().filter(|_| !failed) {
+            None => Denied::new(
+                Reason::Keys,
+                "the token cannot be checked, because its issuer's keys are unavailable",
+            ),
+            Some(keys) if keys.is_empty() => Denied::new(Reason::Signature, no_signing_key()),
+            Some(_) => Denied::new(Reason::Signature, "the token's key id is not among its issuer's keys"),
         })
     }
 
@@ -150,11 +155,18 @@ impl KeySource {
                 causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
             })?;
         let mut state = self.state.write();
-        let changed = *state.keys != keys;
-        let keys = if changed { Arc::new(keys) } else { Arc::clone(&state.keys) };
+        let changed = state.keys.as_deref() != Some(&keys);
+        if changed && keys.is_empty() {
+            tracing::warn!("{}, so its tokens are refused", no_signing_key());
+        }
+        let keys = if changed { Some(Arc::new(keys)) } else { state.keys.take() };
         *state = State { keys, loaded: Instant::now(), max_age, failed: false };
         Ok(changed)
     }
+}
+
+fn no_signing_key() -> String {
+    format!("the issuer's key set has no signing key for {}", Algorithm::PUBLIC_NAMES)
 }
 
 /// The keys, and how long they are fresh.
@@ -162,20 +174,9 @@ async fn load(location: Location) -> Result<(Vec<Key>, Duration), Cause> {
     let Location::Url(uri) = location else {
         return Ok((tokio::task::spawn_blocking(move || location.read()).await??, Duration::ZERO));
     };
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(
-        tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
-    );
-    let tls = rustls::ClientConfig::builder_with_provider(borough_proto::tls::provider());
-    let tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-    let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_or_http()
-        .enable_http1()
-        .build();
+    let tls = tokio::task::spawn_blocking(|| http_client::tls_config(None)).await??;
     let request = Request::get(uri).header(USER_AGENT, "borough").body(Empty::<Bytes>::new())?;
-    let (head, body) =
-        Client::builder(TokioExecutor::new()).build(connector).request(request).await?.into_parts();
+    let (head, body) = http_client::build(tls, FETCH_MAX).request(request).await?.into_parts();
     if !head.status.is_success() {
         return Err(format!("the key server responded with {}", head.status).into());
     }
@@ -185,4 +186,41 @@ async fn load(location: Location) -> Result<(Vec<Key>, Duration), Cause> {
     let max_age =
         directives.split(',').find_map(|directive| directive.trim().strip_prefix("max-age=")?.parse().ok());
     Ok((keys, Duration::from_secs(max_age.unwrap_or(0)).clamp(REFRESH_MIN, DAY)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_well_formed_set_withdraws_a_key_and_a_malformed_one_does_not() {
+        let key = |kid: usize| json!({"kty": "OKP", "crv": "Ed25519", "x": "AA", "kid": kid.to_string()});
+        let set = |keys: Vec<_>| json!({"keys": keys}).to_string();
+        let path = std::env::temp_dir().join(format!("borough-jwks-{}", uuid::Uuid::new_v4()));
+        let open = || KeySource::open(Location::JwksFile(path.clone()));
+        for (next, refusal) in [
+            (set(Vec::new()), Some("no signing key")),
+            (set(vec![json!({"kty": "EC", "crv": "P-521", "kid": "0"})]), Some("no signing key")),
+            (set((1..200).map(key).collect()), Some("key id is not among")),
+            ("{}".to_owned(), None),
+            ("<html>".to_owned(), None),
+        ] {
+            std::fs::write(&path, set(vec![key(0)])).unwrap();
+            let source = open().unwrap();
+            std::fs::write(&path, &next).unwrap();
+            assert_eq!(source.refresh_if_due().await.is_ok(), refusal.is_some(), "{next}");
+            let denied = source.including(Some("0")).await.err();
+            assert_eq!(
+                denied.as_ref().map(|denied| denied.reason),
+                refusal.map(|_| Reason::Signature),
+                "{next}"
+            );
+            assert!(denied.is_none_or(|denied| denied.detail.contains(refusal.unwrap())), "{next}");
+        }
+        std::fs::write(&path, set(Vec::new())).unwrap();
+        assert!(open().err().unwrap().contains("no signing key"));
+        std::fs::remove_file(&path).unwrap();
+    }
 }

@@ -1,4 +1,6 @@
-//! Keys that verify JWT signatures (RFC 7517, RFC 7518). A key determines its algorithm; a token cannot choose another.
+//! Keys that verify JWT signatures (RFC 7517, 7518 and 8037). A key determines its algorithm; a token cannot choose another.
+
+use std::ops::RangeInclusive;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -6,24 +8,43 @@ use ring::{hmac, signature};
 use serde_json::Value;
 
 const SECRET_BYTES_MIN: usize = 32;
-/// Bounds the work for a token without `kid`, which is tried with every key.
-const KEYS_MAX: usize = 100;
+const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Algorithm {
+    Hs256,
+    Rs256,
+    Ps256,
+    Es256,
+    Es384,
+    Ed25519,
+}
+
+impl Algorithm {
+    /// Those with public keys, for messages.
+    pub const PUBLIC_NAMES: &str = "RS256, PS256, ES256, ES384 or EdDSA with Ed25519";
+
+    pub fn named(alg: &str) -> Option<Self> {
+        Some(match alg {
+            "HS256" => Self::Hs256,
+            "RS256" => Self::Rs256,
+            "PS256" => Self::Ps256,
+            "ES256" => Self::Es256,
+            "ES384" => Self::Es384,
+            "EdDSA" | "Ed25519" => Self::Ed25519,
+            _ => return None,
+        })
+    }
+}
 
 #[derive(PartialEq, Eq)]
 pub struct Key {
     id: Option<String>,
-    material: Material,
-}
-
-#[derive(PartialEq, Eq)]
-enum Material {
-    Secret(Vec<u8>),
-    Rsa {
-        n: Vec<u8>,
-        e: Vec<u8>,
-    },
-    /// An uncompressed point.
-    P256(Vec<u8>),
+    pub algorithm: Algorithm,
+    /// The secret, the RSA modulus, or the point as ring encodes it.
+    material: Vec<u8>,
+    /// Only for RSA.
+    exponent: Vec<u8>,
 }
 
 impl Key {
@@ -37,44 +58,40 @@ impl Key {
         if secret.trim_ascii_start().starts_with(b"-----BEGIN") {
             return Err("the file is PEM, not a shared secret; give public keys as `jwks`".to_owned());
         }
-        Ok(Self { id: None, material: Material::Secret(secret.to_vec()) })
+        Ok(Self { id: None, algorithm: Algorithm::Hs256, material: secret.to_vec(), exponent: Vec::new() })
     }
 
-    /// The RS256 and ES256 signing keys of a JWK set. Other keys are skipped.
+    /// The supported signing keys of a JWK set, which may be none.
     pub fn from_jwks(json: &[u8]) -> Result<Vec<Self>, String> {
         let set: Value =
             serde_json::from_slice(json).map_err(|error| format!("the key set is not JSON: {error}"))?;
         let keys = set.get("keys").and_then(Value::as_array).ok_or("the key set has no \"keys\" array")?;
-        let keys: Vec<_> = keys.iter().filter_map(Self::from_jwk).collect();
-        match keys.len() {
-            1..=KEYS_MAX => Ok(keys),
-            count => {
-                Err(format!("the key set has {count} RS256 or ES256 signing keys; it needs 1 to {KEYS_MAX}"))
-            }
-        }
+        Ok(keys.iter().filter_map(Self::from_jwk).flatten().collect())
     }
 
-    fn from_jwk(jwk: &Value) -> Option<Self> {
+    /// One key for each algorithm that the JWK allows. Only an RSA key without `alg` allows two.
+    fn from_jwk(jwk: &Value) -> Option<Vec<Self>> {
         let text = |name: &str| jwk.get(name).and_then(Value::as_str);
         let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-        let integer = |name: &str| Some(bytes(name)?.into_iter().skip_while(|&byte| byte == 0).collect());
-        let material = match (text("kty")?, text("crv")) {
-            ("RSA", _) => Material::Rsa { n: integer("n")?, e: integer("e")? },
-            ("EC", Some("P-256")) => Material::P256([vec![4], bytes("x")?, bytes("y")?].concat()),
+        let integer =
+            |name: &str| Some(Vec::from_iter(bytes(name)?.into_iter().skip_while(|&byte| byte == 0)));
+        let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
+        let (mut algorithms, material, exponent) = match (text("kty")?, text("crv")) {
+            ("RSA", _) => (vec![Algorithm::Rs256, Algorithm::Ps256], integer("n")?, integer("e")?),
+            ("EC", Some("P-256")) => (vec![Algorithm::Es256], point()?, Vec::new()),
+            ("EC", Some("P-384")) => (vec![Algorithm::Es384], point()?, Vec::new()),
+            ("OKP", Some("Ed25519")) => (vec![Algorithm::Ed25519], bytes("x")?, Vec::new()),
             _ => return None,
         };
-        let key = Self { id: text("kid").map(str::to_owned), material };
-        let signs = text("use").is_none_or(|usage| usage == "sig")
-            && text("alg").is_none_or(|alg| alg == key.algorithm());
-        signs.then_some(key)
-    }
-
-    pub fn algorithm(&self) -> &'static str {
-        match self.material {
-            Material::Secret(_) => "HS256",
-            Material::Rsa { .. } => "RS256",
-            Material::P256(_) => "ES256",
-        }
+        algorithms.retain(|&own| text("alg").is_none_or(|alg| Algorithm::named(alg) == Some(own)));
+        let id = text("kid").map(str::to_owned);
+        let key = |algorithm| Self {
+            id: id.clone(),
+            algorithm,
+            material: material.clone(),
+            exponent: exponent.clone(),
+        };
+        text("use").is_none_or(|usage| usage == "sig").then(|| algorithms.into_iter().map(key).collect())
     }
 
     /// Whether a token with this `kid` may have been signed with it.
@@ -82,20 +99,26 @@ impl Key {
         self.id.as_deref().zip(kid).is_none_or(|(own, kid)| own == kid)
     }
 
+    /// Such a key verifies nothing.
+    pub fn has_unsupported_size(&self) -> bool {
+        matches!(self.algorithm, Algorithm::Rs256 | Algorithm::Ps256)
+            && !RSA_BYTES.contains(&self.material.len())
+    }
+
     pub fn verifies(&self, message: &[u8], tag: &[u8]) -> bool {
-        let verified = match &self.material {
-            Material::Secret(secret) => {
-                hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), message, tag)
+        let rsa = signature::RsaPublicKeyComponents { n: &self.material, e: &self.exponent };
+        let curve = |algorithm: &'static dyn signature::VerificationAlgorithm| {
+            signature::UnparsedPublicKey::new(algorithm, &self.material).verify(message, tag)
+        };
+        let verified = match self.algorithm {
+            Algorithm::Hs256 => {
+                hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &self.material), message, tag)
             }
-            Material::Rsa { n, e } => signature::RsaPublicKeyComponents { n, e }.verify(
-                &signature::RSA_PKCS1_2048_8192_SHA256,
-                message,
-                tag,
-            ),
-            Material::P256(point) => {
-                signature::UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point)
-                    .verify(message, tag)
-            }
+            Algorithm::Rs256 => rsa.verify(&signature::RSA_PKCS1_2048_8192_SHA256, message, tag),
+            Algorithm::Ps256 => rsa.verify(&signature::RSA_PSS_2048_8192_SHA256, message, tag),
+            Algorithm::Es256 => curve(&signature::ECDSA_P256_SHA256_FIXED),
+            Algorithm::Es384 => curve(&signature::ECDSA_P384_SHA384_FIXED),
+            Algorithm::Ed25519 => curve(&signature::ED25519),
         };
         verified.is_ok()
     }

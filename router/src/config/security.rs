@@ -35,10 +35,14 @@ pub struct JwtConfig {
     /// Must equal `iss`.
     #[garde(length(min = 1))]
     pub issuer: String,
-    /// Must be in `aud`.
+    /// Must be in `aud`, or in the claim that `audience-claim` names.
     #[garde(length(min = 1))]
     pub audience: String,
-    /// URL or file of the RS256 and ES256 keys.
+    /// The claim to check instead of `aud`.
+    #[garde(length(min = 1))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audience_claim: Option<String>,
+    /// URL or file of the public keys.
     #[garde(skip)]
     pub jwks: String,
     /// File of the HS256 secret, instead of `jwks`.
@@ -47,6 +51,12 @@ pub struct JwtConfig {
     /// All that apply to a token add up.
     #[garde(dive)]
     pub grants: Vec<GrantConfig>,
+}
+
+impl JwtConfig {
+    pub(crate) fn audience_claim(&self) -> &str {
+        self.audience_claim.as_deref().unwrap_or("aud")
+    }
 }
 
 /// Rights for JWTs with certain claims.
@@ -141,7 +151,7 @@ impl Config {
         for (number, jwt) in self.auth.jwt.iter().enumerate() {
             let key = format!("auth.jwt[{number}]");
             faults.extend(Location::of(jwt).err().map(|why| format!("{key}.jwks: {why}")));
-            if let Some(first) = seen.insert((&jwt.issuer, &jwt.audience), number) {
+            if let Some(first) = seen.insert((&jwt.issuer, jwt.audience_claim(), &jwt.audience), number) {
                 faults.push(format!("{key}.issuer: duplicates the issuer and audience of auth.jwt[{first}]"));
             }
             let grants = jwt.grants.iter().enumerate();

@@ -24,6 +24,8 @@ const ISSUER: &str = "[[auth.jwt]]\nissuer = 'issuer'\naudience = 'shop'\n";
 pub const READ: &str = "[[auth.jwt.grants]]\nrights = ['read']\n";
 /// A key and a token signed with OpenSSL. ring cannot generate RSA keys.
 const RS256: &str = include_str!("rs256.json");
+/// A key set, and tokens that PyJWT signed with its keys.
+const ALGORITHMS: &str = include_str!("algorithms.json");
 
 /// Settings for the tokens of [`hs256`].
 pub fn shared_secret_issuer(dir: &Path) -> Result<String> {
@@ -61,12 +63,47 @@ fn es256(kid: &str) -> Result<(Value, String)> {
     Ok((jwk, format!("{message}.{}", BASE64.encode(signature))))
 }
 
+/// A token, the status that it gets, and part of the response.
+type Case = (String, u16, &'static str);
+
+/// Settings for the keys in [`ALGORITHMS`], and cases for their tokens.
+fn public_key_issuer(dir: &Path) -> Result<(String, Vec<Case>)> {
+    let file = dir.join("keys.json");
+    std::fs::write(&file, ALGORITHMS)?;
+    let set: Value = serde_json::from_str(ALGORITHMS)?;
+    let mut cases = Vec::new();
+    for (name, status, detail) in [
+        ("EdDSA", 200, ""),
+        ("Ed25519", 200, ""),
+        ("ES384", 200, ""),
+        ("PS256", 200, ""),
+        ("PS256 with a key for RS256", 401, "is not that of its issuer's key"),
+        ("RS256 with 1024 bits", 401, "2,048 to 8,192 bits"),
+        ("RS512", 401, "(alg) must be"),
+    ] {
+        let token = set.pointer(&format!("/tokens/{name}")).and_then(Value::as_str).context(name)?;
+        cases.push((token.to_owned(), status, detail));
+        if status == 200 {
+            let (signed, signature) = token.rsplit_once('.').context(name)?;
+            let forged: Vec<_> = BASE64.decode(signature)?.into_iter().rev().collect();
+            cases.push((format!("{signed}.{}", BASE64.encode(forged)), 401, "signature is invalid"));
+        }
+    }
+    Ok((format!("[[auth.jwt]]\nissuer = 'public'\naudience = 'shop'\njwks = '{}'\n", file.display()), cases))
+}
+
 #[tokio::test]
 async fn only_valid_tokens_get_the_grants_of_their_claims() -> Result<()> {
     let cluster = one_node().await?;
     let tenants = "[[auth.jwt.grants]]\nwhen = { 'realm.roles' = 'staff', verified = true, scope = 'edit' }\n\
                    rights = ['write']\ncollections = ['users']\nown = true\nown-claim = 'org'\n";
-    let router = router_with(&cluster, &(shared_secret_issuer(cluster.dir())? + READ + tenants)).await?;
+    let shared = shared_secret_issuer(cluster.dir())?;
+    let by_client = shared.replace("'issuer'", "'pool'") + "audience-claim = 'client_id'\n";
+    let (public, signed) = public_key_issuer(cluster.dir())?;
+    let router =
+        router_with(&cluster, &[shared.as_str(), READ, tenants, &by_client, READ, &public, READ].concat())
+            .await?;
+    let groups = |count| hs256(&json!({"groups": vec!["0198c0de-7a11-7000-8000-0123456789ab"; count]}));
     let now = now_ms() / 1000;
     let headed = |header: Value| unsigned(&header, &json!({}));
     for (token, status, detail) in [
@@ -86,7 +123,15 @@ async fn only_valid_tokens_get_the_grants_of_their_claims() -> Result<()> {
         (with_hmac(&headed(json!({"alg": "HS256"})), "another"), 401, "signature"),
         (with_hmac(&headed(json!({"alg": "HS256", "crit": ["x"]})), SECRET), 401, "(crit)"),
         ("a.b.c".to_owned(), 401, "unknown"),
-    ] {
+        (groups(200), 200, ""),
+        (groups(400), 401, "longer than 16384 bytes"),
+        (hs256(&json!({"iss": "pool", "aud": null, "client_id": "shop"})), 200, ""),
+        (hs256(&json!({"iss": "pool", "client_id": "other"})), 401, "audience (client_id) is not"),
+        (hs256(&json!({"iss": "pool"})), 401, "no audience (client_id)"),
+    ]
+    .into_iter()
+    .chain(signed)
+    {
         // The second request may be answered from the cache.
         for _ in 0..2 {
             let answer =
@@ -94,7 +139,7 @@ async fn only_valid_tokens_get_the_grants_of_their_claims() -> Result<()> {
             assert!(answer.to_string().contains(detail), "{detail}: {answer}");
         }
     }
-    assert_eq!(metric(&router.addr, r#"borough_router_auth_refusals_total{reason="audience"}"#).await?, 4.0);
+    assert_eq!(metric(&router.addr, r#"borough_router_auth_refusals_total{reason="audience"}"#).await?, 8.0);
     for (claim, value, status) in [
         ("org", json!("7"), 201),
         ("org", json!("8"), 403),
