@@ -1,64 +1,64 @@
 //! Produces events to a Kafka topic. An event counts as delivered once all in-sync replicas have it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use borough_client::{Change, Json};
-use rskafka::BackoffConfig;
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::client::producer::aggregator::RecordAggregator;
-use rskafka::client::producer::{BatchProducer, BatchProducerBuilder};
-use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
+use parking_lot::Mutex;
+use rskafka::client::{Credentials, SaslConfig};
+use rskafka::protocol::messages::{MetadataRequest, MetadataResponse};
 use rskafka::record::Record;
-use tokio::sync::{Mutex, OnceCell};
-use tokio::time::{Instant, timeout};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use crate::config::{self, Config};
 
+mod broker;
+mod connection;
 mod record;
+#[cfg(test)]
+mod tests;
 
-/// Half of what brokers accept by default. A larger record is sent alone.
-const BATCH_BYTES_MAX: usize = 512 << 10;
-const LINGER: Duration = Duration::from_millis(2);
-/// Reconnecting picks up new partitions and renews SASL sessions.
-const CONNECTION_AGE_MAX: Duration = Duration::from_secs(300);
+use broker::{Broker, Failure};
+use connection::{Address, Dialer};
+
+/// Reading the metadata again picks up new partitions.
+const METADATA_AGE_MAX: Duration = Duration::from_secs(300);
 
 pub struct Kafka {
-    brokers: Vec<String>,
+    bootstrap: Vec<Address>,
     topic: String,
     tombstones: bool,
-    timeout: Duration,
-    tls: Option<Arc<rustls::ClientConfig>>,
-    sasl: Option<SaslConfig>,
-    current: Mutex<Option<Arc<Attempt>>>,
+    dialer: Dialer,
+    lookup: Mutex<Option<Arc<Lookup>>>,
+    /// They outlive a lookup, so that one partition's failure leaves the other connections open.
+    brokers: Mutex<BTreeMap<Address, Arc<Broker>>>,
 }
 
-/// Concurrent deliveries share one attempt to connect, and its error.
-struct Attempt {
+/// Concurrent deliveries share one request for metadata, and its error.
+struct Lookup {
     began: Instant,
-    result: OnceCell<Result<Connection, String>>,
+    leaders: OnceCell<Result<Leaders, String>>,
 }
 
-struct Connection {
-    client: Client,
-    partitions: Vec<OnceCell<(Arc<PartitionClient>, BatchProducer<RecordAggregator>)>>,
-}
+/// By partition.
+type Leaders = Vec<Option<Arc<Broker>>>;
 
 impl Kafka {
     pub fn new(file: &Config, table: &config::Kafka) -> Result<Self> {
-        let brokers = file.check(&table.brokers, |brokers| {
-            let is_valid = |broker: &String| {
-                !broker.contains(['/', ',', '@', ' '])
-                    && broker
-                        .rsplit_once(':')
-                        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+        let bootstrap = file.check(&table.brokers, |brokers| {
+            let parse = |broker: &String| {
+                let (host, port) =
+                    broker.rsplit_once(':').filter(|_| !broker.contains(['/', ',', '@', ' ']))?;
+                Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+                    .filter(|_| !host.is_empty())
             };
-            ensure!(
-                !brokers.is_empty() && brokers.iter().all(is_valid),
-                r#"brokers must look like ["host:9092", "other:9092"]"#
-            );
-            Ok(brokers.clone())
+            let parsed: Option<Vec<Address>> = brokers.iter().map(parse).collect();
+            parsed
+                .filter(|all| !all.is_empty())
+                .context(r#"brokers must look like ["host:9092", "other:9092"]"#)
         })?;
         let topic = file.check(&table.topic, |topic| {
             let is_valid = topic.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
@@ -73,80 +73,80 @@ impl Kafka {
         }
         let tls = table.tls.then(|| file.tls(table.ca.as_ref()).map(Arc::new)).transpose()?;
         let sasl = table.sasl.as_ref().map(|table| sasl(file, table)).transpose()?;
-        let (tombstones, timeout) = (table.tombstones, table.timeout.0);
-        Ok(Self { brokers, topic, tombstones, timeout, tls, sasl, current: Mutex::default() })
+        let (tombstones, dialer) = (table.tombstones, Dialer { tls, sasl, timeout: table.timeout.0 });
+        Ok(Self { bootstrap, topic, tombstones, dialer, lookup: Mutex::default(), brokers: Mutex::default() })
     }
 
     pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<()> {
-        let (record, attempt) = (record::of(change, event, self.tombstones)?, self.attempt().await);
-        let result = timeout(self.timeout, self.produce(&attempt, record)).await.unwrap_or_else(|_| {
-            bail!("Kafka did not answer within {:?}; check `brokers`, `tls` and the brokers' advertised listeners", self.timeout)
-        });
+        let record = || record::of(change, event, self.tombstones);
+        let mut result = self.produce(record()?).await;
+        // Routine events must not cost an attempt. Longer outages are retried by the subscription.
+        if matches!(result, Err(Failure::Moved(_))) {
+            result = self.produce(record()?).await;
+        }
+        result.map_err(|(Failure::Moved(cause) | Failure::Other(cause))| anyhow!(cause))
+    }
+
+    async fn produce(&self, record: Record) -> Result<(), Failure> {
+        let lookup = {
+            let mut current = self.lookup.lock();
+            current.take_if(|lookup| lookup.began.elapsed() > METADATA_AGE_MAX);
+            let new = || Arc::new(Lookup { began: Instant::now(), leaders: OnceCell::new() });
+            Arc::clone(current.get_or_insert_with(new))
+        };
+        let find = async || Box::pin(self.leaders()).await.map_err(|error| format!("{error:#}"));
+        let result = match lookup.leaders.get_or_init(find).await {
+            Ok(leaders) => {
+                let partition = record::partition(record.key.as_deref().unwrap_or_default(), leaders.len());
+                match leaders.get(partition).and_then(Option::as_ref) {
+                    Some(leader) => leader.produce(&self.dialer, &self.topic, partition as i32, record).await,
+                    None => Err(Failure::Moved(format!(
+                        "partition {partition} of topic {} has no leader",
+                        self.topic
+                    ))),
+                }
+            }
+            Err(cause) => Err(Failure::Other(cause.clone())),
+        };
         if result.is_err() {
-            self.current.lock().await.take_if(|current| Arc::ptr_eq(current, &attempt));
+            self.lookup.lock().take_if(|current| Arc::ptr_eq(current, &lookup));
         }
         result
     }
 
-    async fn attempt(&self) -> Arc<Attempt> {
-        let mut current = self.current.lock().await;
-        current.take_if(|attempt| attempt.began.elapsed() > CONNECTION_AGE_MAX);
-        Arc::clone(
-            current
-                .get_or_insert_with(|| Arc::new(Attempt { began: Instant::now(), result: OnceCell::new() })),
-        )
-    }
-
-    async fn produce(&self, attempt: &Attempt, record: Record) -> Result<()> {
-        let connect = async || Box::pin(self.connect()).await.map_err(|error| error.to_string());
-        let connection =
-            attempt.result.get_or_init(connect).await.as_ref().map_err(|error| anyhow!("{error}"))?;
-        Box::pin(connection.produce(&self.topic, record)).await.map_err(|error| {
-            anyhow!("cannot write to topic {}: {error}; check the brokers, and the topic's ACLs and max.message.bytes", self.topic)
-        })
-    }
-
-    async fn connect(&self) -> Result<Connection> {
-        // Longer outages are retried by the subscription.
-        let backoff =
-            BackoffConfig { deadline: Some(Duration::from_millis(500)), ..BackoffConfig::default() };
-        let mut builder =
-            ClientBuilder::new(self.brokers.clone()).client_id("borough").backoff_config(backoff);
-        if let Some(tls) = &self.tls {
-            builder = builder.tls_config(Arc::clone(tls));
-        }
-        if let Some(sasl) = &self.sasl {
-            builder = builder.sasl_config(sasl.clone());
-        }
-        let explain =
-            |error| anyhow!("cannot connect to Kafka: {error}; check `brokers`, `tls`, `ca` and `sasl`");
-        let client = Box::pin(builder.build()).await.map_err(explain)?;
-        let topics = Box::pin(client.list_topics()).await.map_err(explain)?;
-        let topic = topics.iter().find(|topic| topic.name == self.topic && !topic.partitions.is_empty());
+    /// Never empty.
+    async fn leaders(&self) -> Result<Leaders> {
+        let metadata = self.metadata().await?;
+        let topic =
+            metadata.topics.iter().find(|topic| topic.name.0 == self.topic && !topic.partitions.is_empty());
         let topic = topic.with_context(|| {
             format!("Kafka has no topic {}; create it, or give this user access to it", self.topic)
         })?;
-        Ok(Connection { client, partitions: topic.partitions.iter().map(|_| OnceCell::new()).collect() })
-    }
-}
-
-impl Connection {
-    async fn produce(&self, topic: &str, record: Record) -> Result<()> {
-        let index = record::partition(record.key.as_deref().unwrap_or_default(), self.partitions.len());
-        let open = async || {
-            let client = self.client.partition_client(topic, index.try_into()?, UnknownTopicHandling::Error);
-            let client = Arc::new(Box::pin(client).await?);
-            let batches = BatchProducerBuilder::new(Arc::clone(&client)).with_linger(LINGER);
-            anyhow::Ok((client, batches.build(RecordAggregator::new(BATCH_BYTES_MAX))))
-        };
-        let (client, batches) =
-            self.partitions.get(index).context("no such partition")?.get_or_try_init(open).await?;
-        if record.approximate_size() > BATCH_BYTES_MAX {
-            Box::pin(client.produce(vec![record], Compression::NoCompression)).await?;
-        } else {
-            batches.produce(record).await?;
+        let mut brokers = self.brokers.lock();
+        let (mut known, mut by_id) = (std::mem::take(&mut *brokers), BTreeMap::new());
+        for listed in &metadata.brokers {
+            let address = (listed.host.0.clone(), u16::try_from(listed.port.0).unwrap_or_default());
+            let broker = known.remove(&address).unwrap_or_else(|| Arc::new(Broker::new(address.clone())));
+            by_id.insert(listed.node_id.0, Arc::clone(&broker));
+            brokers.insert(address, broker);
         }
-        Ok(())
+        let mut partitions: Vec<_> = topic.partitions.iter().collect();
+        partitions.sort_by_key(|partition| partition.partition_index.0);
+        Ok(partitions.iter().map(|partition| by_id.get(&partition.leader_id.0).cloned()).collect())
+    }
+
+    /// From the first of `brokers` to answer, so that a silent one delays nothing.
+    async fn metadata(&self) -> Result<MetadataResponse> {
+        let mut requests = Vec::new();
+        for address in &self.bootstrap {
+            requests.push(Box::pin(async move {
+                let connection = self.dialer.connect(address).await?;
+                // Naming the topic could create it.
+                let request = MetadataRequest { topics: None, allow_auto_topic_creation: None };
+                self.dialer.in_time(address, connection.request(request)).await
+            }));
+        }
+        Ok(futures::future::select_ok(requests).await?.0)
     }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Each sink is a worker of a subscription, which holds all progress. Any number of processes can share one.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_client::{Client, Job};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 mod config;
@@ -23,6 +25,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 /// While every delivery fails, each failure slows the whole sink down by this much, up to [`PAUSE_MAX`].
 const PAUSE_STEP: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+const GONE: &str = "the receiver answered 410 Gone; correct `url`, or remove the sink and its subscription";
 
 /// The sinks of one file, ready to run.
 pub struct Sinks {
@@ -35,6 +38,17 @@ struct Sink {
     concurrency: usize,
     destination: Destination,
     failures_in_a_row: AtomicU32,
+    paused_until: Mutex<Instant>,
+    gone: AtomicBool,
+}
+
+/// What a destination says about an event, unless the delivery fails.
+enum Reply {
+    Delivered,
+    /// Send nothing for this long, then send the event again.
+    RetryAfter(Duration),
+    /// Send nothing more.
+    Gone,
 }
 
 enum Destination {
@@ -72,16 +86,19 @@ impl Sinks {
     /// Runs until `stop`, then finishes the deliveries in progress. Outages on either side are retried.
     ///
     /// # Errors
-    /// When a subscription is missing, forbidden or has dropped events. That stops all sinks.
+    /// When a subscription is missing, forbidden or has dropped events, which stops all sinks. When a webhook answers 410,
+    /// only its own sink stops, and the error is returned once the others have stopped too.
     pub async fn run(&self, client: &Client, stop: &CancellationToken) -> Result<()> {
-        let stop = &stop.child_token();
+        let stop_all = &stop.child_token();
         let workers = self.sinks.iter().map(|sink| async move {
-            let _stop_others = stop.clone().drop_guard();
             tracing::info!(subscription = sink.subscription, "sink started");
+            let stop = &stop_all.child_token();
             let worker = client.subscription(&sink.subscription).lease(self.lease).backoff(RETRY.0, RETRY.1);
             let result =
                 worker.run_until(sink.concurrency, stop.cancelled(), |job| sink.handle(job, stop)).await;
-            result.with_context(|| format!("sink {} stopped", sink.subscription))
+            let context = || format!("sink {} stopped", sink.subscription);
+            result.inspect_err(|_| stop_all.cancel()).with_context(context)?;
+            if sink.gone.load(Ordering::Relaxed) { Err(anyhow!(GONE).context(context())) } else { Ok(()) }
         });
         futures::future::join_all(workers).await.into_iter().collect()
     }
@@ -94,12 +111,14 @@ impl Sink {
             concurrency,
             destination,
             failures_in_a_row: AtomicU32::new(0),
+            paused_until: Mutex::new(Instant::now()),
+            gone: AtomicBool::new(false),
         }
     }
 
     /// The worker logs the error and schedules the retry.
     async fn handle(&self, job: Job, stop: &CancellationToken) -> Result<(), String> {
-        let Err(error) = self.destination.deliver(job.event.get()).await else {
+        let Err(error) = self.deliver(job.event.get(), stop).await else {
             let failures = self.failures_in_a_row.swap(0, Ordering::Relaxed);
             if failures > 0 {
                 tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");
@@ -110,6 +129,41 @@ impl Sink {
         let pause = PAUSE_MAX.min(PAUSE_STEP * self.failures_in_a_row.fetch_add(1, Ordering::Relaxed));
         stop.run_until_cancelled(tokio::time::sleep(pause)).await;
         Err(format!("{error:#}; the event is kept"))
+    }
+
+    /// The event keeps its lease during a pause, because giving it back would count as a failed attempt.
+    async fn deliver(&self, event: &str, stop: &CancellationToken) -> Result<()> {
+        loop {
+            ensure!(!self.gone.load(Ordering::Relaxed), GONE);
+            let until = *self.paused_until.lock();
+            if until > Instant::now() {
+                let waited = stop.run_until_cancelled(tokio::time::sleep_until(until)).await;
+                waited.context("the sink stopped during a pause")?;
+                continue;
+            }
+            match self.destination.deliver(event).await? {
+                Reply::Delivered => return Ok(()),
+                Reply::RetryAfter(pause) => self.pause(pause),
+                Reply::Gone => {
+                    if !self.gone.swap(true, Ordering::Relaxed) {
+                        tracing::error!(subscription = self.subscription, "stopping the sink: {GONE}");
+                    }
+                    stop.cancel();
+                }
+            }
+        }
+    }
+
+    fn pause(&self, pause: Duration) {
+        let (now, mut until) = (Instant::now(), self.paused_until.lock());
+        if *until <= now {
+            tracing::warn!(
+                subscription = self.subscription,
+                ?pause,
+                "pausing, as the receiver asks with Retry-After"
+            );
+        }
+        *until = (*until).max(now + pause);
     }
 }
 
@@ -125,12 +179,12 @@ impl Destination {
         Err(config.error(table.brokers.span(), cause))
     }
 
-    async fn deliver(&self, event: &str) -> Result<()> {
+    async fn deliver(&self, event: &str) -> Result<Reply> {
         let change = serde_json::from_str(event).context("cannot decode the event")?;
         match self {
             Self::Webhook(webhook) => webhook.deliver(&change, event).await,
             #[cfg(feature = "kafka")]
-            Self::Kafka(kafka) => Box::pin(kafka.deliver(&change, event)).await,
+            Self::Kafka(kafka) => Box::pin(kafka.deliver(&change, event)).await.map(|()| Reply::Delivered),
         }
     }
 }

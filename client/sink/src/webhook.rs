@@ -1,31 +1,32 @@
 //! Posts each event as a structured CloudEvent, signed as the Standard Webhooks specification describes.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use borough_client::{Change, Json};
+use borough_proto::http_client;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, USER_AGENT};
-use http::{Request, Uri};
+use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
+use http::{HeaderMap, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use ring::hmac;
 use tokio::time::{Instant, timeout_at};
 
+use crate::Reply;
 use crate::config::{self, Config};
 
 const SECRET_BYTES_MIN: usize = 24;
 const SECRET_PREFIX: &str = "whsec_";
 /// A response is read only so that its connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Bounds on `Retry-After`: 0 would cause a busy loop, and a wrong date could pause the sink for years.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Webhook {
-    http: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    http: http_client::Client<Full<Bytes>>,
     url: Uri,
     /// More than one while a secret is being rotated.
     keys: Vec<hmac::Key>,
@@ -40,17 +41,12 @@ impl Webhook {
             ensure!(!is_secret, "secret-file must be the path of a file that holds the secret");
             keys(&file.read(path)?)
         })?;
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let tls = HttpsConnectorBuilder::new().with_tls_config(file.tls(table.ca.as_ref())?);
-        let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
-        let http = Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector);
+        let http = http_client::build(file.tls(table.ca.as_ref())?, table.timeout.0);
         Ok(Self { http, url, keys, timeout: table.timeout.0 })
     }
 
-    /// Succeeds on any 2xx status. Errors name only the host, because paths often contain credentials.
-    pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<()> {
+    /// Errors name only the host, because paths often contain credentials.
+    pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<Reply> {
         let timestamp = UNIX_EPOCH.elapsed()?.as_secs();
         let request = Request::post(&self.url)
             .header(CONTENT_TYPE, "application/cloudevents+json")
@@ -70,15 +66,19 @@ impl Webhook {
             let remedy = if untrusted { "set `ca` to trust its CA" } else { "check `url` and the receiver" };
             anyhow!("no response from {host}: {cause}; {remedy}")
         })?;
-        let status = response.status();
+        let (status, pause) = (response.status(), retry_after(response.headers()));
         drop(timeout_at(deadline, Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect()).await);
+        if let (429 | 503, Some(pause)) = (status.as_u16(), pause) {
+            return Ok(Reply::RetryAfter(pause));
+        }
         let remedy = match status.as_u16() {
-            200..=299 => return Ok(()),
+            200..=299 => return Ok(Reply::Delivered),
+            410 => return Ok(Reply::Gone),
             300..=399 => "redirects are not followed, so set `url` to the final address",
             401 | 403 => {
                 "check that the receiver has the secret in `secret-file`, and that both clocks are right"
             }
-            404 | 405 | 410 => "check that `url` is right and accepts POST",
+            404 | 405 => "check that `url` is right and accepts POST",
             413 => "raise the receiver's limit on request size",
             429 => "lower `concurrency`, or raise the receiver's rate limit",
             _ => "look for the cause in the receiver's log",
@@ -90,6 +90,22 @@ impl Webhook {
         let sign = |key| format!("v1,{}", STANDARD.encode(hmac::sign(key, content.as_bytes())));
         self.keys.iter().map(sign).collect::<Vec<_>>().join(" ")
     }
+}
+
+/// `Retry-After` in seconds or as a date (RFC 9110 §10.2.3).
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let pause = if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        text.parse().map_or(PAUSE_MAX, Duration::from_secs)
+    } else {
+        // The date is on the receiver's clock, which may differ from ours.
+        let now = headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(now.unwrap_or_else(SystemTime::now))
+            .unwrap_or_default()
+    };
+    Some(pause.clamp(PAUSE_MIN, PAUSE_MAX))
 }
 
 fn url(text: &str) -> Result<Uri> {
@@ -114,4 +130,28 @@ fn keys(text: &str) -> Result<Vec<hmac::Key>> {
     keys.collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty()).with_context(|| {
         format!("a secret must be at least {SECRET_BYTES_MIN} bytes in base64; create one with `openssl rand -base64 32`")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_within_bounds() {
+        for (text, seconds) in [
+            ("60", Some(60)),
+            ("0", Some(1)),
+            ("99999999999999999999999", Some(3600)),
+            ("Mon, 01 Jan 2001 00:02:00 GMT", Some(120)),
+            ("Mon Jan  1 00:02:00 2001", Some(120)),
+            ("Sat, 01 Jan 2000 00:00:00 GMT", Some(1)),
+            ("-1", None),
+            ("soon", None),
+            ("", None),
+        ] {
+            let headers = [(RETRY_AFTER, text), (DATE, "Mon, 01 Jan 2001 00:00:00 GMT")];
+            let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, value.parse().unwrap())));
+            assert_eq!(retry_after(&headers), seconds.map(Duration::from_secs), "{text}");
+        }
+    }
 }

@@ -27,8 +27,12 @@ async fn start() -> Result<Cluster> {
 }
 
 fn worker(cluster: &Cluster, name: &str, config: &str) -> Result<Process> {
+    worker_with_lease(cluster, name, "3s", config)
+}
+
+fn worker_with_lease(cluster: &Cluster, name: &str, lease: &str, config: &str) -> Result<Process> {
     let file = cluster.dir().join(format!("{name}.toml"));
-    std::fs::write(&file, format!("lease = '3s'\n{config}"))?;
+    std::fs::write(&file, format!("lease = '{lease}'\n{config}"))?;
     let args = ["sink", "run", "--config", &file.to_string_lossy(), "--router", cluster.router.http.base()]
         .map(str::to_owned);
     Process::start(name, cluster.dir(), &args, &[])
@@ -108,4 +112,43 @@ async fn webhooks_lose_nothing_to_a_failing_receiver_or_a_killed_worker() -> Res
     let log = receiver.log();
     check_eq!(log.faults, [""; 0]);
     check_rounds(log.accepted.clone())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_after_costs_no_attempt_and_410_stops_only_its_own_sink() -> Result<()> {
+    let cluster = start().await?;
+    let http = &cluster.http();
+    http.put("/admin/v1/collections/letters", &json!({"sortKey": true})).expect(201).await?;
+    let one_attempt = json!({"collection": "users", "deadLetters": "letters", "maxAttempts": 1});
+    http.put("/admin/v1/subscriptions/out", &one_attempt).expect(200).await?;
+    http.put("/admin/v1/subscriptions/old", &json!({"collection": "users"})).expect(201).await?;
+    let (busy, gone) = (Receiver::start(cluster.dir()).await?, Receiver::start(cluster.dir()).await?);
+    gone.log().status = 410;
+    busy.log().status = 429;
+    let [out, old] = [("out", &busy.http), ("old", &gone.http)].map(|(name, url)| {
+        format!("[[webhook]]\nsubscription = '{name}'\nurl = '{url}/MARKER'\nsecret-file = 'secret'\n")
+    });
+    // A lease that ends on a slow machine would cost the only attempt.
+    let mut sinks = worker_with_lease(&cluster, "sinks", "10m", &(out + &old))?;
+    http.put("/v1/users/1", &json!({"round": 0})).expect(201).await?;
+    logged(&sinks, "stopping the sink: the receiver answered 410").await?;
+    for next in [503, 204] {
+        let before = busy.log().deferred.len();
+        until(HEAL_LIMIT, "two deferred requests", || async {
+            ensure!(busy.log().deferred.len() >= before + 2);
+            Ok(())
+        })
+        .await?;
+        busy.log().status = next;
+    }
+    drained(&cluster).await?;
+    check_eq!(busy.log().accepted.clone(), [("1".to_owned(), 0)]);
+    ensure!(busy.log().deferred.windows(2).all(|pair| (pair[1] - pair[0]).as_secs() >= 1));
+
+    busy.log().status = 410;
+    http.put("/v1/users/2", &json!({"round": 0})).expect(201).await?;
+    check_eq!(sinks.wait_end(HEAL_LIMIT).await?.code(), Some(1));
+    let status = http.get("/admin/v1/subscriptions/old").expect(200).await?.json()?;
+    check_eq!(status["backlog"]["events"], 2);
+    Ok(())
 }

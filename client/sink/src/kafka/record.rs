@@ -1,4 +1,4 @@
-//! An event as a Kafka record, in the binary mode of CloudEvents, and the partition of its key.
+//! An event as a Kafka record, in the binary mode of CloudEvents, the partition of its key, and batches of records.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use borough_client::{Change, Json};
 use rskafka::chrono::DateTime;
+use rskafka::protocol::record as wire;
 use rskafka::record::Record;
 use serde_json::value::RawValue;
 
@@ -30,6 +31,32 @@ pub fn of(change: &Change<Json>, event: &str, tombstones: bool) -> Result<Record
         headers,
         timestamp: DateTime::from_timestamp_millis(millis.try_into()?).unwrap_or_default(),
     })
+}
+
+/// An uncompressed batch from a producer without an id.
+pub fn batch(records: Vec<Record>) -> wire::RecordBatch {
+    let times_ms = || records.iter().map(|record| record.timestamp.timestamp_millis());
+    let (first_timestamp, max_timestamp) = (times_ms().next().unwrap_or(0), times_ms().max().unwrap_or(0));
+    let mut numbered = Vec::new();
+    for (offset_delta, Record { key, value, headers, timestamp }) in (0..).zip(records) {
+        let headers = headers.into_iter().map(|(key, value)| wire::RecordHeader { key, value }).collect();
+        let timestamp_delta = timestamp.timestamp_millis() - first_timestamp;
+        numbered.push(wire::Record { timestamp_delta, offset_delta, key, value, headers });
+    }
+    wire::RecordBatch {
+        base_offset: 0,
+        partition_leader_epoch: 0,
+        last_offset_delta: numbered.last().map_or(0, |record| record.offset_delta),
+        first_timestamp,
+        max_timestamp,
+        producer_id: -1,
+        producer_epoch: -1,
+        base_sequence: -1,
+        records: wire::ControlBatchOrRecords::Records(numbered),
+        compression: wire::RecordBatchCompression::NoCompression,
+        is_transactional: false,
+        timestamp_type: wire::RecordBatchTimestampType::CreateTime,
+    }
 }
 
 /// The partition that Kafka's Java client chooses, so that topics with the same keys can be joined.

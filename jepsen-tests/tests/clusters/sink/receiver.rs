@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use axum::extract::State;
@@ -24,6 +25,8 @@ pub struct Log {
     /// The response to the next requests.
     pub status: u16,
     pub hanging: usize,
+    /// When requests got 429 or 503, which ask for a pause of a second.
+    pub deferred: Vec<Instant>,
     /// The id and the round of each event that got a 2xx.
     pub accepted: Vec<(String, u64)>,
     pub faults: Vec<String>,
@@ -70,12 +73,13 @@ async fn receive(
         match (verify(&uri, &headers, &body), log.status) {
             (Err(fault), _) => log.faults.push(format!("{fault}: {headers:?}")),
             (Ok(event), 200..300) => log.accepted.push(event),
+            (Ok(_), 429 | 503) => log.deferred.push(Instant::now()),
             (Ok(_), status) => log.hanging += usize::from(status == HANG),
         }
         log.status
     };
     match StatusCode::from_u16(status) {
-        Ok(status) => (status, [("location", "/elsewhere")]),
+        Ok(status) => (status, [("location", "/elsewhere"), ("retry-after", "1")]),
         Err(_) => std::future::pending().await,
     }
 }
