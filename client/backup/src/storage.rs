@@ -190,7 +190,12 @@ impl Storage {
             };
         }
         let names = self.store.list(Some(&folder.into())).map_ok(|file| file.location).boxed();
-        let deleted = self.store.delete_stream(names).map_ok(drop).try_collect::<()>().await;
+        let results = self.store.delete_stream(names).map(|result| match result {
+            // Some servers report this when a retry finds the file already deleted.
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error),
+        });
+        let deleted = results.try_collect::<()>().await;
         deleted.map_err(|error| self.error("delete", folder, error))
     }
 }
@@ -216,11 +221,20 @@ fn explain(verb: &str, path: &str, error: impl Into<anyhow::Error>) -> anyhow::E
         }
         (_, "RequestTimeTooSkewed") => "correct this machine's clock",
         _ if code.contains("Quota") || code.contains("Full") || cause.contains("507 Insufficient") => FULL,
+        _ if cause.contains("Content-MD5") || code == "MissingContentMD5" => {
+            "set AWS_CHECKSUM_ALGORITHM=sha256, which buckets with Object Lock need"
+        }
+        _ if cause.starts_with("the proxy") || cause.contains("407 Proxy") => {
+            "check the proxy in HTTPS_PROXY, HTTP_PROXY or AWS_PROXY_URL, or add the server to NO_PROXY"
+        }
         _ if cause.contains("403 Forbidden") => {
             "allow these credentials to list, get, put and delete objects there"
         }
         _ if cause.contains("region") => "set AWS_REGION to the bucket's region",
         _ if cause.contains("certificate") => "to trust a private CA, set AWS_CA_BUNDLE to its PEM file",
+        _ if !code.is_empty() => {
+            "the server refused the request; look up this error code in its documentation"
+        }
         _ if path.starts_with("s3://") => "check the endpoint, and that the server is running",
         _ => "check the disk",
     };
@@ -245,6 +259,8 @@ mod tests {
             (io::Error::from_raw_os_error(28).into(), "No space", "free some space"),
             (s3("403 Forbidden", "AccessDenied"), "AccessDenied", "allow these credentials"),
             (s3("403 Forbidden", "QuotaExceeded"), "QuotaExceeded", "raise the quota"),
+            (s3("400 Bad Request", "MissingContentMD5"), "MissingContentMD5", "AWS_CHECKSUM_ALGORITHM"),
+            (s3("501 Not Implemented", "NotImplemented"), "NotImplemented", "the server refused"),
         ] {
             let text = explain("write", "x", error).to_string();
             assert!(text.contains(cause) && text.contains(remedy) && !text.contains("secret"), "{text}");

@@ -1,0 +1,108 @@
+//! The settings, and the requests that they lead to.
+
+use object_store::ObjectStoreExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+use super::*;
+
+const KEYS: &str = "ACCESS_KEY_ID=dummy SECRET_ACCESS_KEY=dummy";
+
+fn variables(prefix: &str, line: &str) -> Variables {
+    let pairs = line.split(' ').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (format!("{prefix}{name}"), value.to_owned())).collect()
+}
+
+fn parse(line: &str, options: &StorageOptions) -> Result<HashMap<Key, String>> {
+    settings(&variables("AWS_", line), options)
+}
+
+#[test]
+fn incomplete_credentials_do_not_fall_back_to_the_instance_role() {
+    let options = StorageOptions::default();
+    for line in ["", "ACCESS_KEY_ID= SECRET_ACCESS_KEY=", "ROLE_ARN=r", "CONTAINER_CREDENTIALS_FULL_URI=u"] {
+        assert!(parse(line, &options).unwrap_err().to_string().contains("no S3 credentials"), "{line}");
+    }
+    assert!(parse("ROLE_ARN=r WEB_IDENTITY_TOKEN_FILE=f", &options).is_ok());
+    assert!(parse("", &StorageOptions { instance_role: true, ..options }).is_ok());
+}
+
+#[test]
+fn the_endpoint_flag_overrides_variables_and_needs_a_scheme() {
+    let line = "ACCESS_KEY_ID=a\n SECRET_ACCESS_KEY=b ENDPOINT_URL_S3=http://127.0.0.1:1";
+    let with = |url: &str| parse(line, &StorageOptions { endpoint: Some(url.into()), ..Default::default() });
+    let found = with("HTTP://127.0.0.1:2/").unwrap();
+    assert_eq!([&found[&Key::S3Endpoint], &found[&Key::AccessKeyId]], ["http://127.0.0.1:2", "a"]);
+    assert!(with("localhost:2").is_err() && with("").is_err());
+}
+
+#[test]
+fn amazon_gets_checksums_by_default() {
+    for (line, expected) in [
+        ("", Some("sha256")),
+        ("ENDPOINT_URL=https://s3.eu-west-1.amazonaws.com", Some("sha256")),
+        ("ENDPOINT_URL=http://127.0.0.1:1", None),
+        ("CHECKSUM_ALGORITHM=crc64nvme", Some("crc64nvme")),
+    ] {
+        let found = parse(&format!("{KEYS} {line}"), &StorageOptions::default()).unwrap();
+        assert_eq!(found.get(&Key::Checksum).map(String::as_str), expected, "{line}");
+    }
+}
+
+#[test]
+fn the_variables_choose_a_proxy_but_never_for_plain_credential_requests() {
+    let all = "http_proxy=plain:1 HTTPS_PROXY=http://secure:1";
+    for (line, endpoint, url, expected) in [
+        (all, None, "https://s3.test/b", Some("secure")),
+        (all, Some("http://s3.test"), "http://s3.test/b", Some("plain")),
+        (all, Some("http://s3.test"), "http://credentials.test/", None),
+        (all, Some("http://localhost:9"), "http://localhost:9/b", None),
+        ("HTTPS_PROXY=secure:1 no_proxy=other,.test", None, "https://s3.test/b", None),
+        ("HTTPS_PROXY=secure:1 NO_PROXY=*", None, "https://192.0.2.1/b", None),
+        ("HTTPS_PROXY=secure:1 AWS_PROXY_URL=own:1", None, "https://s3.test/b", Some("own")),
+        ("AWS_PROXY_URL=own:1 AWS_PROXY_EXCLUDES=s3.test", None, "https://s3.test/b", None),
+        ("HTTP_PROXY=socks5://unused:1", None, "https://s3.test/b", None),
+    ] {
+        let proxy = Proxies::new(&variables("", line), endpoint).unwrap().choose(&url.parse().unwrap());
+        assert_eq!(proxy.as_ref().and_then(|proxy| proxy.uri().host()), expected, "{line} {url}");
+    }
+    for line in ["HTTPS_PROXY=socks5://user:MARKER@proxy:1", "HTTPS_PROXY=http://"] {
+        let error = Proxies::new(&variables("", line), None).unwrap_err().to_string();
+        assert!(error.contains("HTTPS_PROXY must be") && !error.contains("MARKER"), "{error}");
+    }
+}
+
+/// Answers the first request on the next connection, and returns its head in lower case.
+async fn answer(listener: &TcpListener, status: &str) -> String {
+    let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+    while stream.read_line(&mut head).await.unwrap() > 2 {}
+    let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    stream.write_all(response.as_bytes()).await.unwrap();
+    head.to_lowercase()
+}
+
+#[tokio::test]
+async fn deletes_are_plain_requests_and_go_through_the_proxy() {
+    let (server, proxy) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (address, through) =
+        (server.local_addr().unwrap(), format!("PROXY_URL=http://a:b@{}", proxy.local_addr().unwrap()));
+    for (scheme, setting, listener, expected) in [
+        ("http", "", &server, "delete /bucket/x ".to_owned()),
+        ("http", through.as_str(), &proxy, format!("delete http://{address}/bucket/x ")),
+        ("https", through.as_str(), &proxy, format!("connect {address} ")),
+    ] {
+        let variables = variables("AWS_", &format!("{KEYS} ENDPOINT_URL={scheme}://{address} {setting}"));
+        let store = open_with("bucket", &StorageOptions::default(), &variables).unwrap();
+        let delete = async {
+            drop(store.delete(&"x".into()).await);
+            std::future::pending().await
+        };
+        let head: String = tokio::select! {
+            head = answer(listener, "204 No Content") => head,
+            never = delete => never,
+        };
+        assert!(head.starts_with(&expected), "{head}");
+        assert_eq!(head.contains("proxy-authorization: basic ytpi"), !setting.is_empty(), "{head}");
+    }
+}
