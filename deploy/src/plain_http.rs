@@ -4,39 +4,30 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use borough_proto::http_client;
 use borough_proto::limits::ANSWER_BYTES_MAX;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector};
-use hyper_util::rt::TokioExecutor;
+
+const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// A connection pool.
 #[derive(Debug, Clone)]
-pub struct Http<C = HttpConnector>(Client<C, Full<Bytes>>);
-
-/// Connects to both `http://` and `https://` URLs.
-pub type Tls = HttpsConnector<HttpConnector>;
+pub struct Http(Box<http_client::Client<Full<Bytes>>>);
 
 impl Http {
+    /// For `http://` URLs.
     pub fn new() -> Self {
-        Self(Client::builder(TokioExecutor::new()).build_http())
+        Self(Box::new(http_client::build(http_client::no_tls(), CONNECT_MAX)))
     }
-}
 
-impl Http<Tls> {
-    /// Trusts the certificates in the file `ca`, or else the system's.
+    /// Also for `https://` URLs. Trusts the certificates in the file `ca`, or else the system's.
     pub fn with_tls(ca: Option<&Path>) -> Result<Self> {
-        let config = borough_client::tls_config(ca).map_err(|error| anyhow!(error))?;
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        Ok(Self(Client::builder(TokioExecutor::new()).build(Tls::from((tcp, config)))))
+        let tls = http_client::tls_config(ca).map_err(|error| anyhow!(error))?;
+        Ok(Self(Box::new(http_client::build(tls, CONNECT_MAX))))
     }
-}
 
-impl<C: Connect + Clone + Send + Sync + 'static> Http<C> {
     /// Returns the body of a 2xx response. Errors name the URL.
     pub async fn get(&self, url: &str, limit: Duration) -> Result<Bytes> {
         let body =

@@ -73,7 +73,7 @@ pub fn start_span(head: &Parts) -> Option<(Span, Option<String>)> {
         return None;
     }
     let path = head.uri.path().strip_prefix("/v1")?;
-    let parent = parent(head).or_else(Context::sample).filter(|parent| parent.sampled)?;
+    let parent = Context::of_request(parent(head))?;
     let (route, collection) = match Target::of(&head.method, head.uri.path()).ok()? {
         Target::Document { collection, .. } => ("/v1/{collection}/{id}".to_owned(), Some(collection)),
         Target::Item { collection, .. } => ("/v1/{collection}/{id}/{sort}".to_owned(), Some(collection)),

@@ -1,22 +1,25 @@
-//! Sends spans to an OpenTelemetry collector, as OTLP/HTTP with JSON bodies.
+//! Sends spans to an OpenTelemetry collector, as OTLP/HTTP with JSON or protobuf bodies.
 //!
 //! Requests never wait for the collector: while it is slow or away, spans are dropped.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use borough_proto::exchange::trace::{self, SpanData};
 use borough_proto::listen::LogThrottle;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::plain_http::{Http, Tls};
+use crate::plain_http::Http;
+
+mod message;
+
+use message::{Attribute, Export};
 
 const BATCH_MAX: usize = 256;
 const EXPORT_EVERY: Duration = Duration::from_millis(500);
@@ -24,13 +27,15 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the last export may delay the exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const RATIO_DEFAULT: f64 = 0.01;
-const STATUS_ERROR: u8 = 2;
+
+type Encode = fn(&Export) -> Vec<u8>;
 
 pub struct Exporter {
-    http: Http<Tls>,
+    http: Http,
     url: Uri,
     headers: HeaderMap,
-    resource: Vec<Value>,
+    encode: Encode,
+    resource: Vec<Attribute>,
     spans: mpsc::Receiver<SpanData>,
 }
 
@@ -51,17 +56,19 @@ fn pairs(list: Option<String>) -> Vec<(String, String)> {
         .collect()
 }
 
-fn ratio() -> Result<f64> {
-    let sampler = variable("TRACES_SAMPLER").unwrap_or_default();
-    match sampler.trim_start_matches("parentbased_") {
-        "always_on" => Ok(1.0),
-        "always_off" => Ok(0.0),
-        "traceidratio" | "" => variable("TRACES_SAMPLER_ARG")
+/// The sampled fraction and whether a caller's decision overrides it, or `None` if nothing is ever sampled.
+fn sampler(name: Option<&str>, argument: Option<&str>) -> Result<Option<(f64, bool)>> {
+    let name = name.unwrap_or("parentbased_traceidratio");
+    let ratio = match name.trim_start_matches("parentbased_") {
+        "always_on" => 1.0,
+        "always_off" => 0.0,
+        "traceidratio" => argument
             .map_or(Some(RATIO_DEFAULT), |text| text.parse().ok())
             .filter(|ratio| (0.0..=1.0).contains(ratio))
-            .context("OTEL_TRACES_SAMPLER_ARG must be a number from 0 to 1"),
-        _ => bail!("OTEL_TRACES_SAMPLER={sampler} is not supported; use parentbased_traceidratio"),
-    }
+            .context("OTEL_TRACES_SAMPLER_ARG must be a number from 0 to 1")?,
+        _ => bail!("OTEL_TRACES_SAMPLER={name} is not supported; use parentbased_traceidratio"),
+    };
+    Ok((name != "always_off").then_some((ratio, name.starts_with("parentbased_"))))
 }
 
 impl Exporter {
@@ -77,12 +84,15 @@ impl Exporter {
         };
         let url = url.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let url = url.context("OTEL_EXPORTER_OTLP_ENDPOINT must be an http:// or https:// URL")?;
-        ensure!(
-            option("PROTOCOL").as_deref() != Some("grpc"),
-            "OTLP over gRPC is not supported; use http/json"
-        );
-        let mut headers =
-            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+        let (content_type, encode): (_, Encode) = match option("PROTOCOL").as_deref() {
+            None | Some("http/json") => ("application/json", Export::to_json),
+            Some("http/protobuf") => ("application/x-protobuf", prost::Message::encode_to_vec),
+            Some(other) => bail!("OTLP over {other} is not supported; use http/json or http/protobuf"),
+        };
+        let sampler =
+            sampler(variable("TRACES_SAMPLER").as_deref(), variable("TRACES_SAMPLER_ARG").as_deref())?;
+        let Some((ratio, parent_based)) = sampler else { return Ok(None) };
+        let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
         for (name, value) in pairs(option("HEADERS")) {
             let invalid = "OTEL_EXPORTER_OTLP_HEADERS";
             headers.append(name.parse::<HeaderName>().context(invalid)?, value.parse().context(invalid)?);
@@ -92,9 +102,16 @@ impl Exporter {
             std::collections::BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
         resource.extend(pairs(variable("RESOURCE_ATTRIBUTES")));
         resource.extend(variable("SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
-        let resource = resource.into_iter().map(|(key, value)| attribute(&key, &value.into())).collect();
+        let resource = resource.into_iter().map(|(key, value)| Attribute::new(&key, value.into())).collect();
         let http = Http::with_tls(option("CERTIFICATE").as_deref().map(Path::new))?;
-        Ok(trace::enable(ratio()?).map(|spans| Self { http, url, headers, resource, spans }))
+        Ok(trace::enable_with(ratio, parent_based).map(|spans| Self {
+            http,
+            url,
+            headers,
+            encode,
+            resource,
+            spans,
+        }))
     }
 
     /// Exports until `service` ends, then sends what is left.
@@ -113,8 +130,7 @@ impl Exporter {
             if self.spans.len() < BATCH_MAX {
                 stop.run_until_cancelled(tokio::time::sleep(EXPORT_EVERY)).await;
             }
-            let spans: Vec<_> =
-                std::iter::from_fn(|| self.spans.try_recv().ok()).take(BATCH_MAX).map(encode).collect();
+            let spans: Vec<_> = std::iter::from_fn(|| self.spans.try_recv().ok()).take(BATCH_MAX).collect();
             if !spans.is_empty()
                 && let Err(error) = self.send(spans).await
             {
@@ -126,39 +142,28 @@ impl Exporter {
         }
     }
 
-    async fn send(&self, spans: Vec<Value>) -> Result<()> {
-        let body = json!({"resourceSpans": [{
-            "resource": {"attributes": self.resource},
-            "scopeSpans": [{"scope": {"name": "borough"}, "spans": spans}],
-        }]});
-        let mut request = Request::post(&self.url).body(serde_json::to_vec(&body)?.into())?;
+    async fn send(&self, spans: Vec<SpanData>) -> Result<()> {
+        let body = (self.encode)(&Export::new(self.resource.clone(), spans));
+        let mut request = Request::post(&self.url).body(body.into())?;
         *request.headers_mut() = self.headers.clone();
         tokio::time::timeout(EXPORT_TIMEOUT, self.http.send(request)).await?.map(drop)
     }
 }
 
-fn encode(mut span: SpanData) -> Value {
-    let nanos = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_string();
-    let status = if span.error.is_some() { STATUS_ERROR } else { 0 };
-    span.attributes.extend(span.error.map(|error| ("error.type", error.into())));
-    json!({
-        "traceId": format!("{:032x}", span.context.trace_id),
-        "spanId": format!("{:016x}", span.context.span_id),
-        "parentSpanId": if span.parent_id == 0 { String::new() } else { format!("{:016x}", span.parent_id) },
-        "name": span.name,
-        "kind": span.kind as u8,
-        "startTimeUnixNano": nanos(span.start),
-        "endTimeUnixNano": nanos(span.end.unwrap_or(span.start)),
-        "attributes": span.attributes.iter().map(|(key, value)| attribute(key, value)).collect::<Vec<_>>(),
-        "status": {"code": status},
-    })
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn attribute(key: &str, value: &Value) -> Value {
-    let value = if value.is_number() {
-        json!({"intValue": value.to_string()})
-    } else {
-        json!({"stringValue": value})
-    };
-    json!({"key": key, "value": value})
+    #[test]
+    fn only_parent_based_samplers_follow_the_caller() {
+        for (name, expected) in [
+            (None, Some((0.5, true))),
+            (Some("always_off"), None),
+            (Some("always_on"), Some((1.0, false))),
+            (Some("traceidratio"), Some((0.5, false))),
+            (Some("parentbased_always_off"), Some((0.0, true))),
+        ] {
+            assert_eq!(sampler(name, Some("0.5")).unwrap(), expected, "{name:?}");
+        }
+    }
 }

@@ -17,6 +17,7 @@ const QUEUE_MAX: usize = 8192;
 struct Sink {
     spans: mpsc::Sender<SpanData>,
     ratio: f64,
+    parent_based: bool,
 }
 
 static SINK: OnceLock<Sink> = OnceLock::new();
@@ -33,8 +34,13 @@ struct Scope {
 
 /// Starts recording, and samples `ratio` of the requests that have no `traceparent`. Works once per process.
 pub fn enable(ratio: f64) -> Option<mpsc::Receiver<SpanData>> {
+    enable_with(ratio, true)
+}
+
+/// Like [`enable`]. Without `parent_based`, `ratio` applies to all requests, whatever their callers have decided.
+pub fn enable_with(ratio: f64, parent_based: bool) -> Option<mpsc::Receiver<SpanData>> {
     let (spans, receiver) = mpsc::channel(QUEUE_MAX);
-    SINK.set(Sink { spans, ratio }).ok().map(|()| receiver)
+    SINK.set(Sink { spans, ratio, parent_based }).ok().map(|()| receiver)
 }
 
 pub fn is_enabled() -> bool {
@@ -81,6 +87,15 @@ impl Context {
     pub fn sample() -> Option<Self> {
         let sampled = rand::random::<f64>() < SINK.get()?.ratio;
         sampled.then(|| Self { trace_id: rand::random::<u128>().max(1), span_id: 0, sampled })
+    }
+
+    /// The parent for a request that has arrived with `parent`, if the request is sampled.
+    pub fn of_request(parent: Option<Self>) -> Option<Self> {
+        let (sink, Some(parent)) = (SINK.get()?, parent) else { return Self::sample() };
+        // The decision follows from the trace id, so that all requests of a trace share it.
+        let draw = f64::from(parent.trace_id as u32) / 2_f64.powi(32);
+        let sampled = if sink.parent_based { parent.sampled } else { draw < sink.ratio };
+        sampled.then_some(Self { sampled, ..parent })
     }
 
     /// Starts a child span, if this trace is recorded.
@@ -181,6 +196,16 @@ pub fn operation(request: &wire::DataRequest) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sampler_that_is_not_parent_based_overrules_the_caller() {
+        enable_with(0.5, false).unwrap();
+        for sampled in [false, true] {
+            let parent = |trace_id| Context::of_request(Some(Context { trace_id, span_id: 7, sampled }));
+            assert_eq!(parent(1), Some(Context { trace_id: 1, span_id: 7, sampled: true }));
+            assert_eq!(parent(u128::MAX), None);
+        }
+    }
 
     #[test]
     fn only_valid_trace_parents_are_accepted() {
