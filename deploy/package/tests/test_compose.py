@@ -84,6 +84,8 @@ class Compose(NetworkTest):
         self.assertIn("problem:too-large", client.shell(f"{CURL} -X PUT {document} -d @largest -d x"))
         self.assertIn("<title>Borough", client.shell(f"curl -sSL --cacert /ca.crt -H 'Accept: text/html' {URL}"))
         self.assertIn("borough_router_requests_total", client.shell(f"{CURL} {URL}/metrics"))
+        long_token = f"curl -sSi --cacert /ca.crt -H 'Authorization: Bearer {'x' * 16384}' {URL}/v1/users"
+        self.assertRegex(client.shell(long_token), r"(?s)^HTTP/2 401.*unknown token")
         self.assertIn("401 Auth", client.shell(f"curl -sS --cacert /ca.crt {URL}/metrics"))
 
     def check_nginx_streams_changes(self, client: Machine) -> None:
