@@ -13,6 +13,7 @@ pub mod config;
 pub mod control;
 mod crash;
 mod defect;
+pub mod disk;
 mod disk_trend;
 pub mod environment;
 pub mod fencing;

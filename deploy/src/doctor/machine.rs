@@ -90,8 +90,8 @@ fn without_effect(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
 fn disk(report: &mut Report, config: &Config) {
     let (dir, reserve) = (config.data_dir.display(), config.limits.disk_free_bytes_min);
     report.check("free space");
-    let free = match nix::sys::statvfs::statvfs(&config.data_dir) {
-        Ok(stat) => stat.blocks_available().saturating_mul(stat.fragment_size()),
+    let free = match borough_node::disk::free_bytes(&config.data_dir) {
+        Ok(free) => free,
         Err(error) => return report.add(Error, format!("cannot read {dir}: {error}"), "check the path"),
     };
     if free / 4 < reserve {

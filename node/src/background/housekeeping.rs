@@ -108,8 +108,7 @@ pub async fn compact(node: Arc<Node>) {
 }
 
 pub(super) fn check_disk(node: &Node) {
-    let Ok(stat) = nix::sys::statvfs::statvfs(node.dir.path()) else { return };
-    let free = stat.blocks_available().saturating_mul(stat.fragment_size());
+    let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
     let full = free < node.config.limits.disk_free_bytes_min;
     if node.disk_full.swap(full, Ordering::Relaxed) != full {

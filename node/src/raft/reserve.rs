@@ -9,6 +9,5 @@ const FLOOR_BYTES_MAX: u64 = 128 << 20;
 /// because catching up can use the reserve between two periodic checks.
 pub fn has_reserve(dir: &Path, limit: u64) -> bool {
     let floor = (limit / 2).min(FLOOR_BYTES_MAX);
-    nix::sys::statvfs::statvfs(dir)
-        .is_ok_and(|stat| stat.blocks_available().saturating_mul(stat.fragment_size()) > floor)
+    crate::disk::free_bytes(dir).is_ok_and(|free| free > floor)
 }

@@ -22,7 +22,6 @@ use borough_proto::ReplicaId;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
-use nix::sys::statvfs::statvfs;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
 use super::damage::{contain, is_damage};
@@ -327,8 +326,8 @@ impl Store {
     fn reclaim(&self) -> Result<(), StoreError> {
         self.run("reclaim", || {
             let tree = &self.data.tree;
-            let disk = statvfs(&self.dir).map_err(|error| fjall::Error::Io(error.into()))?;
-            if disk.blocks_available().saturating_mul(disk.fragment_size()) / 2 < tree.disk_space() {
+            let free = crate::disk::free_bytes(&self.dir).map_err(|error| fjall::Error::Io(error.into()))?;
+            if free / 2 < tree.disk_space() {
                 // Once there is.
                 return Ok(());
             }
