@@ -4,6 +4,11 @@
 
 use std::process::{Command, Output, Stdio};
 
+// Cargo runs no tests of build scripts.
+#[expect(dead_code, reason = "included only for its tests")]
+#[path = "../build.rs"]
+mod build;
+
 fn borough(args: &[&str], env: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_borough"));
     for (name, _) in std::env::vars_os() {
