@@ -18,7 +18,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && \
     cargo build --release --locked -p borough --features otlp,s3,kafka && cp target/release/borough /borough && mkdir /data
 
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 ARG GIT_COMMIT
 LABEL org.opencontainers.image.title="Borough" \
       org.opencontainers.image.description="A sharded, Raft-replicated JSON document store" \
