@@ -72,7 +72,7 @@ pub fn start_span(head: &Parts, route: &Spec<'_>) -> Option<Span> {
     if !trace::is_enabled() || !route.template.starts_with("/v1") {
         return None;
     }
-    let parent = parent(head).or_else(Context::sample).filter(|parent| parent.sampled)?;
+    let parent = Context::of_request(parent(head))?;
     let mut span = parent.child(&format!("{} {}", head.method, route.template), SpanKind::Server)?;
     span.set("http.request.method", head.method.as_str());
     span.set("http.route", route.template);
