@@ -16,7 +16,7 @@ pub use data::DataFile;
 
 pub const VERSION: u32 = 1;
 /// No file is larger, compressed or not.
-pub const FILE_BYTES_MAX: u64 = 64 << 20;
+pub const FILE_BYTES_MAX: u64 = 80 << 20;
 
 /// A file that is missing or is not what was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]

@@ -170,7 +170,7 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
 fn decompression_stops_at_the_size_limit() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&vec![0; FILE_BYTES_MAX as usize + 1]).unwrap();
-    assert!(decompress(&gzip.finish().unwrap()).unwrap_err().to_string().contains("more than 64 MiB"));
+    assert!(decompress(&gzip.finish().unwrap()).unwrap_err().to_string().contains("more than 80 MiB"));
 }
 
 #[tokio::test]
@@ -182,4 +182,19 @@ async fn a_new_or_empty_location_is_recognized() {
     assert!(!open().was_created() && !open().has_chains().await.unwrap());
     backup.add_chain(1).await;
     assert!(backup.storage.has_chains().await.unwrap());
+}
+
+/// The idempotency record of a transaction can hold 60 MiB of patched documents.
+#[tokio::test]
+async fn a_file_that_ends_with_the_largest_record_is_readable() {
+    let record =
+        |mib: usize| CopyRecord { id: "a".into(), body: vec![0; mib << 20].into(), ..Default::default() };
+    let (backup, mut records, mut files) = (Backup::new(), Builder::default(), Vec::new());
+    for mib in [7, 60] {
+        assert!(!records.is_full());
+        records.extend(&[record(mib)]).unwrap();
+    }
+    backup.storage.write_records("pages", records, &mut files).await.unwrap();
+    let read = backup.storage.read_records(&files[0]).await.unwrap();
+    assert_eq!(read.iter().map(|record| record.body.len() >> 20).collect::<Vec<_>>(), [7, 60]);
 }

@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::CopyRecord;
 use bytes::Bytes;
 use flate2::Compression;
@@ -17,6 +18,8 @@ use super::{Damage, FILE_BYTES_MAX, sha256};
 const BYTES_TARGET: usize = 8 << 20;
 const RECORDS_TARGET: u64 = 50_000;
 const RECORDS_MAX: usize = 500_000;
+// That batch is one message from a node, which a single idempotency record can almost fill.
+const _: () = assert!(((BYTES_TARGET + MESSAGE_BYTES_MAX) as u64) < FILE_BYTES_MAX);
 
 /// A data file as a cut lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
