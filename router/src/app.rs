@@ -239,7 +239,8 @@ impl App {
         }
         if self.in_flight() > self.config.limits.requests_max {
             refused("requests");
-            let refusal = Refusal::new(ProblemType::Overloaded, "too many requests in flight");
+            let refusal =
+                Refusal::new(ProblemType::Overloaded, "too many requests in flight (limits.requests-max)");
             return Err(refusal.retry_after(Duration::from_secs(1)));
         }
         let call = Call::new(self, head, arrived, caller)?;

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -91,13 +92,21 @@ impl Drop for Change<'_> {
 
 /// Logs refused callers, once a minute for each reason and address.
 #[derive(Default)]
-pub struct Refused(Mutex<HashMap<(Reason, Option<IpAddr>), Instant>>);
+pub struct Refused {
+    logged: Mutex<HashMap<(Reason, Option<IpAddr>), Instant>>,
+    /// Requests that got no line because `logged` was full.
+    omitted: AtomicU64,
+}
 
 impl Refused {
     pub fn log(&self, head: &Parts, caller: Caller<'_>, reason: Reason) {
         let key = (reason, peer(head).map(|peer| peer.ip()));
-        let mut logged = self.0.lock();
-        if logged.len() >= REFUSED_MAX || logged.contains_key(&key) {
+        let mut logged = self.logged.lock();
+        if logged.contains_key(&key) {
+            return;
+        }
+        if logged.len() >= REFUSED_MAX {
+            self.omitted.fetch_add(1, Ordering::Relaxed);
             return;
         }
         logged.insert(key, Instant::now());
@@ -116,8 +125,41 @@ impl Refused {
         );
     }
 
-    /// To be called every few seconds.
+    /// To be called every few seconds. Logs how many requests were omitted since the last call.
     pub fn forget_old(&self) {
-        self.0.lock().retain(|_, at| at.elapsed() < REPEAT_AFTER);
+        self.logged.lock().retain(|_, at| at.elapsed() < REPEAT_AFTER);
+        let requests = self.omitted.swap(0, Ordering::Relaxed);
+        if requests > 0 {
+            tracing::warn!(
+                target: "audit",
+                requests,
+                "more requests were refused; at most {REFUSED_MAX} are logged per minute"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::tests::log::warnings;
+
+    #[test]
+    fn refusals_beyond_the_limit_are_counted() {
+        let refused = Refused::default();
+        let logged = warnings(|| {
+            // The last one is a repeat.
+            for client in (0..REFUSED_MAX as u32 + 3).chain([0]) {
+                let peer = Peer(SocketAddr::from((Ipv4Addr::from_bits(client), 1)));
+                let (head, ()) =
+                    http::Request::get("/v1/users/1").extension(peer).body(()).unwrap().into_parts();
+                refused.log(&head, Caller(None), Reason::Missing);
+            }
+            refused.forget_old();
+            refused.forget_old();
+        });
+        assert!(logged.lines().count() == 1 && logged.trim_end().ends_with("requests=3"), "{logged}");
     }
 }

@@ -26,7 +26,7 @@ enum Client {
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
-/// Clients remembered at most; those who were not seen lately are forgotten first.
+/// With more clients below their full burst than this, all counts start again.
 const CLIENTS_MAX: usize = 100_000;
 
 /// Counts requests by client.
@@ -116,10 +116,15 @@ impl ClientLimit {
         })
     }
 
-    /// Forgets clients that are back at their full burst. Answers whether too many are left even so (I8).
-    pub fn forget_idle(&self) -> bool {
+    /// Forgets clients that are back at their full burst. If too many are left even so, returns a replacement (I8).
+    pub fn forget_idle(&self) -> Option<Self> {
         self.limiter.retain_recent();
-        self.limiter.len() > CLIENTS_MAX
+        let clients = Some(self.limiter.len()).filter(|&clients| clients > CLIENTS_MAX)?;
+        tracing::warn!(
+            clients,
+            "the rate limit tracks at most {CLIENTS_MAX} clients; all get a full burst again"
+        );
+        Self::new(&self.config)
     }
 }
 
@@ -192,6 +197,19 @@ mod tests {
             headers.insert("x-forwarded-for", HeaderValue::from_static(sent));
             assert_eq!(limit(true).address(peer("10.0.0.1"), &headers), client.parse().ok());
         }
+    }
+
+    #[test]
+    fn too_many_clients_reset_the_limit_with_a_warning() {
+        let config = RateLimitConfig { per_second: 1, burst: 1000, trust_forwarded: false };
+        let (limit, burst) = (ClientLimit::new(&config).unwrap(), NonZeroU32::new(config.burst).unwrap());
+        let exhaust =
+            |client: usize| assert!(limit.limiter.check_key_n(&Client::Token(client as u64), burst).is_ok());
+        (0..CLIENTS_MAX).for_each(exhaust);
+        assert!(limit.forget_idle().is_none());
+        exhaust(CLIENTS_MAX);
+        let logged = crate::tests::log::warnings(|| assert!(limit.forget_idle().is_some()));
+        assert!(logged.contains("at most 100000 clients"), "{logged}");
     }
 
     #[test]

@@ -97,7 +97,10 @@ impl App {
 
     async fn first_map(&self, head: &Parts) -> Result<(), Refusal> {
         if self.in_flight() > self.config.limits.requests_max {
-            return Err(Refusal::new(ProblemType::Overloaded, "too many requests in flight"));
+            return Err(Refusal::new(
+                ProblemType::Overloaded,
+                "too many requests in flight (limits.requests-max)",
+            ));
         }
         let deadline = Instant::now() + headers::timeout(&head.headers, self.config.request_timeout)?;
         // Reads of collections wait for `cluster init`, like data requests.

@@ -37,7 +37,6 @@ use crate::http::answer::put_common;
 use crate::http::refusal::Refusal;
 use crate::listener::BoundedListener;
 use crate::openapi;
-use crate::rate::ClientLimit;
 use crate::reload::{self, SettingsSource};
 use crate::security::Security;
 
@@ -270,10 +269,8 @@ async fn upkeep(app: Arc<App>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(UPKEEP_EVERY);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         app.security.refused.forget_old();
-        if let Some(limit) = &*app.limit.load()
-            && limit.forget_idle()
-        {
-            app.limit.store(ClientLimit::new(&limit.config).map(Arc::new));
+        if let Some(fresh) = app.limit.load().as_ref().and_then(|limit| limit.forget_idle()) {
+            app.limit.store(Some(Arc::new(fresh)));
         }
     }
 }

@@ -10,6 +10,7 @@ mod documents;
 mod fake;
 mod headers;
 mod lists;
+pub mod log;
 mod process;
 mod refusals;
 

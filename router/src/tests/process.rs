@@ -80,6 +80,7 @@ async fn requests_beyond_the_bound_are_refused_as_not_applied() {
     let reply = world.put("/v1/users/a", "{}").await;
     assert_eq!((reply.status, reply.json()["outcome"].as_str()), (503, Some("not-applied")));
     assert_eq!(reply.header("retry-after"), "1");
+    assert!(reply.json()["detail"].as_str().unwrap().contains("limits.requests-max"));
     assert_eq!(world.get("/livez").await.status, 200);
 }
 
