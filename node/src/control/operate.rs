@@ -17,7 +17,7 @@ use crate::clock::now_ms;
 use crate::crash;
 use crate::node::Node;
 use crate::placement::catalog;
-use crate::placement::catalog::operations::holds_replicas;
+use crate::placement::catalog::operations::{absence, holds_replicas};
 use crate::placement::observe::Observed;
 use crate::placement::plan;
 use crate::placement::progress::{rebalance_plan, status};
@@ -119,7 +119,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
         Call::Control(control) => {
             if !catalog.operations.iter().any(|operation| operation.id == control.operation) {
-                return refused(Kind::NotFound, format!("there is no operation {}", control.operation));
+                return refused(Kind::NotFound, absence(&catalog, control.operation));
             }
             Change::ControlOperation(control)
         }
@@ -182,7 +182,7 @@ fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
             let shown = answer(&status(catalog, operation, &node.observed.lock(), true));
             wire::OperateReply { operation: id, ..shown }
         }
-        None => refused(Kind::NotFound, format!("there is no operation {id}")),
+        None => refused(Kind::NotFound, absence(catalog, id)),
     }
 }
 

@@ -10,6 +10,14 @@ use super::{changed, group_mut, refuse};
 /// Ended operations that are kept to be looked at.
 const ENDED_MAX: usize = 50;
 
+/// Why the catalog has no operation with this id.
+pub fn absence(catalog: &wire::Catalog, id: u64) -> String {
+    if (1..catalog.next_operation).contains(&id) {
+        return format!("there is no operation {id} any more; only the last {ENDED_MAX} that ended are kept");
+    }
+    format!("there is no operation {id}")
+}
+
 /// Whether moves of the operation may still change.
 pub fn is_open(operation: &wire::Operation) -> bool {
     matches!(operation.state(), OperationState::Running | OperationState::Paused | OperationState::Cancelling)

@@ -270,6 +270,8 @@ fn of_ended_operations_the_last_are_kept() {
         end(&mut catalog, id);
     }
     assert_eq!((catalog.operations.len(), catalog.operations.last().unwrap().id), (51, 60));
+    assert!(operations::absence(&catalog, 1).ends_with("only the last 50 that ended are kept"));
+    assert_eq!(operations::absence(&catalog, 61), "there is no operation 61");
 }
 
 proptest! {
