@@ -19,6 +19,7 @@ mod partitions;
 mod processes;
 mod recovery;
 mod reorder;
+mod reshape;
 mod resharding;
 mod router_links;
 

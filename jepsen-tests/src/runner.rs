@@ -20,7 +20,7 @@ use crate::record::{
     Call, Found, Kind, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of,
     write_edn,
 };
-use crate::workload::{CHANGES_BYTES_MAX, Site, Workload};
+use crate::workload::{CHANGES_BYTES_MAX, Site, Workload, combined};
 use crate::{indexes, replicas};
 
 mod backups;
@@ -233,12 +233,15 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         env.push(("BOROUGH_ENGINE".to_owned(), engine.name().to_owned()));
     }
     env.extend(plan.defect.iter().map(|defect| ("JEPSEN_DEFECT".to_owned(), defect.clone())));
-    if plan.nemeses.iter().any(|nemesis| nemesis.changes_members()) {
+    let reshapes = plan.workload == Workload::Combined;
+    if reshapes || plan.nemeses.iter().any(|nemesis| nemesis.changes_members()) {
         env.push(("BOROUGH_PLACEMENT__SETTLE".to_owned(), "1s".to_owned()));
         // What a run writes is little: newcomers would be sent the log alone, never a snapshot.
         env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_string()));
     }
-    if plan.nemeses.iter().any(|nemesis| nemesis.changes_shards()) && !plan.seed.is_multiple_of(2) {
+    if (reshapes || plan.nemeses.iter().any(|nemesis| nemesis.changes_shards()))
+        && !plan.seed.is_multiple_of(2)
+    {
         // Replaced shards are removed within the run, and late requests may find them gone.
         env.push(("BOROUGH_PLACEMENT__KEEP_REPLACED".to_owned(), "3s".to_owned()));
     }
@@ -250,7 +253,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // A node that refuses its damaged directory is replaced within the run.
         env.push(("BOROUGH_RAFT__DOWN_AFTER".to_owned(), "8s".to_owned()));
     }
-    if plan.workload == Workload::Backup {
+    if plan.workload.takes_backups() {
         env.push(("BOROUGH_LIMITS__CUT_HOLD_MAX".to_owned(), backups::CUT_HOLD_MAX.to_owned()));
     }
     if plan.workload == Workload::Feed {
@@ -280,8 +283,9 @@ async fn live(
     director: &Director,
 ) -> Result<(), Failure> {
     let prober = Prober::start(cluster, director.recorder.clone());
-    let backups = (plan.workload == Workload::Backup).then(|| Backups::new(cluster));
+    let backups = plan.workload.takes_backups().then(|| Backups::new(cluster, plan.workload));
     let backups = backups.transpose().map_err(Failure::Harness)?;
+    let combined = sites.iter().find(|site| site.workload == Workload::Combined);
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     for (number, site) in (0..plan.callers).zip(sites.iter().cycle()) {
         tasks.spawn(call(Arc::clone(site), number, plan.pause(), stop.clone()));
@@ -292,10 +296,14 @@ async fn live(
     let faults = async {
         let directed = director.run(cluster, &events, plan.length).await;
         // Callers go on while it heals: what comes back must come back under load.
-        let healed = match directed {
+        let mut healed = match directed {
             Ok(()) => director.heal(cluster).await.context("heal"),
             Err(error) => Err(error),
         };
+        if let Some(site) = combined.filter(|_| healed.is_ok()) {
+            combined::wait_for_every_kind_of_write(site).await;
+            healed = director.reshape(cluster, plan.seed).await;
+        }
         faults_over.cancel();
         healed
     };
@@ -308,11 +316,14 @@ async fn live(
     // The violation first: it may be why callers wait.
     healed.map_err(Failure::Violation)?;
     ended.map_err(Failure::Harness)?;
+    if let Some(site) = combined {
+        Box::pin(combined::audit_source(site, cluster.http())).await.map_err(Failure::Violation)?;
+    }
     if plan.workload.spans_shards() {
         indexes::verify(cluster).await.map_err(Failure::Violation)?;
     }
     if let Some((backups, cut)) = backups.zip(cut.transpose().map_err(Failure::Violation)?) {
-        let restored = Box::pin(backups.restore(plan, cluster, cut)).await;
+        let restored = Box::pin(backups.restore(plan, cluster, cut, combined)).await;
         restored.with_context(|| format!("restore cut {cut}")).map_err(Failure::Violation)?;
     }
     for site in sites {
@@ -359,6 +370,7 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
         }
         Workload::Ttl
         | Workload::Backup
+        | Workload::Combined
         | Workload::Set
         | Workload::Counter
         | Workload::Feed

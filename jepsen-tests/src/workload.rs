@@ -4,7 +4,7 @@
 //! takes down what the answer means: success, surely not applied, or unknown (I9). After an unknown outcome the caller
 //! goes on as another process. How the history is judged is not decided here.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
+use crate::checker::combined::Change;
 use crate::cluster::Cluster;
 use crate::http::{Answer, Http, is_connect};
 use crate::record::{Kind, Recorder};
@@ -23,6 +24,7 @@ use crate::record::{Kind, Recorder};
 mod append;
 pub(crate) mod backup;
 mod claims;
+pub(crate) mod combined;
 mod counter;
 mod document;
 mod feed;
@@ -95,6 +97,7 @@ pub struct Site {
     keys: Vec<String>,
     /// Of `feed`. Any caller may continue one.
     watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
+    combined: combined::Shared,
     callers: u64,
     seed: u64,
     /// Of `append`: the keys that are in use now. Of `indexed`: queries that temporary indexes have served.
@@ -111,6 +114,8 @@ pub struct Caller {
     number: u64,
     process: u64,
     router: usize,
+    /// Replaces the routers of the site.
+    only_router: Option<Http>,
     values: u64,
     pub rng: StdRng,
     /// The last value and entity tag that it saw, by key.
@@ -126,6 +131,8 @@ pub struct Caller {
     leases: Vec<String>,
     /// Its documents in `claims` and `indexed`, by slot.
     owned: HashMap<usize, owned::Owned>,
+    /// Its documents in `combined`, by id.
+    documents: BTreeMap<String, Change>,
     /// Writes under an idempotency key that were acknowledged, the last of them.
     sent: VecDeque<Sent>,
     /// The place of the key of its last call, if that was answered: of `session`, and of `register` for the faithful.
@@ -157,13 +164,14 @@ impl Site {
         callers: u64,
         seed: u64,
     ) -> anyhow::Result<Arc<Self>> {
-        let routers = callers_of(cluster, ANSWER_LIMIT)?;
+        let limit = if workload == Workload::Combined { combined::ANSWER_LIMIT } else { ANSWER_LIMIT };
+        let routers = callers_of(cluster, limit)?;
         let impatient = callers_of(cluster, IMPATIENT_LIMIT)?;
         let clients = Clients::new(cluster, through)?;
         let first = routers.first().context("no router")?;
         let keys = match workload {
-            // It has no final reads: every backup reads everything.
-            Workload::Backup => Vec::new(),
+            // They have no final reads: every backup reads everything.
+            Workload::Backup | Workload::Combined => Vec::new(),
             Workload::Scan => vec![scan::COLLECTION.to_owned()],
             Workload::Set
             | Workload::Append
@@ -182,6 +190,7 @@ impl Site {
         };
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();
+        let mut combined = combined::Shared::default();
         match workload {
             Workload::Set => first.create_collection(set::COLLECTION, &json!({"sortKey": true})).await?,
             Workload::Append => {
@@ -189,6 +198,7 @@ impl Site {
             }
             Workload::Scan => first.create_collection(scan::COLLECTION, &json!({})).await?,
             Workload::Backup => backup::prepare(first).await?,
+            Workload::Combined => combined = Box::pin(combined::prepare(first)).await?,
             Workload::Counter => breaches = fill(first, &keys, &json!({"count": 0})).await?,
             Workload::Idempotent => breaches = fill(first, &keys, &json!({"list": []})).await?,
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
@@ -213,6 +223,7 @@ impl Site {
             clients,
             keys,
             watchers,
+            combined,
             callers,
             seed,
             generation,
@@ -229,6 +240,7 @@ impl Site {
             number,
             process: self.recorder.process(),
             router: usize::try_from(number).unwrap_or(0) % self.routers.len(),
+            only_router: None,
             values: 0,
             rng: StdRng::seed_from_u64(mixed),
             seen: HashMap::new(),
@@ -238,6 +250,7 @@ impl Site {
             added: Vec::new(),
             leases: Vec::new(),
             owned: HashMap::new(),
+            documents: BTreeMap::new(),
             sent: VecDeque::new(),
             answered: None,
         }
@@ -307,6 +320,7 @@ impl Caller {
             Workload::Register | Workload::Mixed => register::step(self).await,
             Workload::Ttl => ttl::step(self).await,
             Workload::Backup => backup::step(self).await,
+            Workload::Combined => Box::pin(combined::step(self)).await,
             Workload::Set => set::step(self).await,
             Workload::Counter => counter::step(self).await,
             Workload::Idempotent => idempotent::step(self).await,
@@ -342,7 +356,7 @@ impl Caller {
 
     async fn last_read(&mut self, key: &str) -> bool {
         match self.site.workload {
-            Workload::Register | Workload::Ttl | Workload::Mixed | Workload::Backup => {
+            Workload::Register | Workload::Ttl | Workload::Mixed | Workload::Backup | Workload::Combined => {
                 register::read(self, key).await
             }
             Workload::Set => set::read(self, key).await,
@@ -410,8 +424,10 @@ impl Caller {
     }
 
     fn is_impatient(&self) -> bool {
-        // Whoever makes the final reads waits.
-        (self.number % 4 == 3 || self.is_faithful()) && self.number < self.site.callers
+        // Whoever makes the final reads waits. So do the callers of `combined`, which hang up by themselves.
+        (self.number % 4 == 3 || self.is_faithful())
+            && self.number < self.site.callers
+            && self.site.workload != Workload::Combined
     }
 
     /// Of `register`: two of six callers only read, wait for none, stay with their router whatever it answers, and mostly
@@ -425,7 +441,12 @@ impl Caller {
     fn http(&self) -> Http {
         let routers = if self.is_impatient() { &self.site.impatient } else { &self.site.routers };
         // Never empty; see `Site::prepare`.
-        routers.get(self.router).or(routers.first()).cloned().unwrap_or_else(|| unreachable!())
+        self.only_router
+            .as_ref()
+            .or(routers.get(self.router))
+            .or(routers.first())
+            .cloned()
+            .unwrap_or_else(|| unreachable!())
     }
 
     fn begin(&self, f: &str, key: &str, input: Value) {

@@ -9,6 +9,7 @@
 pub mod append;
 pub mod backup;
 pub mod claims;
+pub mod combined;
 pub mod counter;
 mod elements;
 pub mod epoch;

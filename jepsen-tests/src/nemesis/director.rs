@@ -21,7 +21,7 @@ use super::machine::{self, Order, restart_excused};
 use super::processes::{choose, kill, kill_router, launch, launch_router, roll, roll_back};
 use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, copies, damage, membership, partitions, reorder,
-    resharding, router_links,
+    reshape, resharding, router_links,
 };
 use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
@@ -321,6 +321,16 @@ impl Director {
         self.wait_whole(cluster).await?;
         self.record("heal", json!({"phase": "end"}), None);
         Ok(())
+    }
+
+    /// Splits a shard, merges two and replaces a node of the healed cluster.
+    ///
+    /// # Errors
+    /// When one of these does not succeed.
+    pub async fn reshape(&self, cluster: &mut Cluster, seed: u64) -> anyhow::Result<()> {
+        let field = Field::new(cluster);
+        self.supervised(&field, Box::pin(reshape::run(&field, &self.recorder, seed))).await?;
+        self.wait_whole(cluster).await
     }
 
     /// Waits until all is whole. What a fault has done to a node may end it only now.

@@ -1,5 +1,6 @@
 //! Backs the cluster up throughout a run. Every cut is read from its files into the history, and one is restored.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -16,6 +17,7 @@ use crate::cluster::{Cluster, Options};
 use crate::http::Http;
 use crate::record::{Kind, Recorder};
 use crate::workload::backup::{COLLECTION, Write, version};
+use crate::workload::{Site, Workload, combined};
 use crate::{indexes, replicas};
 
 /// Leaves time for debug builds on a busy machine.
@@ -23,17 +25,21 @@ pub(super) const CUT_HOLD_MAX: &str = "1s";
 const PATIENCE: Duration = Duration::from_secs(30);
 const CUTS_PER_CHAIN: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(100);
+/// Reading a cut with documents of 1 MiB takes CPU time from the load.
+const COMBINED_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Backups {
     seeds: Vec<String>,
     storage: Storage,
+    pause: Duration,
 }
 
 impl Backups {
-    pub fn new(cluster: &Cluster) -> Result<Self> {
+    pub fn new(cluster: &Cluster, workload: Workload) -> Result<Self> {
         let dir = cluster.dir().join("backup");
         std::fs::create_dir(&dir)?;
-        Ok(Self { seeds: cluster.seeds(), storage: Storage::directory(&dir)? })
+        let pause = if workload == Workload::Combined { COMBINED_PAUSE } else { PAUSE };
+        Ok(Self { seeds: cluster.seeds(), storage: Storage::directory(&dir)?, pause })
     }
 
     /// Backs up until a cut has followed the faults. Returns the last incremental cut, or else the last one.
@@ -69,12 +75,18 @@ impl Backups {
             if healed {
                 return Ok(best.1);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
     }
 
-    /// Restores `cut` into a cluster of another size, which must then equal the files.
-    pub async fn restore(&self, plan: &Plan, source: &Cluster, cut: u64) -> Result<()> {
+    /// Restores `cut` into a cluster of another size, which must then equal the files, or the model of `combined`.
+    pub async fn restore(
+        &self,
+        plan: &Plan,
+        source: &Cluster,
+        cut: u64,
+        combined: Option<&Arc<Site>>,
+    ) -> Result<()> {
         let dir = source.dir().join("restored");
         std::fs::create_dir(&dir)?;
         let nodes = 1 + (plan.seed % 5) as usize;
@@ -88,9 +100,13 @@ impl Backups {
         let connection = connect(target.seeds(), None, None, PATIENCE)?;
         Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
         let documents = read_documents(&self.storage, options.point).await?;
-        indexes::wait_ready(&target.http(), COLLECTION, "key").await?;
-        compare(&target.http(), &documents).await?;
-        write_again(&target.http(), &contents(&documents)?).await?;
+        if let Some(site) = combined {
+            Box::pin(combined::audit_restored(site, target.http(), &contents(&documents)?)).await?;
+        } else {
+            indexes::wait_ready(&target.http(), COLLECTION, "key").await?;
+            compare(&target.http(), &documents).await?;
+            write_again(&target.http(), &contents(&documents)?).await?;
+        }
         indexes::verify(&target).await?;
         let equal = replicas::compare(&target).await?;
         ensure!(nodes == 1 || equal.is_valid(), "{equal}");

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::checker::linearizable::Bounds;
 use crate::checker::stale::Tolerance;
 use crate::checker::{
-    Findings, Report, Verdict, append, backup, claims, counter, feed, idempotent, indexed, linearizable,
-    queue, scan, session, set, stale, transfer, ttl,
+    Findings, Report, Verdict, append, backup, claims, combined, counter, feed, idempotent, indexed,
+    linearizable, queue, scan, session, set, stale, transfer, ttl,
 };
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
@@ -45,6 +45,12 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Ttl if wrong => ttl::check(calls, None),
         Workload::Ttl => expiry(calls, tolerance.fixed_ns(), strayed),
         Workload::Backup => backup::check(calls),
+        Workload::Combined => {
+            let is_fault = |nemesis: &Nemesis| {
+                !matches!(nemesis, Nemesis::None | Nemesis::Split | Nemesis::Reshard | Nemesis::Membership)
+            };
+            combined::check(calls, nemeses.iter().any(is_fault))
+        }
         Workload::Set => set::check(calls),
         Workload::Counter => counter::check(calls),
         Workload::Idempotent => idempotent::check(calls),

@@ -28,7 +28,11 @@ fn plans(length: Duration, seed: u64) -> impl Iterator<Item = Plan> {
     Workload::ALL.into_iter().zip(0..).flat_map(move |(workload, number)| {
         let seed = seed.wrapping_add(number);
         let possible = move |row: &Vec<Nemesis>| {
-            !(workload.spans_shards() && row.contains(&Nemesis::Upgrade)
+            // It takes long, and has splits, merges and moves of its own.
+            let combines =
+                |nemesis: &Nemesis| matches!(nemesis, Nemesis::None | Nemesis::Reshard | Nemesis::Mix);
+            !(workload == Workload::Combined && !row.iter().any(combines)
+                || workload.spans_shards() && row.contains(&Nemesis::Upgrade)
                 || workload == Workload::Backup && row.contains(&Nemesis::NewAddresses))
         };
         rows().filter(possible).map(move |nemeses| {

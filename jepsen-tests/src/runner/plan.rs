@@ -209,7 +209,10 @@ impl Plan {
         if self.workload.spans_shards() && self.nemeses.contains(&Nemesis::Upgrade) {
             return Some(format!("{} needs features that an older build lacks", self.workload.name()));
         }
-        let direct = self.through == Through::Direct || self.workload == Workload::Backup;
+        if self.workload == Workload::Combined && self.nemeses.iter().any(|nemesis| nemesis.needs_clocks()) {
+            return Some("combined waits for documents to expire, which wrong clocks can put off".to_owned());
+        }
+        let direct = self.through == Through::Direct || self.workload.takes_backups();
         if direct && self.nemeses.contains(&Nemesis::NewAddresses) {
             return Some(
                 "new-addresses: direct clients cannot find a cluster whose nodes have all moved".to_owned(),

@@ -15,7 +15,7 @@ pub const COLLECTION: &str = "backup";
 /// Documents of each writer.
 const SLOTS: usize = 8;
 /// Longer than any fault lasts.
-const WRITE_LIMIT: Duration = Duration::from_secs(150);
+pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(150);
 
 pub(super) async fn prepare(http: &Http) -> Result<()> {
     http.create_collection(COLLECTION, &json!({})).await?;

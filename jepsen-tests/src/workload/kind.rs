@@ -20,10 +20,11 @@ pub enum Workload {
     Mixed,
     Backup,
     Feed,
+    Combined,
 }
 
 impl Workload {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Register,
         Self::Ttl,
         Self::Set,
@@ -41,6 +42,7 @@ impl Workload {
         Self::Mixed,
         Self::Backup,
         Self::Feed,
+        Self::Combined,
     ];
 
     pub fn name(self) -> &'static str {
@@ -62,6 +64,7 @@ impl Workload {
             Self::Queue => "queue",
             Self::Mixed => "mixed",
             Self::Backup => "backup",
+            Self::Combined => "combined",
         }
     }
 
@@ -85,6 +88,9 @@ impl Workload {
             Self::Queue => "every job ends done or dead, and an id has one worker at a time, in order",
             Self::Mixed => "register, transfer, append-across, claims and indexed share one cluster",
             Self::Backup => "every backup is one moment, and restores into a cluster of another size",
+            Self::Combined => {
+                "all features agree on the same documents through a split, merge, move and restore"
+            }
         }
     }
 
@@ -114,7 +120,13 @@ impl Workload {
                 | Self::Queue
                 | Self::Mixed
                 | Self::Feed
+                | Self::Combined
         )
+    }
+
+    /// Whether the cluster is backed up throughout the run, and one cut restored.
+    pub fn takes_backups(self) -> bool {
+        matches!(self, Self::Backup | Self::Combined)
     }
 
     /// Whether it moves on to new keys as time passes.
@@ -129,6 +141,7 @@ impl Workload {
             Self::Append | Self::AppendAcross => "txn",
             Self::Scan | Self::Indexed => "scan",
             Self::Queue => "pull",
+            Self::Combined => "events",
             Self::Feed => "watch",
             Self::Transfer => "audit",
             Self::Register

@@ -27,6 +27,7 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
         impatient: vec![http],
         clients: None,
         watchers: Vec::new(),
+        combined: combined::Shared::default(),
         keys: vec!["k".to_owned()],
         callers: 1,
         seed: 1,

@@ -37,14 +37,12 @@ async fn passes_with(
     nemeses: &[Nemesis],
     seed: u64,
 ) -> anyhow::Result<TempDir> {
+    plan_passes(Plan { engine, through, ..Plan::new(workload, nemeses.to_vec(), length(), seed) }).await
+}
+
+async fn plan_passes(plan: Plan) -> anyhow::Result<TempDir> {
     let artefacts = tempfile::tempdir()?;
-    let root = artefacts.path().to_owned();
-    let plan = Plan {
-        artefacts: Some(root),
-        engine,
-        through,
-        ..Plan::new(workload, nemeses.to_vec(), length(), seed)
-    };
+    let plan = Plan { artefacts: Some(artefacts.path().to_owned()), ..plan };
     let report = Box::pin(run(&plan)).await;
     println!("{report}");
     match report.verdict {
@@ -192,4 +190,11 @@ async fn backups_are_consistent_while_shards_split_and_merge() -> anyhow::Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resent_writes_apply_once_while_meta_leaders_die_in_splits_and_merges() -> anyhow::Result<()> {
     passes(Workload::Idempotent, &[Nemesis::Reshard, Nemesis::KillMeta], 55).await
+}
+
+/// The seed makes the restored cluster a single node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_features_agree_through_a_split_a_merge_a_move_and_a_restore() -> anyhow::Result<()> {
+    let plan = Plan::new(Workload::Combined, vec![Nemesis::None], Duration::from_secs(3), 65);
+    plan_passes(Plan { shards: 4, callers: 6, rate: 100.0, ..plan }).await.map(drop)
 }
