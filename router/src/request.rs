@@ -112,7 +112,8 @@ async fn answer(
     }
     if app.in_flight() > app.config.limits.requests_max {
         refused("requests");
-        let refusal = Refusal::new(ProblemType::Overloaded, "too many requests in flight");
+        let refusal =
+            Refusal::new(ProblemType::Overloaded, "too many requests in flight (limits.requests-max)");
         return Err(refusal.retry_after(Duration::from_secs(1)));
     }
     let call = Call::new(app, head, arrived, caller)?;

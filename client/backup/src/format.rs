@@ -19,7 +19,7 @@ pub use subscription::Subscription;
 /// The newest format. It adds subscriptions to format 1.
 pub const VERSION: u32 = 2;
 /// No file is larger, compressed or not.
-pub const FILE_BYTES_MAX: u64 = 64 << 20;
+pub const FILE_BYTES_MAX: u64 = 80 << 20;
 
 /// A file that is missing or is not what was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
