@@ -158,7 +158,7 @@ impl Network {
         }
         self.snapshots.pacer.wait(0).await;
         let (piece, mut bytes) = (self.snapshots.pacer.piece(), 0);
-        // One at least, however large.
+        // Always send at least one entry, however large.
         let fits = entries.iter().take_while(|entry| {
             let fits = bytes == 0 || bytes + entry.payload.len() <= piece;
             bytes += entry.payload.len().max(1);

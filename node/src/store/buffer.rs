@@ -135,7 +135,7 @@ impl BufferedSpace {
         open.ok_or_else(|| StoreError::Dropped { operation, space: self.id.to_string() })
     }
 
-    /// Writes layers until `bytes` more are within the bounds, of this space and of the node (I8); whether they are.
+    /// Writes layers until `bytes` more fit the space's and the node's limits (I8). Returns whether they fit.
     fn make_room(&self, bytes: u64) -> Result<bool, StoreError> {
         if !self.share.is_full(bytes) {
             if self.layers.read().have_room(bytes, self.share.space_bytes_max()) {
@@ -198,7 +198,7 @@ impl BufferedSpace {
 
 impl Space for BufferedSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        // Layers go to the engine, never back: what is in none of them is in the engine, or was replaced since.
+        // Data only moves from layers to the engine, so the engine is current for a key in no layer.
         if let Some(change) = self.readable("get")?.get(key) {
             return Ok(change);
         }
@@ -209,7 +209,7 @@ impl Space for BufferedSpace {
         if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
-        // The buffer first. The other way round, what is written to the engine between the two looks would be in neither.
+        // Copy the buffer first, or a layer written to the engine between the two reads would be missed.
         match self.readable("scan").map(|layers| layers.copy(&range)) {
             Ok(buffered) => Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse)),
             Err(error) => Box::new(std::iter::once(Err(error))),

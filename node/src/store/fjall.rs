@@ -332,7 +332,7 @@ impl Store {
             let tree = &self.data.tree;
             let free = crate::disk::free_bytes(&self.dir).map_err(|error| fjall::Error::Io(error.into()))?;
             if free / 2 < tree.disk_space() {
-                // Once there is.
+                // Try again when there is room.
                 return Ok(());
             }
             self.littered.store(false, Ordering::Relaxed);

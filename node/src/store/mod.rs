@@ -197,7 +197,7 @@ impl StoreError {
     }
 }
 
-/// Whether `range` holds no key at all; engines differ in what they make of such a range.
+/// Whether `range` can contain no key. Engines differ in how they treat such a range.
 fn is_empty_range((low, high): &KeyRange) -> bool {
     match (low, high) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
