@@ -82,8 +82,10 @@ fn links_and_source_paths_exist() -> anyhow::Result<()> {
 fn the_readme_is_short_and_links_every_guide() -> anyhow::Result<()> {
     let readme = std::fs::read_to_string(root()?.join("README.md"))?;
     assert!(readme.split_whitespace().count() < 1000);
+    let architecture = std::fs::read_to_string(root()?.join("ARCHITECTURE.md"))?;
     for page in pages()?.iter().filter(|page| page.name.starts_with("docs/")) {
-        assert!(readme.contains(&format!("]({})", page.name)), "the README does not link {}", page.name);
+        let index = if page.name.starts_with("docs/internals/") { &architecture } else { &readme };
+        assert!(index.contains(&format!("]({})", page.name)), "no index links {}", page.name);
     }
     Ok(())
 }

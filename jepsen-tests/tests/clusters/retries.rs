@@ -1,5 +1,7 @@
 //! Idempotency keys where they meet other things: a small disk, both transports, recreated and restored collections.
 
+#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, Outcome};
 use borough_proto::error::ProblemType;

@@ -58,9 +58,9 @@ where
     let members = |_| candidates(node.map.get().meta(), node.meta().and_then(|group| group.leader_node()));
     let attempt = |member| {
         let asking = if member == node.node_id() {
-            Some(call(Target::Local))
+            Some(Box::pin(call(Target::Local)))
         } else {
-            node.peers.client(member).ok().map(|client| call(Target::Remote(Box::new(client))))
+            node.peers.client(member).ok().map(|client| Box::pin(call(Target::Remote(Box::new(client)))))
         };
         let until = deadline.min(Instant::now() + CALL_MAX);
         async move {

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::denied::{Denied, Reason};
 use super::keys::{Algorithm, Key};
-use crate::config::JwtConfig;
 pub(super) use crate::config::Location;
 
 const FETCH_MAX: Duration = Duration::from_secs(5);

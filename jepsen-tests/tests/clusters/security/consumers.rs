@@ -1,5 +1,7 @@
 //! Who may consume a subscription, and what anonymous grants show of a collection's changes.
 
+#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+
 use anyhow::{Context as _, Result};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;

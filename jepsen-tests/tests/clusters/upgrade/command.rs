@@ -1,5 +1,7 @@
 //! `borough cluster upgrade` on a cluster that either release has created.
 
+#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
