@@ -58,6 +58,7 @@ enum Warning {
     Points,
     Escapes,
     Null,
+    Date,
 }
 
 pub struct Column {
@@ -201,7 +202,7 @@ impl Column {
         }
     }
 
-    /// Explains text that could have been a number.
+    /// Explains text that could have been a number, or that will not sort as expected.
     fn check_text(&mut self, value: &str, warn: impl Fn(String)) {
         if self.mixed && (self.has_empty_text || self.number(value).is_none()) {
             self.mixed = false;
@@ -211,6 +212,17 @@ impl Column {
                 excerpt(&self.name),
                 excerpt(cause),
                 self.readings(value)
+            ));
+        }
+        if self.role != Role::Expiry
+            && self.source != Source::Flag
+            && is_local_date(value)
+            && self.first(Warning::Date)
+        {
+            warn(format!(
+                "column `{}` keeps dates such as {:?} as written; to compare them by time, write them as YYYY-MM-DD",
+                excerpt(&self.name),
+                excerpt(value)
             ));
         }
         if self.role == Role::Key
@@ -306,8 +318,12 @@ impl Column {
     fn looks_numeric(&self, value: &str) -> bool {
         let unsigned = value.strip_prefix('+').filter(|_| value.len() > SIGNED_CHARS_MAX).unwrap_or(value);
         let is_code = unsigned.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        let spelled = |mark| numbers::with_mark(value, mark).is_some();
+        let spelled = |mark| numbers::with_mark(numbers::undecorated(value), mark).is_some();
+        let other_digits = !value.is_ascii()
+            && value.starts_with(char::is_numeric)
+            && value.chars().all(|c| c.is_numeric() || ".,．，".contains(c));
         self.number(value).is_some()
+            || other_digits
             || (self.role != Role::Key
                 && !is_code
                 && (spelled(DecimalMark::Point) || spelled(DecimalMark::Comma)))
@@ -325,6 +341,23 @@ impl Column {
             ColumnType::Json => serde_json::from_str::<IgnoredAny>(value).ok().map(|_| value.to_owned()),
         }
     }
+}
+
+/// Whether it starts like `31/01/2024`, `31.1.2024`, `31 Jan 2024` or `2024/01/31`.
+fn is_local_date(value: &str) -> bool {
+    const MONTHS: [&str; 12] =
+        ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+    if !value.starts_with(|first: char| first.is_ascii_digit()) {
+        return false;
+    }
+    let mut parts = value.split(['/', '.', '-', ' ']);
+    let [first, second, third] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let is_day = |part: &str| matches!(part.parse::<u8>(), Ok(1..=31));
+    let is_year = |part: &str| matches!(part.parse::<u16>(), Ok(1900..=2199));
+    let is_month =
+        second.get(..3).is_some_and(|name| MONTHS.iter().any(|month| month.eq_ignore_ascii_case(name)));
+    (is_day(second) || is_month)
+        && ((is_day(first) && is_year(third)) || (is_year(first) && is_day(third) && !value.contains('-')))
 }
 
 /// `7` for `7.0`, however many digits it has.

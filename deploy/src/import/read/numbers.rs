@@ -5,6 +5,7 @@ use crate::cli::DecimalMark;
 
 /// Thousands separators that cannot be mistaken for a decimal mark.
 const SPACERS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
+const UNIT_CHARS_MAX: usize = 5;
 
 /// A JSON number, or one that differs only as `+1`, `.5` and `5.` do.
 pub fn plain(text: &str) -> Option<String> {
@@ -61,6 +62,17 @@ pub fn mark_of(values: &[&str]) -> Option<DecimalMark> {
     } else {
         DecimalMark::Comma
     })
+}
+
+/// The number in `$5`, `5%`, `5 kg`, `(5)` or `5-`. Such values are never converted, because that would lose something.
+pub fn undecorated(text: &str) -> &str {
+    let is_unit =
+        |word: &str| word.chars().count() <= UNIT_CHARS_MAX && !word.contains(|c: char| c.is_ascii_digit());
+    let text = text
+        .rsplit_once([' ', '\u{a0}'])
+        .filter(|(_, word)| is_unit(word))
+        .map_or(text, |(number, _)| number);
+    text.trim_matches(['(', ')', '$', '€', '£', '¥', '₹', '%', '-', ' '])
 }
 
 fn split_sign(text: &str) -> (&'static str, &str) {

@@ -115,6 +115,7 @@ struct Table<'a> {
     /// That column, or else the first.
     id: usize,
     points: Points,
+    warned_total: bool,
     args: &'a ImportArgs,
     schema: &'a Schema,
 }
@@ -147,7 +148,16 @@ impl<'a> Table<'a> {
             keyed || args.rename_id.is_some() || !names.contains("id"),
             "--generate-ids: the table has a column `id`; keep it under another name with --rename-id NAME"
         );
-        let mut table = Self { header, columns, keyed, id: 0, points: Points::Unknown, args, schema };
+        let mut table = Self {
+            header,
+            columns,
+            keyed,
+            id: 0,
+            points: Points::Unknown,
+            warned_total: false,
+            args,
+            schema,
+        };
         for (name, flag, role) in
             [(&args.expires, "--expires", Role::Expiry), (&args.sort, "--sort", Role::Key)]
         {
@@ -250,15 +260,17 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Warns of a column that misses its index by letter case.
+    /// Warns of a column that misses an indexed or stored field by letter case.
     fn check_name(&self, column: &Column, sink: &Sink) {
-        let (name, indexed) = (field_name(column, self.args), &self.schema.indexed);
-        if !indexed.contains_key(name)
-            && let Some(field) = indexed.keys().find(|field| field.eq_ignore_ascii_case(name))
+        let name = field_name(column, self.args);
+        let mut fields = self.schema.indexed.keys().chain(self.schema.stored.keys());
+        if !fields.clone().any(|field| field == name)
+            && let Some(field) = fields.find(|field| field.eq_ignore_ascii_case(name))
         {
             sink.note(&format!(
-                "warning: column `{}` is not indexed, because the index is on `{field}`; rename the column",
-                excerpt(name)
+                "warning: column `{}` is not the collection's field `{}`, because letter case counts",
+                excerpt(name),
+                excerpt(field)
             ));
         }
     }
@@ -330,11 +342,17 @@ impl<'a> Table<'a> {
 
     fn document(&mut self, row: &Row, sink: &Sink) -> Result<String, String> {
         self.check(row)?;
-        if let Some(column) = self.columns.get(self.id).filter(|column| column.kind == ColumnType::Number)
-            && self.is_total(row)
-        {
-            let text = column.describe_as(ColumnType::Text);
-            return Err(format!("this looks like a totals row; to import it, use `--columns {text}`"));
+        if let Some(column) = self.columns.get(self.id).filter(|_| self.is_total(row)) {
+            if column.kind == ColumnType::Number {
+                let text = column.describe_as(ColumnType::Text);
+                return Err(format!("this looks like a totals row; to import it, use `--columns {text}`"));
+            }
+            if column.source != Source::Flag && !std::mem::replace(&mut self.warned_total, true) {
+                sink.note(&format!(
+                    "warning: line {}: this looks like a totals row, but is read as data",
+                    row.line
+                ));
+            }
         }
         let mut members = Members::default();
         for (column, field) in self.columns.iter_mut().zip(&row.fields) {

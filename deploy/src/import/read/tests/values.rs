@@ -98,6 +98,21 @@ fn grouped_numbers_stay_text_until_the_decimal_mark_is_given() {
 }
 
 #[test]
+fn amounts_and_dates_that_stay_text_draw_a_warning() {
+    for (values, message) in [
+        (["$5", "12 kg", "7%", "(20.25)", "20.25-", "1,50 €", "１２．５"].as_slice(), "is text because"),
+        (&["31/01/2024", "1/31/2024 10:00", "31.01.2024", "31 Jan 2024", "2024/01/31"], "YYYY-MM-DD"),
+        (&["2024-01-31", "2024-01-31 10:00", "10.1.2.3", "12 Long Street", "555-0100"], ""),
+    ] {
+        for value in values {
+            check(&table(&[value]), "", &members::quote(value), message);
+            check(&table(&[value]), "--columns v:text", &members::quote(value), "");
+        }
+    }
+    check("x,v\na,1\nTotal,1", "--generate-ids", "1 1", "totals row");
+}
+
+#[test]
 fn a_column_is_typed_where_its_values_begin() {
     let late = |empty: &str, values: &[&str]| table(&[vec![empty; 1100].as_slice(), values].concat());
     check(&late("", &["12.5", "7"]), "", "12.5 7", "");
@@ -133,7 +148,7 @@ fn indexes_decide_types_and_stored_documents_draw_a_warning() {
     check_in(&indexed("v", ColumnType::Number), &table(&["2", "n/a"]), "", "2", "comes from an index");
     check_in(&indexed("v", ColumnType::Number), "id;v\n1;1.500", "", "", "--decimal comma");
     check_in(&indexed("v", ColumnType::Text), "k,id\na,7", "--id k --rename-id v", r#""7""#, "");
-    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "", "7", "the index is on `V`");
+    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "", "7", "field `V`");
     let mut schema = Schema::default();
     schema.add_stored(r#"{"id":"1","v":"01234"}"#);
     schema.add_stored(r#"{"v":null}"#);
