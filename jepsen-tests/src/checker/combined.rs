@@ -20,6 +20,8 @@ pub const RESTORED: &str = "restored";
 pub const BUSY: &str = "busy";
 pub const IDLE: &str = "idle";
 pub const FEED: &str = "feed";
+/// The input of a pull whose events are not acknowledged.
+pub const ABANDONED: &str = "abandoned";
 /// What an operator does during the load.
 pub const RESHAPES: [&str; 3] = ["split", "merge", "move"];
 
@@ -120,8 +122,11 @@ pub fn check(calls: &[Call], faults: bool) -> Report {
     checker.check_expiry_times();
     checker.check_source(&writes);
     for (_, restored) in checker.outputs::<Contents>("restore") {
-        let cut_end_ns = cuts.iter().rfind(|(_, cut)| *cut == restored).and_then(|(call, _)| call.end_ns);
-        checker.check_restored(&writes, &restored, cut_end_ns);
+        let cut = cuts.iter().rfind(|(_, cut)| *cut == restored);
+        match cut.and_then(|(call, _)| call.end_ns) {
+            Some(cut_end_ns) => checker.check_restored(&writes, &restored, cut_end_ns),
+            None => checker.findings.unknown(|| "the restored cut is not in the history".to_owned()),
+        }
     }
     checker.check_coverage(&writes);
     checker.findings.report("combined", calls)
@@ -146,10 +151,10 @@ impl<'a> Checker<'a> {
         outputs
     }
 
-    /// What the calls that began before `before_ns` returned, without repeats.
-    fn received(&mut self, f: &str, key: &str, before_ns: Option<u64>) -> Vec<Change> {
+    /// What the `wanted` calls returned, without repeats.
+    fn received(&mut self, f: &str, key: &str, wanted: impl Fn(&Call) -> bool) -> Vec<Change> {
         let (mut lists, mut seen) = (self.outputs::<Vec<Event>>(f), BTreeSet::new());
-        lists.retain(|(call, _)| call.key == key && before_ns.is_none_or(|before| call.start_ns < before));
+        lists.retain(|(call, _)| call.key == key && wanted(call));
         let changes = lists.into_iter().flat_map(|(_, events)| events).map(|event| event.change);
         changes.filter(|change| seen.insert(change.clone())).collect()
     }
@@ -196,24 +201,28 @@ impl<'a> Checker<'a> {
         add_expiries(&mut expected, is_brief);
         for stream in [FEED, BUSY, IDLE] {
             let key = format!("{SOURCE}/{stream}");
-            let received = self.received("events", &key, None);
+            let received = self.received("events", &key, |_| true);
             self.compare("wrong events", &key, &expected, &log(received), &BTreeSet::new());
         }
     }
 
-    /// The restored subscriptions deliver every event up to the cut that no worker had pulled by then, and the later expiries.
-    fn check_restored(&mut self, writes: &[(&Call, Write)], cut: &Contents, cut_end_ns: Option<u64>) {
+    /// The restored subscriptions deliver every event up to the cut that cannot have been acknowledged by then,
+    /// and the later expiries.
+    fn check_restored(&mut self, writes: &[(&Call, Write)], cut: &Contents, cut_end_ns: u64) {
         let included = writes.iter().filter(|(_, write)| write.number <= writes_in(cut, &write.writer));
         let mut expected = log(included.flat_map(|(_, write)| write.changes.clone()));
         self.check_documents(RESTORED, &expected);
         add_expiries(&mut expected, |id| is_brief(id) && cut.contains_key(id));
         for stream in [BUSY, IDLE] {
-            let pulled = match stream {
-                BUSY => self.received("events", &format!("{SOURCE}/{BUSY}"), cut_end_ns),
-                _ => Vec::new(),
-            };
+            let pulled = self.received("events", &format!("{SOURCE}/{stream}"), |pull| {
+                pull.start_ns < cut_end_ns && pull.input != ABANDONED
+            });
             let key = format!("{RESTORED}/{stream}");
-            let mut received = self.received("events", &key, None);
+            if !self.calls.iter().any(|call| call.key == key && call.end == Kind::Ok) {
+                self.findings.add("lost subscription", &key, || "no pull succeeded".to_owned());
+                continue;
+            }
+            let mut received = self.received("events", &key, |_| true);
             // A document that had expired at the cut may or may not have had its event by then.
             received.retain(|change| change.kind != ChangeKind::Expired || cut.contains_key(&change.id));
             self.compare("wrong events", &key, &expected, &log(received), &pulled.into_iter().collect());
@@ -225,7 +234,7 @@ impl<'a> Checker<'a> {
         let present = last.filter(|change| change.version.is_some() && !is_brief(&change.id));
         let expected =
             log(present.map(|change| Change { kind: ChangeKind::Current, previous: None, ..change.clone() }));
-        let listed = log(self.received("documents", cluster, None));
+        let listed = log(self.received("documents", cluster, |_| true));
         self.compare("wrong documents", cluster, &expected, &listed, &BTreeSet::new());
     }
 

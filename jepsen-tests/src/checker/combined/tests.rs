@@ -104,6 +104,15 @@ fn every_reader_must_agree_with_the_writes() {
 }
 
 #[test]
+fn a_restore_keeps_subscriptions_and_leased_events() {
+    let calls: Vec<_> = history().into_iter().filter(|call| call.key != "restored/busy").collect();
+    assert_invalid(&check(&calls, false), &["lost subscription"]);
+    let mut calls = history();
+    calls.iter_mut().find(|call| call.key == "source/busy").unwrap().input = json!(ABANDONED);
+    assert_invalid(&check(&calls, false), &["wrong events"]);
+}
+
+#[test]
 fn a_write_may_fail_only_under_faults() {
     let calls = spoiled("write", "writer-0", |output| output["failures"] = json!(["504"]));
     assert_invalid(&check(&calls, false), &["write failed without a fault"]);

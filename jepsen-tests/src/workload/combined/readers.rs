@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::COLLECTION;
 use super::writer::{has_owner, unique_values};
-use crate::checker::combined::{Change, ChangeKind, Event, FEED, SOURCE, is_modelled};
+use crate::checker::combined::{ABANDONED, Change, ChangeKind, Event, FEED, SOURCE, is_modelled};
 use crate::workload::backup::version;
 use crate::workload::rest::{body, items};
 use crate::workload::{Caller, End};
@@ -134,13 +134,14 @@ pub async fn work(caller: &mut Caller, work: Work<'_>) -> Option<usize> {
     let Work { cluster, subscription, max, lease, dies } = work;
     let (key, path) = (format!("{cluster}/{subscription}"), format!("/v1/{COLLECTION}:pull"));
     let request = json!({"subscription": subscription, "max": max, "lease": lease});
-    caller.begin("events", &key, Value::Null);
+    let input = json!(dies.then_some(ABANDONED));
+    caller.begin("events", &key, input.clone());
     let answer = caller.send(None, &[200], |http| http.post(&path, &request)).await;
     let deliveries = answer.and_then(|answer| items(&answer));
     let pulled =
         deliveries.clone().and_then(|all| events(all.iter().filter_map(|delivery| delivery.get("event"))));
     note_expiries(caller, pulled.as_deref().unwrap_or_default());
-    caller.finish("events", &key, Value::Null, pulled.map(|events| json!(events)));
+    caller.finish("events", &key, input, pulled.map(|events| json!(events)));
     let deliveries = deliveries.ok()?;
     if !dies && !deliveries.is_empty() {
         let ack_ids: Vec<_> = deliveries.iter().filter_map(|delivery| delivery.get("ackId")).collect();

@@ -125,7 +125,7 @@ fn document(change: &Change) -> Value {
 }
 
 fn ttl(change: &Change) -> Option<&'static str> {
-    change.expires.then(|| if is_brief(&change.id) { "2s" } else { "8640000s" })
+    change.expires.then(|| if is_brief(&change.id) { "5s" } else { "8640000s" })
 }
 
 /// Turns the previous number into the new one, unless it is added twice.
