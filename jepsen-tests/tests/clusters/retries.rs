@@ -1,6 +1,6 @@
 //! Idempotency keys where they meet other things: a small disk, both transports, recreated and restored collections.
 
-#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, Outcome};

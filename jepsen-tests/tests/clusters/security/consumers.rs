@@ -1,6 +1,6 @@
 //! Who may consume a subscription, and what anonymous grants show of a collection's changes.
 
-#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 use anyhow::{Context as _, Result};
 use jepsen_tests::http::{Call, Http};

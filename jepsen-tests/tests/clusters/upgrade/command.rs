@@ -1,6 +1,6 @@
 //! `borough cluster upgrade` on a cluster that either release has created.
 
-#![expect(clippy::indexing_slicing, reason = "a missing member fails the test")]
+#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 use std::time::Duration;
 
