@@ -32,6 +32,8 @@ pub async fn audit_source(site: &Arc<Site>, http: Http) -> Result<()> {
             Some(_) => progressed = Instant::now(),
         }
     }
+    // The subscriptions need not wait again for an expiry that never came.
+    site.combined.progress().unexpired.clear();
     let writes = site.combined.progress().writes.values().cloned().collect::<Vec<_>>();
     audit(&mut caller, SOURCE, &writes).await
 }
