@@ -80,6 +80,11 @@ fn with_id(head: &[u8], separators: &[u8], args: &ImportArgs) -> Result<(u8, u64
         return Ok((separator, line));
     }
     ensure!(!head.contains(&0), BINARY);
+    ensure!(
+        memchr::memmem::find(head, b"\n\"{\"\"").is_none(),
+        "read as CSV, the header has no column `{}`; for one column of JSON objects, use --format json-csv",
+        args.id
+    );
     let names: Vec<_> = widest.iter().take(COLUMNS_SHOWN).map(|name| excerpt(name)).collect();
     bail!(
         "read as CSV, the header has no column `{}` (found: {}); name the id column with --id, use --generate-ids if there is none, or remove the rows above the header",
@@ -91,7 +96,8 @@ fn with_id(head: &[u8], separators: &[u8], args: &ImportArgs) -> Result<(u8, u64
 /// Without an id column, the separator is the one that gives the most rows the same number of fields. The header is
 /// the first row that spans them and is not a title.
 fn by_shape(head: &[u8], separators: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
-    ensure!(!head.contains(&0), BINARY);
+    // A value may have a NUL, but a name has none.
+    ensure!(!head.iter().take_while(|&&byte| byte != b'\n').any(|&byte| byte == 0), BINARY);
     let tables = separators.iter().map(|&separator| {
         let mut reader = reader(head, separator, args);
         // Each row with the line after it. The head may end in the middle of a row.

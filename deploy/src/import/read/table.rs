@@ -293,11 +293,13 @@ impl<'a> Table<'a> {
 
     /// Prefers the exact name to one in another letter case.
     fn column(&mut self, name: &str, flag: &str) -> Result<(usize, &mut Column)> {
+        let names: Vec<_> =
+            self.columns.iter().take(COLUMNS_SHOWN).map(|column| excerpt(&column.name)).collect();
         let similar =
             self.columns.iter_mut().enumerate().filter(|(_, column)| column.name.eq_ignore_ascii_case(name));
-        similar
-            .min_by_key(|(_, column)| column.name != name)
-            .with_context(|| format!("{flag}: the header has no column `{name}`"))
+        similar.min_by_key(|(_, column)| column.name != name).with_context(|| {
+            format!("{flag}: the header has no column `{name}` (found: {})", names.join(", "))
+        })
     }
 
     /// Rejects rows that are not data.

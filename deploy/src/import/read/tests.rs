@@ -219,6 +219,7 @@ fn unreadable_input_names_the_cause() {
         (b"id,n\n1,\"a\n2,\"b\"\n", "line 2: a quoted field is not closed"),
         (b"user,state\nann,ID\nben,WA\n", "no column `id` (found: user, state)"),
         (b",user,state\n0,ann,ID\n", "no column `id` (found: user, state)"),
+        (b"Report\n\ndoc\n\"{\"\"id\"\":1}\"\n", "--format json-csv"),
         (b"id,n,n\n", "two columns"),
         (b"PK\x03\x04..", "spreadsheet"),
         (b"\xff\xfe{\0\"", "UTF-16"),

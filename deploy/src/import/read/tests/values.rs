@@ -219,6 +219,8 @@ fn the_header_of_a_table_without_ids_is_found_by_its_shape() {
     }
     check("v\na;b\nc\nd", "--generate-ids", r#""a;b" "c" "d""#, "");
     check("x,v\n\na,1\nb,2", "--generate-ids", "1 2", "");
+    check("x,v\na\0,1", "--generate-ids", "1", "");
+    assert!(failure("\x7fELF\0\0\n", "--generate-ids").contains("binary"));
     check("a,1\nb,2", "--generate-ids", "", "add a header");
     let first: Value = serde_json::from_str(&documents(",v\n0,a\n1,b", "--generate-ids")[0]).unwrap();
     assert_eq!(first, json!({"column1": 0, "v": "a"}));
