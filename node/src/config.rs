@@ -174,10 +174,11 @@ pub struct LimitsConfig {
     /// Applied writes that the engine has yet to be given, over all shards, in bytes. The log has them, too.
     #[garde(range(min = 1 << 16))]
     pub engine_buffer_bytes_max: u64,
-    /// Idempotency records of one shard, in bytes; the oldest go first. Unset: sized from the disk, and none
+    /// Idempotency records of one shard, in bytes; the oldest go first. 0 is `auto`: sized from the disk, and none
     /// goes within an hour.
-    #[garde(range(min = 1 << 16))]
-    pub idempotency_bytes_max: Option<u64>,
+    #[serde(with = "zero_is_auto")]
+    #[garde(if(cond = self.idempotency_bytes_max != 0, range(min = 1 << 16)))]
+    pub idempotency_bytes_max: u64,
     /// Change records of one shard, in bytes; the oldest go first.
     #[garde(range(min = 1 << 16))]
     pub changes_bytes_max: u64,
@@ -270,7 +271,7 @@ impl Default for LimitsConfig {
             proposed_bytes_max: 64 << 20,
             cut_hold_max: Duration::from_millis(50),
             engine_buffer_bytes_max: 64 << 20,
-            idempotency_bytes_max: None,
+            idempotency_bytes_max: 0,
             changes_bytes_max: 64 << 20,
             changes_held_bytes_max: 512 << 20,
             changes_retention: Duration::from_secs(24 * 3600),
@@ -358,6 +359,21 @@ impl Config {
 #[expect(clippy::ptr_arg, reason = "garde passes the field's own type")]
 fn not_empty_path(path: &PathBuf, (): &()) -> garde::Result {
     if path.as_os_str().is_empty() { Err(garde::Error::new("must be set")) } else { Ok(()) }
+}
+
+/// Shows 0 as an unset value, for a field whose released type cannot become an `Option`.
+mod zero_is_auto {
+    use std::num::NonZeroU64;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        NonZeroU64::new(*value).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        Ok(Option::<NonZeroU64>::deserialize(deserializer)?.map_or(0, NonZeroU64::get))
+    }
 }
 
 fn at_least<const MILLIS: u64>(duration: &Duration, (): &()) -> garde::Result {

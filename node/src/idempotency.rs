@@ -41,7 +41,7 @@ impl Budget {
         });
         let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(limits.disk_free_bytes_min);
         Self {
-            explicit: limits.idempotency_bytes_max,
+            explicit: Some(limits.idempotency_bytes_max).filter(|&bytes| bytes != 0),
             bytes_max: spare.saturating_add(used) / DISK_PARTS,
             used,
             shards,
