@@ -22,6 +22,14 @@ pub struct Dialect {
     pub escapes: bool,
     /// Whether it has tabs or no quoting, as the output of a database does.
     pub like_dump: bool,
+    pub semicolons: bool,
+}
+
+impl Dialect {
+    /// A database neither pads nor omits a value, so its spaces and empty strings are data.
+    pub fn is_exact(&self) -> bool {
+        self.escapes && self.like_dump
+    }
 }
 
 /// What the point in `1.500` probably is.
@@ -59,6 +67,7 @@ enum Warning {
     Escapes,
     Null,
     Date,
+    Groups,
 }
 
 pub struct Column {
@@ -74,6 +83,8 @@ pub struct Column {
     signed: bool,
     /// Whether the column is text although most of its sample looks like numbers.
     mixed: bool,
+    /// Whether it was taken for numbers, but its whole sample could be phone numbers or IP addresses.
+    grouped: bool,
     /// Whether an empty string was stored.
     has_empty_text: bool,
     warned: Vec<Warning>,
@@ -91,6 +102,7 @@ impl Column {
             points: Points::Unknown,
             signed: false,
             mixed: false,
+            grouped: false,
             has_empty_text: false,
             warned: Vec::new(),
         }
@@ -98,7 +110,9 @@ impl Column {
 
     /// The field's text, unless it says nothing about the type.
     pub fn sample<'a>(&self, field: &'a Field) -> Option<&'a str> {
-        let value = Some(self.text(field)).filter(|value| !value.is_empty() && !self.is_null(field))?;
+        let is_value =
+            |text: &&[u8]| !text.is_empty() || (self.dialect.is_exact() && self.role == Role::Data);
+        let value = Some(self.text(field)).filter(|text| is_value(text) && !self.is_null(field))?;
         std::str::from_utf8(value).ok()
     }
 
@@ -122,6 +136,8 @@ impl Column {
         };
         let numeric = values.iter().filter(|value| self.looks_numeric(value)).count();
         self.mixed = self.kind == ColumnType::Text && 2 * numeric > values.len();
+        let has_groups = |value: &&str| value.matches(['.', ' ']).count() >= 2 && !value.contains(',');
+        self.grouped = self.kind == ColumnType::Number && values.iter().all(has_groups);
     }
 
     /// In the syntax of `--columns`.
@@ -139,8 +155,8 @@ impl Column {
         if self.is_null(field) || (text.is_empty() && self.role == Role::Expiry) {
             return Ok(Some("null".to_owned()));
         }
-        if text.is_empty() {
-            let meant = (field.quoted && !self.always_quoted) || self.is_exact();
+        if text.is_empty() && (self.kind == ColumnType::Text || !self.dialect.is_exact()) {
+            let meant = (field.quoted && !self.always_quoted) || self.dialect.is_exact();
             let stored = meant && self.kind == ColumnType::Text;
             self.has_empty_text |= stored;
             return Ok(stored.then(|| quote("")));
@@ -167,6 +183,13 @@ impl Column {
                     "column `{}`: the point in {value} was read as a decimal point. `--decimal point` confirms \
                      that; use `--decimal comma` if it separates thousands",
                     excerpt(&self.name)
+                ));
+            }
+            if self.grouped && self.first(Warning::Groups) {
+                let (value, text) = (excerpt(value), self.describe_as(ColumnType::Text));
+                warn(format!(
+                    "read {value} as the number {}; if it is a code, use `--columns {text}`",
+                    excerpt(&json)
                 ));
             }
             return Ok(Some(json));
@@ -264,14 +287,9 @@ impl Column {
         first
     }
 
-    /// A database neither pads nor omits a value, so its spaces and empty strings are data.
-    fn is_exact(&self) -> bool {
-        self.dialect.escapes && self.dialect.like_dump
-    }
-
     fn text<'a>(&self, field: &'a Field) -> &'a [u8] {
         let declared_text = self.source == Source::Flag && self.kind == ColumnType::Text;
-        if declared_text || self.is_exact() { &field.raw } else { field.value() }
+        if declared_text || self.dialect.is_exact() { &field.raw } else { field.value() }
     }
 
     fn is_null(&self, field: &Field) -> bool {
@@ -291,6 +309,8 @@ impl Column {
             Some(mark) => numbers::with_mark(value, mark),
             None if self.points == Points::Thousands
                 && self.source != Source::Flag
+                // Commas in another column are too weak a reason to reject the row.
+                && (self.source != Source::Index || self.dialect.semicolons)
                 && numbers::is_ambiguous(value) =>
             {
                 None
@@ -309,7 +329,8 @@ impl Column {
         // Codes such as 12E3, very long digit strings, phone numbers and ordinals are rarely meant as numbers.
         let likely = || {
             (json.trim_start_matches('-').contains(['.', '+', '-']) || whole_number(&json).is_some())
-                && (self.signed || !value.starts_with('+'))
+                && (!value.starts_with('+')
+                    || (self.signed && (value.len() <= SIGNED_CHARS_MAX || json.contains('.'))))
                 && !value.ends_with(['.', ','])
         };
         (self.is_declared() || likely()).then_some(json)

@@ -50,6 +50,8 @@ pub struct Reader<R> {
     pub quotes: Quotes,
     /// Whether a backslash hides a separator, quote or line end. The backslash stays in the field.
     pub escapes: bool,
+    /// Whether rows without a value are returned too.
+    pub blank_rows: bool,
     input: R,
     separator: u8,
     line: u64,
@@ -60,7 +62,16 @@ pub struct Reader<R> {
 
 impl<R: BufRead> Reader<R> {
     pub fn new(input: R, separator: u8) -> Self {
-        Self { quotes: Quotes::Enclose, escapes: false, input, separator, line: 1, start: 1, bytes: 0 }
+        Self {
+            quotes: Quotes::Enclose,
+            escapes: false,
+            blank_rows: false,
+            input,
+            separator,
+            line: 1,
+            start: 1,
+            bytes: 0,
+        }
     }
 
     /// The line that will be read next.
@@ -68,7 +79,6 @@ impl<R: BufRead> Reader<R> {
         self.line
     }
 
-    /// The next row that is not blank.
     pub fn next(&mut self) -> Result<Option<Row>> {
         while !self.input.fill_buf()?.is_empty() {
             (self.start, self.bytes) = (self.line, 0);
@@ -85,7 +95,7 @@ impl<R: BufRead> Reader<R> {
             }
             self.line += 1;
             let row = Row { line: self.start, fields, bytes: self.bytes };
-            if row.width() > 0 {
+            if self.blank_rows || row.width() > 0 {
                 return Ok(Some(row));
             }
         }

@@ -1,11 +1,15 @@
 //! Replaces the wrappers of MongoDB Extended JSON with plain values. Unknown wrappers stay as they are.
 
 use base64::Engine as _;
-use jiff::{SignedDuration, Timestamp, civil};
+use jiff::fmt::temporal::Pieces;
+use jiff::{SignedDuration, civil};
 use serde_json::value::RawValue;
 
 use super::members::{Members, is_number, quote};
 use crate::cli::{Format, ImportArgs};
+
+/// Civil, because a `Timestamp` ends before 9999-12-31, which databases use for "never".
+const EPOCH: civil::DateTime = civil::date(1970, 1, 1).at(0, 0, 0, 0);
 
 /// A bare `$date` below this is milliseconds around 1970 from some tools and seconds from others.
 const AMBIGUOUS_DATES: u64 = 100_000_000_000;
@@ -82,9 +86,8 @@ fn plain_value(wrapper: &str, value: &str) -> Option<String> {
         "$oid" | "$uuid" if value.starts_with('"') => Some(value.to_owned()),
         "$binary" => uuid(&Members::parse(value).ok()?, "base64", "subType"),
         "$date" if value.starts_with('"') => {
-            let time = serde_json::from_str::<String>(value).ok()?.parse::<Timestamp>().ok();
-            let time = time.filter(|time| time.subsec_nanosecond() % 1_000_000 == 0);
-            time.and_then(|time| date(time.as_millisecond())).or_else(|| Some(value.to_owned()))
+            let text: String = serde_json::from_str(value).ok()?;
+            millis_of(&text).and_then(date).or_else(|| Some(value.to_owned()))
         }
         "$date" => {
             let millis: i64 = unwrap(value).ok()?.parse().ok()?;
@@ -99,11 +102,17 @@ fn plain_value(wrapper: &str, value: &str) -> Option<String> {
     }
 }
 
+/// An RFC 3339 time, unless it is finer than milliseconds.
+fn millis_of(text: &str) -> Option<i64> {
+    let pieces = Pieces::parse(text).ok()?;
+    let (time, offset) = (pieces.time()?, pieces.to_numeric_offset()?);
+    let local = i64::try_from(pieces.date().to_datetime(time).duration_since(EPOCH).as_millis()).ok()?;
+    (time.subsec_nanosecond() % 1_000_000 == 0).then_some(local - i64::from(offset.seconds()) * 1000)
+}
+
 /// Always in UTC and with three decimals, so that the strings sort by time.
 fn date(millis: i64) -> Option<String> {
-    // A `Timestamp` ends before 9999-12-31, which databases use for "never".
-    let epoch = civil::date(1970, 1, 1).at(0, 0, 0, 0);
-    let time = epoch.checked_add(SignedDuration::from_millis(millis)).ok()?;
+    let time = EPOCH.checked_add(SignedDuration::from_millis(millis)).ok()?;
     Some(quote(&format!("{time:.3}Z")))
 }
 

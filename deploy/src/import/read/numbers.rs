@@ -50,7 +50,8 @@ pub fn is_ambiguous(text: &str) -> bool {
 /// The decimal mark that a column shows: most of its values are numbers, and some can be read only with that mark.
 pub fn mark_of(values: &[&str]) -> Option<DecimalMark> {
     let (mut numbers, mut point, mut comma) = (0, false, false);
-    for value in values {
+    // The point in `1.` marks an ordinal.
+    for value in values.iter().filter(|value| !value.ends_with(['.', ','])) {
         let fits = |mark| with_mark(value, mark).is_some();
         let (as_point, as_comma) = (fits(DecimalMark::Point), fits(DecimalMark::Comma));
         numbers += usize::from(as_point || as_comma);

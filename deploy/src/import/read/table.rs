@@ -1,5 +1,6 @@
 //! Reads CSV and TSV tables: types the columns, then turns each row into a JSON object.
 
+use std::cell::Cell;
 use std::collections::{HashSet, VecDeque};
 use std::io::BufRead;
 
@@ -39,6 +40,7 @@ pub fn read(
     let (separator, line) = header::find(head, args)?;
     sink.note(&format!("format: CSV separated by {:?}, header on line {line}", char::from(separator)));
     let mut reader = header::reader(input, separator, args);
+    reader.blank_rows = true;
     let is_end =
         |row: &Row| args.escapes && matches!(row.fields.as_slice(), [field] if field.raw == escapes::END);
     let mut rows =
@@ -49,18 +51,26 @@ pub fn read(
         if row.line >= line {
             break row;
         }
-        skipped += 1;
+        skipped += u64::from(row.width() > 0);
     };
     let mut table = Table::new(header, separator, args, schema)?;
     if !table.keyed {
         table.check_guessed_header(skipped, sink);
     }
+    // A database writes no blank rows, so there a row of empty values is a record. Elsewhere it may be one.
+    let (width, exact, doubtful) = (table.columns.len(), table.dialect.is_exact(), Cell::new(0));
+    let is_skipped = |row: &Row| {
+        let (blank, whole) = (row.width() == 0, row.fields.len() >= width);
+        doubtful.set(doubtful.get() + u64::from(blank && whole && !exact));
+        blank && !(whole && exact)
+    };
+    let mut rows = rows.filter(|row| !row.as_ref().is_ok_and(is_skipped));
     let mut ahead = VecDeque::new();
     look_ahead(&mut ahead, &mut rows);
     if let Some(damage) = ahead.pop_back_if(|row| row.is_err()) {
         damage?;
     }
-    table.infer_all(&ahead, separator, sink);
+    table.infer_all(&ahead, sink);
     while let Some(mut row) = ahead.pop_front().or_else(|| rows.next()).transpose()? {
         let starting = table.starting_columns(&row);
         if !starting.is_empty() {
@@ -69,9 +79,15 @@ pub fn read(
             table.infer_late(&ahead, &starting, sink);
             row = ahead.pop_front().context("the sample is empty")??;
         }
-        let id = sink.generate_id(row.fields.iter().take(row.width()).map(Field::value));
+        let id = sink.generate_id(table.content(&row));
         let json = table.document(&row, sink);
         sink.document(row.line, json.as_ref().map(String::as_bytes).map_err(String::clone), id)?;
+    }
+    if !table.keyed && doubtful.get() > 0 {
+        sink.note(&format!(
+            "warning: skipped {} in which every field is empty",
+            counted(doubtful.get(), "row")
+        ));
     }
     Ok(())
 }
@@ -110,6 +126,7 @@ pub fn read_json_column(input: impl BufRead, sink: &mut Sink) -> Result<()> {
 struct Table<'a> {
     header: Row,
     columns: Vec<Column>,
+    dialect: Dialect,
     /// Whether a column holds the ids.
     keyed: bool,
     /// That column, or else the first.
@@ -127,6 +144,7 @@ impl<'a> Table<'a> {
             decimal: args.decimal,
             escapes: args.escapes,
             like_dump: args.no_quotes || matches!(separator, b'\t' | b'|'),
+            semicolons: separator == b';',
         };
         header.fields.truncate(header.width());
         let (mut columns, mut names) = (Vec::new(), HashSet::new());
@@ -151,6 +169,7 @@ impl<'a> Table<'a> {
         let mut table = Self {
             header,
             columns,
+            dialect,
             keyed,
             id: 0,
             points: Points::Unknown,
@@ -171,7 +190,8 @@ impl<'a> Table<'a> {
             id.name.clone_from(&args.id);
             table.id = index;
         }
-        for column in &mut table.columns {
+        // In an index, a dot leads into a nested field, which no column is.
+        for column in table.columns.iter_mut().filter(|column| !column.name.contains('.')) {
             if let Some(&kind) = schema.indexed.get(field_name(column, args)) {
                 (column.kind, column.source) = (kind, Source::Index);
             }
@@ -200,6 +220,15 @@ impl<'a> Table<'a> {
         }
     }
 
+    /// What a generated id is derived from: the names and the values as they are written.
+    fn content<'r>(&'r self, row: &'r Row) -> impl Iterator<Item = &'r [u8]> {
+        let written = |field: &'r Field| {
+            if field.quoted && field.raw.is_empty() { &b"\"\""[..] } else { &field.raw[..] }
+        };
+        let values = row.fields.iter().take(row.width().max(self.columns.len())).map(written);
+        self.header.fields.iter().map(Field::value).chain(values)
+    }
+
     /// The values of the given columns in the rows that are data.
     fn values<'s>(&self, sample: &'s Sample, columns: &[usize]) -> Vec<Vec<&'s str>> {
         let rows: Vec<&Row> = sample.iter().flatten().filter(|row| self.is_data(row)).collect();
@@ -207,12 +236,14 @@ impl<'a> Table<'a> {
         columns.iter().map(|&index| rows.iter().filter_map(|&row| value(row, index)).collect()).collect()
     }
 
-    fn infer_all(&mut self, sample: &Sample, separator: u8, sink: &Sink) {
+    fn infer_all(&mut self, sample: &Sample, sink: &Sink) {
         let values = self.values(sample, &Vec::from_iter(0..self.columns.len()));
         let marks: Vec<_> = values.iter().filter_map(|values| numbers::mark_of(values)).collect();
         self.points = match (marks.contains(&DecimalMark::Point), marks.contains(&DecimalMark::Comma)) {
             // Spreadsheets separate fields with semicolons where the comma is the decimal mark.
-            _ if separator == b';' => Points::Thousands,
+            _ if self.dialect.semicolons => Points::Thousands,
+            // A database never separates thousands.
+            _ if self.dialect.is_exact() => Points::Decimal,
             (false, true) => Points::Thousands,
             (true, false) => Points::Decimal,
             (true, true) | (false, false) => Points::Unknown,

@@ -169,6 +169,52 @@ fn rows_of_a_mongodb_export_are_converted_alike_or_draw_a_warning() {
     check(r#"{"id":1,"v":["$date","{\"$date\":1}"]}"#, "", r#"["$date","{\"$date\":1}"]"#, "");
 }
 
+#[test]
+fn a_database_s_empty_strings_and_empty_rows_are_data() {
+    check("x\tv\na\tb\n\t\n \t \n\n", "--escapes --generate-ids", r#""b" "" " ""#, "");
+    check("v\na\n\nb\n", "--escapes --generate-ids --format tsv", r#""a" "" "b""#, "");
+    check(
+        "x,v\na,b\n,\n\"\",\"\"\n\n",
+        "--generate-ids",
+        r#""b""#,
+        "skipped 2 rows in which every field is empty",
+    );
+    check("id,v\n1,b\n,\n", "", r#""b""#, "");
+    let (values, _) = column_in(&Schema::default(), &table(&["10", "", r"\N"]), "--escapes");
+    assert_eq!(values, [r#""10""#, r#""""#, "null"]);
+    check(&table(&["10", ""]), "--escapes --columns v:number", "10", "does not fit");
+    let late = table(&[["1"; 1000].as_slice(), &[""]].concat());
+    let (values, messages) = column_in(&Schema::default(), &late, "--escapes");
+    assert!(values[1000] == r#""""# && messages.contains("does not fit"), "{messages}");
+}
+
+#[test]
+fn weak_signs_in_other_values_change_nothing_silently() {
+    check("id\trank\tv\n1\t1.\t12.500", "--columns rank:text", "12.500", "was read as a decimal point");
+    let (values, _) = column_in(&Schema::default(), &table(&["+4930123456", "-1"]), "");
+    assert_eq!(values, [r#""+4930123456""#, r#""-1""#]);
+    check(&table(&["612 345 678", "192.168.100.200"]), "--decimal comma", "612345678 192168100200", "v:text");
+    let indexed = |field: &str| Schema {
+        indexed: [(field.to_owned(), ColumnType::Number)].into(),
+        ..Schema::default()
+    };
+    let lists = "id\tv\troles\n1\t1.125\t1,2";
+    check_in(&indexed("v"), lists, "--columns roles:text", "1.125", "was read as a decimal point");
+    check(lists, "--escapes --columns roles:text", "1.125", "");
+    check_in(&indexed("a.zip"), "id,a.zip,v\n1,01234,1", "", "1", "`a.zip`");
+}
+
+#[test]
+fn mongodb_dates_have_one_width_up_to_the_last_day() {
+    for (written, stored) in [
+        ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59.000Z"),
+        ("1969-12-31T23:30:00.5-01:00", "1970-01-01T00:30:00.500Z"),
+    ] {
+        let row = format!(r#"{{"id":1,"v":{{"$date":"{written}"}}}}"#);
+        check(&row, "--format mongodb", &members::quote(stored), "");
+    }
+}
+
 fn ids(text: &str, flags: &str) -> Vec<String> {
     let windows = windows(text, &format!("--generate-ids{flags}"));
     windows.into_iter().flat_map(|window| window.documents).map(|document| document.item.id).collect()
@@ -179,10 +225,12 @@ fn a_generated_id_depends_only_on_the_row_its_repeats_and_the_label() {
     let [a, b, again] = ids("x,y\n1,23\n12,3\n1,23", "").try_into().unwrap();
     assert_eq!(
         [a.as_str(), again.as_str()],
-        ["1e956992-e08c-8b41-894d-e3406de115e8", "c0b36682-fa31-8abd-a787-59964cffd91e"]
+        ["cf449352-92e9-8c95-ac88-0284945d6688", "9252833e-f185-8bce-bda5-e18a094d706a"]
     );
     assert_ne!(a, b);
-    assert_eq!(ids("p;q\r\n12;3\r\n1;\"23\"\r\n", " --columns p:text"), [b.as_str(), a.as_str()]);
+    assert_eq!(ids("x;y\r\n12;3\r\n1;\"23\"\r\n", " --columns x:text"), [b.as_str(), a.as_str()]);
+    let files = ["x,y\n1,23", "x,z\n1,23", "x,y\n1, 23", "x,y\n1,", "x,y\n1,\"\""];
+    assert_eq!(files.iter().flat_map(|text| ids(text, "")).collect::<HashSet<_>>().len(), files.len());
     assert_ne!(ids("x,y\n1,23", "=other"), [a]);
     assert_eq!(ids("{\"x\":1}\n{\"x\":1}", ""), ids("[{\"x\": 1}, {\"x\": 1}]", ""));
     let mut limited = Ids::new("");
