@@ -20,7 +20,7 @@ pub use admin::{list, one, seek};
 
 use super::call::Call;
 use super::preconditions;
-use crate::auth::{Ids, Right};
+use crate::auth::{Caller, Ids, Right};
 use crate::http::json::parse;
 use crate::http::path::{ANY_COLLECTION, WorkerMethod};
 use crate::http::query::Query;
@@ -70,24 +70,29 @@ async fn find_for_worker(call: &Call<'_>, collection: &str, name: &str) -> Resul
         let detail = format!("collection {collection:?} has no subscription {name:?}");
         return Err(Refusal::new(ProblemType::NotFound, detail).field("subscription"));
     }
-    let map = call.map().await?;
-    let source = map.collection_by_id(CollectionId(info.collection)).ok_or_else(|| not_found(name))?;
-    let allowed = call.caller.may(Right::Read, Some(&source.name), Ids::All);
-    allowed.map_err(|denied| call.app.deny(call.head, call.caller, denied))?;
-    check_consumer(call, info.id, call.deadline).await.map(|()| info)
+    check_worker(call, call.caller, &info, call.deadline).await.map(|()| info)
 }
 
-/// Checks the subscription's current consumers, including one that another router has just added.
-async fn check_consumer(call: &Call<'_>, subscription: u64, deadline: Instant) -> Result<(), Refusal> {
+/// Checks the right to read, and the subscription's current consumers, including one that another router has just added.
+async fn check_worker(
+    call: &Call<'_>,
+    caller: Caller<'_>,
+    info: &SubscriptionInfo,
+    deadline: Instant,
+) -> Result<(), Refusal> {
+    let deny = |denied| call.app.deny(call.head, caller, denied);
+    let map = call.map().await?;
+    let source = map.collection_by_id(CollectionId(info.collection)).ok_or_else(|| not_found(&info.name))?;
+    caller.may(Right::Read, Some(&source.name), Ids::All).map_err(deny)?;
     let check = || {
         let map = call.app.forwarder.watch().map();
-        map.subscription_by_id(subscription).map_or(Ok(()), |info| call.caller.may_consume(info))
+        map.subscription_by_id(info.id).map_or(Ok(()), |info| caller.may_consume(info))
     };
     if !call.app.requires_tokens() || check().is_ok() {
         return Ok(());
     }
     Box::pin(call.app.catalog.catch_up(call.arrived, deadline)).await?;
-    check().map_err(|denied| call.app.deny(call.head, call.caller, denied))
+    check().map_err(deny)
 }
 
 fn not_found(name: &str) -> Refusal {

@@ -118,6 +118,27 @@ impl Routers<'_> {
         Ok(())
     }
 
+    /// A pull that is waiting during `change` ends with `status`.
+    async fn waiting_pull_ends(
+        &self,
+        token: &str,
+        status: u16,
+        change: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let body = json!({"subscription": "search", "wait": "60s"});
+        let waiting = by(Some(token), self.guarded.post("/v1/products:pull", &body)).expect(status);
+        let changing = async {
+            until(LIMIT, "the pull to wait", || async {
+                let page = String::from_utf8(self.guarded.get("/metrics").expect(200).await?.body)?;
+                anyhow::ensure!(page.contains(r#"limit_used_ratio{limit="watches"} 0.0"#), "{page}");
+                Ok(())
+            })
+            .await?;
+            change.await
+        };
+        tokio::try_join!(waiting, changing).map(drop)
+    }
+
     async fn consumers_are_named(&self) -> Result<()> {
         let indexer = self.token("indexer --right read --collection products").await?;
         let (reader, blind) =
@@ -140,23 +161,14 @@ impl Routers<'_> {
             self.work(Some(token), "search", 200).await?;
         }
 
-        // A pull that is waiting ends when its token leaves the list.
         self.admin.ok("subscription seek search --time now").await?;
-        let body = json!({"subscription": "search", "wait": "60s"});
-        let waiting = by(Some(&indexer), self.guarded.post("/v1/products:pull", &body)).expect(403);
-        let replace = async {
-            until(LIMIT, "the pull to wait", || async {
-                let page = String::from_utf8(self.guarded.get("/metrics").expect(200).await?.body)?;
-                anyhow::ensure!(page.contains(r#"limit_used_ratio{limit="watches"} 0.0"#), "{page}");
-                Ok(())
-            })
-            .await?;
-            let options = json!({"collection": "products", "consumers": ["reader"]});
-            by(Some(&reader), self.guarded.put(SEARCH, &options)).expect(200).await?;
-            self.open.put("/v1/products/2", &json!({})).expect(201).await
-        };
-        tokio::try_join!(waiting, replace)?;
-        assert_eq!(self.shown().await?["backlog"]["leased"], 0);
+        let revoke = async { self.admin.ok("token revoke doomed").await.map(drop) };
+        self.admin.ok(&format!("{create} --consumer indexer,doomed")).await?;
+        self.waiting_pull_ends(&self.token("doomed --right read").await?, 401, revoke).await?;
+        let options = json!({"collection": "products", "consumers": ["reader"]});
+        let replace =
+            async { by(Some(&reader), self.guarded.put(SEARCH, &options)).expect(200).await.map(drop) };
+        self.waiting_pull_ends(&indexer, 403, replace).await?;
 
         self.admin.ok(&format!("{create} --any-consumer")).await?;
         assert_eq!(self.shown().await?.get("consumers"), None);

@@ -19,11 +19,14 @@ use http::StatusCode;
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{check_consumer, duration_ms, find_for_worker, invalid, not_found, peek};
+use super::{check_worker, duration_ms, find_for_worker, invalid, not_found, peek};
 use crate::api::call::Call;
+use crate::auth::Caller;
 use crate::http::answer::{Gathered, json};
+use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::patience::Hangup;
+use crate::routes::Spec;
 
 const MAX_DEFAULT: u32 = 10;
 /// How long to wait for the remaining shards once one has responded.
@@ -87,12 +90,20 @@ impl Pull<'_> {
         loop {
             let Some(fresh) = self.while_waiting(self.survey()).await else { return Ok(None) };
             survey = fresh?;
-            check_consumer(self.call, self.info.id, self.deadline).await?;
+            Box::pin(self.authorize_again()).await?;
             let response = self.take(&mut survey).await?;
             if response.is_some() || self.while_waiting(self.changed(&survey)).await.is_none() {
                 return Ok(response);
             }
         }
+    }
+
+    /// The token or its signing key may have been withdrawn during the wait.
+    async fn authorize_again(&self) -> Result<(), Refusal> {
+        let Call { app, head, .. } = self.call;
+        let target = Target::parse(head.uri.path())?;
+        let principal = app.authorize(head, Some(&Spec::of(&target, &head.method))).await?;
+        check_worker(self.call, Caller(principal.as_deref()), &self.info, self.deadline).await
     }
 
     /// `None` if the wait ends first. Events leased to a worker that has gone would each lose an attempt.
