@@ -188,7 +188,7 @@ impl Job<'_> {
         })?;
         let map = self.client.map().await?;
         for subscription in &self.subscriptions {
-            (self.observer)(Event::Notice(subscriptions::report(subscription, &map)));
+            (self.observer)(Event::Notice(subscriptions::report(subscription, &restore.subscriptions, &map)));
         }
         Ok(())
     }

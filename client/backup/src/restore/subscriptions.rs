@@ -35,12 +35,17 @@ fn name_of_copy(subscription: &str, collection: &str) -> String {
     format!("{name:.kept$}-{:.8}", sha256(name.as_bytes()))
 }
 
-/// What became of a subscription in the cluster with `map`.
-pub fn report(subscription: &Subscription, map: &ClusterMap) -> String {
+/// What became of a subscription in the cluster with `map`. The restore has created those with the `ids`.
+pub fn report(subscription: &Subscription, ids: &[u64], map: &ClusterMap) -> String {
     let Subscription { name, collection, dead_letters, missing, .. } = subscription;
+    let Some(info) = map.subscription(name).filter(|info| ids.contains(&info.id)) else {
+        return format!(
+            "subscription {name} was deleted during the restore, so its events were not restored"
+        );
+    };
     let mut text = format!("restored subscription {name} of collection {collection}");
     if let Some(dead_letters) = dead_letters
-        && map.subscription(name).is_some_and(|info| info.dead_letters == 0)
+        && info.dead_letters == 0
     {
         text += &format!(
             "; it retries events for ever, because no collection {dead_letters} can take its dead letters"
@@ -55,6 +60,18 @@ pub fn report(subscription: &Subscription, map: &ClusterMap) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_subscription_that_was_recreated_meanwhile_is_not_reported_as_restored() {
+        let info =
+            borough_proto::wire::SubscriptionInfo { id: 7, name: "s".to_owned(), ..Default::default() };
+        let map = borough_proto::wire::ClusterMap { subscriptions: vec![info], ..Default::default() };
+        let map = ClusterMap::try_from(map).unwrap();
+        let mut subscription = Subscription::default();
+        subscription.name.push('s');
+        assert!(report(&subscription, &[7], &map).starts_with("restored"));
+        assert!(report(&subscription, &[6], &map).contains("not restored"));
+    }
 
     #[test]
     fn copies_get_distinct_names_within_the_limit() {
