@@ -95,7 +95,10 @@ fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
 /// The state of the keys in the shards that the node leads.
 pub fn report(node: &Node) -> IdempotencyKeys {
     let (budget, led) = (Budget::of(node), node.led_shards());
-    let evicted_ms = led.iter().map(|shard| shard.machine.keys_evicted_ms.load(Relaxed)).max().unwrap_or(0);
+    let evicted_ms = |shard: &Shard| {
+        shard.machine.keys_evicted_ms.load(Relaxed).max(shard.machine.header().keys_evicted_ms)
+    };
+    let evicted_ms = led.iter().map(evicted_ms).max().unwrap_or(0);
     let mut report = IdempotencyKeys::default();
     report.window_seconds = (now_ms().saturating_sub(evicted_ms) / 1000).min(IDEMPOTENCY_RETENTION.as_secs());
     report.refusing = led.iter().any(|shard| shard.machine.key_share.lock().is_some());

@@ -147,11 +147,12 @@ fn data_format(report: &mut Report, found: Option<u32>) {
         None => "the router is too old to report the data format".to_owned(),
     };
     let problem = format!(
-        "{state}; these stay off until format {}: keeping idempotency keys for a guaranteed hour, the fixes that keep \
+        "{state}; these stay off until format {}: keeping idempotency keys for a guaranteed hour, refusing keys \
+         from before a collection was recreated, the fixes that keep \
          subscriptions from losing events, backups of subscriptions, and named consumers",
         format::V3
     );
-    let fix = "upgrade all nodes and routers, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
+    let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
     report.add(Warning, problem, fix);
 }
 

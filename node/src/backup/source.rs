@@ -58,7 +58,17 @@ pub async fn page(
     page: wire::ReadPage,
 ) -> Result<wire::BackupReply, Fault> {
     let (selection, now_ms) = (selection(leader, hashes), leader.now_ms());
-    let origin = hash_id(leader.map().cluster_id());
+    let map = leader.map();
+    let origin = hash_id(map.cluster_id());
+    if !page.backlogs
+        && page.probe.is_none()
+        && page.cursor.is_empty()
+        && !map.wire().subscriptions.is_empty()
+    {
+        tracing::warn!(
+            "a backup leaves out the subscriptions: its worker is of an older release, or the data format is below 3"
+        );
+    }
     let reading = read(leader, move |storage| {
         if page.cursor.starts_with(backlogs::FIRST_CURSOR) {
             let (events, next) =

@@ -45,7 +45,7 @@ pub struct ShardMachine {
     pub quiet_until: Mutex<Option<tokio::time::Instant>>,
     /// While its idempotency records cannot be made to fit, the most bytes of them that a caller may hold.
     pub key_share: Mutex<Option<u64>>,
-    /// The stamp of the newest idempotency record that this process has evicted.
+    /// The stamp of the newest idempotency record that this process has evicted. Below format 3 the header lacks it.
     pub keys_evicted_ms: AtomicU64,
     pub reads: AtomicU64,
     pub writes: AtomicU64,

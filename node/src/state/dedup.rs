@@ -79,7 +79,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let Some(record) = self.overlay.get(&key)? else { return Ok(None) };
         let record = KeyRecord::read(record)?;
         let same_request = record.fingerprint == idempotency.fingerprint;
-        if !same_request || record.incarnations != idempotency.incarnations {
+        // A recreated collection always has an incarnation. One that was restored from an older backup has none.
+        let recreated = ![0, record.incarnations].contains(&idempotency.incarnations);
+        if !same_request || recreated {
             let field = if same_request { COLLECTION_RECREATED } else { 0 };
             let refusal = wire::OpReply { field, ..status(OpStatus::KeyReused) };
             return Ok(Some(wire::UnitReply { ops: vec![refusal; ops], ..Default::default() }));
@@ -126,11 +128,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         same_cluster: bool,
     ) -> Result<(), StoreError> {
         let mut record = KeyRecord { index: self.entry, unit: number, ..KeyRecord::read(value)? };
-        match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
-            Some(held) if held.stamp_ms >= record.stamp_ms => return Ok(()),
-            Some(held) => drop(self.forget(held.age(), key.clone())?),
-            None => {}
-        }
         if !same_cluster {
             // They name entries of other logs, which a session would wait for.
             record.reply.iter_mut().for_each(|reply| reply.participants.clear());
@@ -138,6 +135,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 // Older replicas drop the fields that they do not know (I5).
                 (record.caller, record.hash, record.incarnations) = (None, None, 0);
             }
+        }
+        // With the same stamp, an earlier restore below format 3 may have left the record without its incarnations.
+        let rank = |record: &KeyRecord| (record.stamp_ms, record.incarnations != 0);
+        match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
+            Some(held) if rank(&held) >= rank(&record) => return Ok(()),
+            Some(held) => drop(self.forget(held.age(), key.clone())?),
+            None => {}
         }
         self.store_key(key, &record)
     }

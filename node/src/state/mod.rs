@@ -120,6 +120,9 @@ pub struct Header {
     /// The part of them that is documents which may be dropped.
     #[prost(uint64, tag = "100")]
     pub idempotency_body_bytes: u64,
+    /// The stamp of the newest one that was evicted. Format 3.
+    #[prost(uint64, tag = "101")]
+    pub keys_evicted_ms: u64,
     #[prost(uint64, tag = "6")]
     pub sessions: u64,
     /// The shard has ever held an index, a subscription or a transaction record. Without any, loading skips their scans.

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use borough_proto::idempotency::only_delete;
-use borough_proto::{limits, wire};
+use borough_proto::{format, limits, wire};
 
 use super::usage;
 use crate::state::expire::{SWEPT_BYTES_MAX, before};
@@ -166,6 +166,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
                     self.swept.keys_evicted += 1;
                     self.swept.keys_evicted_ms = stamp_ms;
+                    if self.header.format >= format::V3 {
+                        self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
+                    }
                 } else {
                     return Ok(true);
                 }

@@ -149,7 +149,35 @@ fn a_key_does_not_outlive_its_collection() {
         (reply.status(), reply.field)
     };
     let (created, reused) = ((OpStatus::Created, 0), (OpStatus::KeyReused, COLLECTION_RECREATED));
-    assert_eq!([5, 6, 5].map(&mut write), [created, reused, created]);
+    assert_eq!([5, 6, 5, 0].map(&mut write), [created, reused, created, created]);
+    assert_eq!(shard.header().idempotency_records, 1);
+}
+
+#[test]
+fn a_restore_at_format_3_completes_the_records_of_one_below_it() {
+    let (mut source, mut target, mut unit) =
+        (Shard::default(), Shard::default(), keyed(0, "k", put("a", "{}")));
+    unit.idempotency.as_mut().unwrap().incarnations = 5;
+    source.apply(current(command(1, vec![unit.clone()])));
+    let all =
+        Selection { collections: vec![], shard: 0..=u64::MAX, hashes: 0..=u64::MAX, bytes_max: usize::MAX };
+    for (fill, format) in [(1, 0), (2, format::V3)] {
+        let records = all.page(&source.view, &Bytes::new()).unwrap().0;
+        let install = Some(Box::new(wire::Install { fill, slice: 0, step: 1, records }));
+        target.apply(wire::Command { install, format, ..Default::default() });
+    }
+    assert!(target.apply(current(command(2, vec![unit]))).units[0].replayed);
+    assert_exact(&target);
+}
+
+#[test]
+fn the_time_of_the_last_eviction_survives_a_split() {
+    let (shards, limits) = (vec![(HashRange::ALL, Shard::default())], KeyLimits::evicting(0));
+    let mut cluster = Cluster { shards, limits, now_ms: START_MS, counter: 0 };
+    cluster.send(keyed(0, "k", put("a", "{}")));
+    sweep(cluster.shard("a"), limits, START_MS + 1);
+    cluster.reshard(0..1, &[HashRange { first: 0, last: 9 }, HashRange { first: 10, last: u64::MAX }]);
+    assert!(cluster.shards.iter().all(|(_, shard)| shard.header().keys_evicted_ms == START_MS));
 }
 
 #[derive(Debug, Clone)]

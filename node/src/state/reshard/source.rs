@@ -229,6 +229,7 @@ pub fn sealed<V: View + ?Sized>(
         queues: Queues::load(view)?.all().map(|queue| queue.encode_to_vec().into()).collect(),
         holds: holds(view)?.into_iter().collect(),
         format: header.format,
+        keys_evicted_ms: header.keys_evicted_ms,
     })
 }
 
