@@ -172,7 +172,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: The cluster has no meta leader and cannot repair itself
-              runbook_url: https://example.com/docs/operating.md#lost-quorum
+              runbook_url: https://example.com/docs/operate/incidents.md#lost-quorum
   - name: healthy, with values near the thresholds
     interval: 30s
     input_series:

@@ -12,14 +12,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Some shards have no quorum, and their requests fail
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#lost-quorum'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#lost-quorum'
       - alert: NoMetaLeader
         expr: sum(borough_meta_leader) < 1 or absent(borough_meta_leader)
         for: 1m
         labels: {severity: page}
         annotations:
           summary: The cluster has no meta leader and cannot repair itself
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#lost-quorum'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#lost-quorum'
       - alert: Errors
         expr: |
           sum(rate(borough_router_requests_total{status=~"500|504"}[5m])) > 1
@@ -29,7 +29,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: More than 1% of requests fail or time out
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#errors-and-timeouts'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#errors-and-timeouts'
       - alert: RouterDisconnected
         expr: |
           borough_router_nodes_connected == 0
@@ -38,7 +38,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A router reaches no node, and its requests fail
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#an-unreachable-node'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#an-unreachable-node'
       - alert: NodeDown
         expr: |
           max(borough_cluster_nodes{state="down"}) > 0
@@ -47,81 +47,81 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node is down
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-failed-node'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-failed-node'
       - alert: UnderReplicated
         expr: max(borough_cluster_shards{state="under_replicated"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Some shards lack a replica and are not being repaired
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-failed-node'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-failed-node'
       - alert: DiskFull
         expr: borough_disk_full == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: A node rejects writes for lack of disk space
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-full-disk'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-full-disk'
       - alert: DiskFillsUp
         expr: predict_linear(borough_disk_free_bytes[6h], 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: A node's disk will be full within a day
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-full-disk'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-full-disk'
       - alert: Overloaded
         expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Requests are being shed because of overload
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#overload'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#overload'
       - alert: NoRoomForKeys
         expr: borough_idempotency_window_seconds < 3600 or rate(borough_idempotency_refused_total[5m]) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: Idempotency keys are evicted within an hour, or writes with new keys are refused
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#no-room-for-idempotency-keys'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#no-room-for-idempotency-keys'
       - alert: SlowLog
         expr: histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: More than 1% of a node's fsyncs take over 100 ms
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-slow-disk'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-slow-disk'
       - alert: OperationStuck
         expr: max without (instance, pod) (borough_cluster_operation_age_seconds) > 21600
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: An operation has been running for more than six hours
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-stuck-operation'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-stuck-operation'
       - alert: CertificateExpires
         expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: A certificate expires within 14 days
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#certificates-and-exposure'
       - alert: CertificateExpires
         expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 2 * 24 * 3600
         for: 1h
         labels: {severity: page}
         annotations:
           summary: A certificate expires within two days
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#certificates-and-exposure'
       - alert: Exposed
         expr: borough_exposed == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: Other machines can reach a process without TLS
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#certificates-and-exposure'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#certificates-and-exposure'
       - alert: ClockWrong
         expr: abs(borough_clock_offset_seconds) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A node's system clock has jumped
-          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operating.md#a-wrong-clock'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-wrong-clock'

@@ -32,7 +32,7 @@ pub struct Args {
     cold: bool,
 }
 
-/// The formula in `docs/sizing.md`, for a node that holds `documents`.
+/// The formula in `docs/operate/sizing.md`, for a node that holds `documents`.
 fn memory_budget(engine: &str, documents: u64) -> u64 {
     let engine_bytes = match engine {
         "sled" => CACHE_BYTES + documents * 64,

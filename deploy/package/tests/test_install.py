@@ -22,7 +22,7 @@ def packages() -> Path:
 
 def blocks(page: str, heading: str) -> list[str]:
     """The code blocks of a section of the manual, without prompts and sudo."""
-    section = (REPOSITORY / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    section = (REPOSITORY / "docs" / "operate" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return [re.sub(r"(?m)^\$ (sudo )?", "", block) for block in re.findall(r"(?s)```\w+\n(.*?)```", section)]
 
 

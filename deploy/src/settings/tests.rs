@@ -267,7 +267,8 @@ fn matches_reference<T: Settings>() {
     let hint = "run deploy/config/update";
     assert!(read(&format!("config/{}.toml", T::SERVICE)) == render(reference::Format::Toml), "{hint}");
     assert!(
-        read("../docs/configuration.md").contains(&format!("\n{}\n", render(reference::Format::Md))),
+        read("../docs/reference/configuration.md")
+            .contains(&format!("\n{}\n", render(reference::Format::Md))),
         "{hint}"
     );
 }

@@ -1,7 +1,7 @@
 //! Borough fed with bytes that nobody meant. Each target is a function of bytes that panics when a promise does not hold.
 //!
 //! `cargo test` replays `corpus/` through them as they are; `.ci/fuzz` runs them instrumented under libFuzzer, which
-//! looks for bytes that reach new code. See "Fuzzing" in `docs/testing.md`.
+//! looks for bytes that reach new code. See "Fuzzing" in `docs/internals/testing.md`.
 
 pub mod backup;
 pub mod input;

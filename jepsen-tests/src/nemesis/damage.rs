@@ -95,7 +95,7 @@ fn list(dir: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
 }
 
 /// Starts a node again that was killed or that a fault has ended. Refuses it its directory as damaged, the node gets an empty
-/// one, as `docs/operating.md` advises. Returns its error message.
+/// one, as `docs/operate/incidents.md` advises. Returns its error message.
 ///
 /// # Errors
 /// When it ends for another reason, or without saying where the damage is.

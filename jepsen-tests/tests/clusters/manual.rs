@@ -1,5 +1,5 @@
 //! Checks the manual against the product: runs its examples and compares its reference tables with
-//! the code. `docs/testing.md` describes how to write an example.
+//! the code. `docs/internals/testing.md` describes how to write an example.
 
 mod page;
 mod reference;
@@ -82,10 +82,14 @@ fn links_and_source_paths_exist() -> anyhow::Result<()> {
 fn the_readme_is_short_and_links_every_guide() -> anyhow::Result<()> {
     let readme = std::fs::read_to_string(root()?.join("README.md"))?;
     assert!(readme.split_whitespace().count() < 1000);
-    let architecture = std::fs::read_to_string(root()?.join("ARCHITECTURE.md"))?;
-    for page in pages()?.iter().filter(|page| page.name.starts_with("docs/")) {
-        let index = if page.name.starts_with("docs/internals/") { &architecture } else { &readme };
-        assert!(index.contains(&format!("]({})", page.name)), "no index links {}", page.name);
+    let index = std::fs::read_to_string(root()?.join("docs/README.md"))?;
+    for page in pages()? {
+        let Some(name) = page.name.strip_prefix("docs/").filter(|name| *name != "README.md") else {
+            continue;
+        };
+        assert!(index.contains(&format!("]({name})")), "docs/README.md does not link {name}");
+        let linked = readme.contains(&format!("]({})", page.name));
+        assert!(linked || name.starts_with("internals/"), "README.md does not link {name}");
     }
     Ok(())
 }

@@ -85,7 +85,10 @@ pub async fn vanished(cluster: &Cluster) -> Result<()> {
     let page = String::from_utf8(Http::new(url.context("no URL")?)?.get("/metrics").expect(200).await?.body)?;
     ensure!(page.contains("\nborough_backup_full_total 1\n") && !page.contains("failures_total 0"), "{page}");
     for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        ensure!(include_str!("../../../../docs/backup.md").contains(name), "{name} is not documented");
+        ensure!(
+            include_str!("../../../../docs/operate/backup.md").contains(name),
+            "{name} is not documented"
+        );
     }
     ensure!(worker.terminate(HEAL_LIMIT).await?.success());
     shell.ok("restore --from @ --collection users --as survivors").await?;

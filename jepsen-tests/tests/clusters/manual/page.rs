@@ -33,7 +33,17 @@ pub fn root() -> Result<PathBuf> {
 pub fn pages() -> Result<Vec<Page>> {
     let root = root()?;
     let mut pages = Vec::new();
-    for folder in ["", "docs", "docs/internals", "client", "benches", "jepsen-tests"] {
+    for folder in [
+        "",
+        "docs",
+        "docs/guide",
+        "docs/operate",
+        "docs/reference",
+        "docs/internals",
+        "client",
+        "benches",
+        "jepsen-tests",
+    ] {
         for entry in fs::read_dir(root.join(folder))? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "md") {

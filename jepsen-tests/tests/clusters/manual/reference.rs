@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 
 #[test]
 fn every_setting_is_documented_with_its_default() -> Result<()> {
-    let text = fs::read_to_string(root()?.join("docs/configuration.md"))?;
+    let text = fs::read_to_string(root()?.join("docs/reference/configuration.md"))?;
     for (heading, defaults) in [
         ("Node settings", serde_json::to_value(borough_node::Config::default())?),
         ("Router settings", serde_json::to_value(borough_router::Config::default())?),
@@ -84,7 +84,7 @@ fn every_metric_is_documented() -> Result<()> {
     }
     // Only test builds have it.
     actual.remove("borough_overtaken_messages_total");
-    compare(&metric_names(&fs::read_to_string(root.join("docs/monitoring.md"))?, '`'), &actual)
+    compare(&metric_names(&fs::read_to_string(root.join("docs/operate/monitoring.md"))?, '`'), &actual)
 }
 
 fn metric_names(text: &str, quote: char) -> BTreeSet<String> {
@@ -97,7 +97,7 @@ fn metric_names(text: &str, quote: char) -> BTreeSet<String> {
 
 #[test]
 fn every_problem_type_is_documented_with_its_status() -> Result<()> {
-    let text = fs::read_to_string(root()?.join("docs/api.md"))?;
+    let text = fs::read_to_string(root()?.join("docs/guide/api.md"))?;
     for kind in ProblemKind::all() {
         let name = format!("`{}`", kind.urn().trim_start_matches("urn:borough:problem:"));
         let status = kind.status().to_string();
