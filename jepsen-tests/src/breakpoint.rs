@@ -1,4 +1,4 @@
-//! Stops a node with SIGSTOP at one of its crash points (`node/src/crash.rs`).
+//! Stops a node with SIGSTOP at one of its crash points (`node/src/fault/crash.rs`).
 
 use std::path::PathBuf;
 use std::time::Duration;

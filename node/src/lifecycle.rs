@@ -10,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::background::map_sync;
 use crate::config::Config;
-use crate::crash;
 use crate::environment::{Environment, Incoming};
+use crate::fault::crash;
+use crate::fault::reorder;
 use crate::fencing::Refusal;
 use crate::identity::{DataDir, DataDirError};
 use crate::node::{Advertised, Node};
-use crate::reorder;
 
 mod open;
 mod preflight;

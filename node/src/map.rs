@@ -6,7 +6,7 @@ use borough_proto::{ClusterMap, NodeId, wire};
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::identity::{DataDir, DataDirError};
 use crate::raft::AddressBook;
 

@@ -17,8 +17,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::cache::Cache;
 use crate::config::Config;
-use crate::crash;
 use crate::disk_trend::DiskTrend;
+use crate::fault::crash;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{self, probe, runs};
 use crate::identity::{DataDir, Identity};

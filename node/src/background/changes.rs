@@ -7,12 +7,13 @@ use borough_proto::wire;
 use futures::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::fault::crash;
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::shard::{Shard, ShardMachine};
 use crate::state::{Header, changes};
 use crate::transactions::Leader;
-use crate::{blocking, clock, crash};
+use crate::{blocking, clock};
 
 const POLL: Duration = Duration::from_millis(200);
 const TRIM_EVERY: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 
 use super::{chain_lost, phases};
 use crate::clock::now_ms;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::Group;
 

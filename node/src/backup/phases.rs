@@ -15,8 +15,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::barrier::Attempt;
 use crate::raft::proposal;

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::state::install::{FLOOR_MAX, is_installable};
 use crate::subscriptions::Subscription;

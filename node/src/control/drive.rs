@@ -14,7 +14,7 @@ use wire::catalog_command::Change;
 use super::meta_leader::propose_local;
 use super::reconfigure::reconfigure;
 use crate::clock::now_ms;
-use crate::crash;
+use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::builds;
 use crate::placement::observe::{Observed, Standing};

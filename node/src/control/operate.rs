@@ -14,7 +14,7 @@ use wire::operate_request::Call;
 use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
 use crate::clock::now_ms;
-use crate::crash;
+use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};

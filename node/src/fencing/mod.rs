@@ -11,7 +11,7 @@ pub mod survey;
 
 use borough_proto::{ReplicaId, wire};
 
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::registry::{Registry, Standing};
 use crate::wal::Wal;
 

@@ -19,7 +19,7 @@ use super::hearing::Hearing;
 use super::peers::Peers;
 use super::state_machine::{ReplicaState, SnapshotData, StateMachine};
 use super::types::{Member, Proposal, Reply, SnapshotMeta, TypeConfig, Vote, parts};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 
 mod health;
 mod members;

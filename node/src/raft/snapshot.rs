@@ -31,8 +31,8 @@ use super::types::{
     SnapshotMeta, StoredMembership, Vote, log_id_from_wire, log_id_to_wire, membership_from_wire,
     membership_to_wire, vote_from_wire, vote_to_wire,
 };
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::pace::Pacer;
 use crate::store::snapshot::PointInTime;
 use crate::store::{Batch, Space, StoreError};

@@ -28,7 +28,7 @@ use super::types::{
     log_id_to_wire, proposal_message,
 };
 use crate::blocking::Adaptive;
-use crate::crash;
+use crate::fault::crash;
 use crate::store::snapshot::{PointInTime, VersionedSpace};
 use crate::store::{Engine, Space, SpaceId, StoreError};
 use crate::wal::GroupLog;

@@ -15,8 +15,8 @@ use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::placement::observe::Health;
 use crate::state::reshard::source::is_in_journal;

@@ -15,7 +15,7 @@ use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::state::{self, reshard::Phase};

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{CALL_MAX, QUIESCE_MIN, quiesce_wait};
 use crate::backup::source::read;
 use crate::clock::now_ms;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::state::Header;

@@ -23,10 +23,10 @@ use wire::data_request::Op;
 use wire::{Fault, FaultCode};
 
 use crate::clock::now_ms;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
+use crate::fault::reorder;
 use crate::node::Node;
 use crate::raft::ReadError;
-use crate::reorder;
 use crate::shard::{Clock, Shard, ShardReadError};
 use crate::transactions::unreadable;
 

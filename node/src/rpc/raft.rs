@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_frame::Body;
 
+use crate::fault::reorder;
 use crate::node::Node;
-use crate::reorder;
 
 const REPLIES_QUEUED_MAX: usize = 4096;
 const REPLIES_PACKED_MAX: usize = 512;

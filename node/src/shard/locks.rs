@@ -13,7 +13,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::txn::{Event, LockSet, Table};
 
 /// Requests that may queue for one document (I8).

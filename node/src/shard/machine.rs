@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::Clock;
 use super::locks::Locks;
 use crate::cache::Cache;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
 use crate::state::index::Indexes;

@@ -19,7 +19,7 @@ use super::sessions::{Seen, Sessions};
 use super::subscriptions::Queues;
 use super::txn::{self, Event, Table};
 use super::{Header, View, keys};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::store::{Batch, StoreError};
 
 /// A batch in the making: any number of log entries, in log order.

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::record::{CLAIM, Record};
 use super::{Apply, View, damaged, dedup, keys, subscriptions};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
 
 /// Leaves the upper half of all positions to later writes (I10).

@@ -23,7 +23,7 @@ pub use commit::{find_refusal, rehearse};
 pub use table::{Decision, Event, Prepared, Table};
 
 use super::{Apply, OPS_MAX, View, keys, status};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
 
 /// Storage keys of documents, each with whether it is written. Locks on the others are shared.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::state;
 use crate::state::index::{Index, next_backfill, violations};
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, shard_of};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state;
 
 /// Documents that are read at once. Each may have a megabyte.

@@ -17,7 +17,7 @@ use super::participant::{Wait, acquire, contended, merge_locks, quiet};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
-use crate::crash;
+use crate::fault::crash;
 use crate::shard::locks::{Purpose, Ticket};
 use crate::shard::sealed;
 use crate::state::Header;

@@ -13,7 +13,7 @@ use borough_proto::{ClusterMap, ShardId};
 use bytes::Bytes;
 
 use super::shard_of;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::txn::{self, covers, find_refusal, state_of};
 use crate::state::{refused_at, status};
 

@@ -9,8 +9,8 @@ use borough_proto::wire::{self, Fault, Txn, step::Kind};
 use futures::future::join_all;
 
 use super::{Host, background_deadline};
-use crate::crash;
-use crate::defect::{self, Defect};
+use crate::fault::crash;
+use crate::fault::defect::{self, Defect};
 use crate::state::UNITS_MAX;
 use crate::state::txn::{Decision, Prepared, in_state, state_of, step_unit};
 

@@ -7,7 +7,7 @@ mod invariants;
 mod oracle;
 mod workload;
 
-use crate::defect::{Defect, PLANTED};
+use crate::fault::defect::{Defect, PLANTED};
 use workload::{Faults, run};
 
 fn check_seeds(seeds: std::ops::Range<u64>, faults: Faults) {

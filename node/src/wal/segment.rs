@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use super::frame::{self, FRAME_HEADER, FrameHeader, Kind, crc, u32_at, u64_at};
 use super::index::Loc;
 use super::{Damage, Record, ReplicaId, WalError};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use bytes::Bytes;
 
 pub(super) const HEADER: usize = 64;

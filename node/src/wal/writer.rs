@@ -22,7 +22,7 @@ use super::recover::LogEnd;
 use super::segment::{HEADER, Segment, SegmentHeader, segment_path, sync_dir};
 use super::spare::Spares;
 use super::{WalError, codec};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 
 /// The size limit of a batch. A larger submission gets a batch of its own.
 const BATCH_BYTES_MAX: u64 = 4 << 20;

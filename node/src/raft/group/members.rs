@@ -7,7 +7,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Group;
-use crate::crash;
+use crate::fault::crash;
 use crate::raft::types::Member;
 
 /// How many entries a learner may lag behind and still become a voter.

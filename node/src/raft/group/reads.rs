@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use wire::raft_frame::Body;
 
 use super::{Group, ReadError};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::raft::confirm::{Electorate, Leadership, Round};
 use crate::raft::state_machine::ReplicaState;
 use crate::raft::types::{is_blank, parts};

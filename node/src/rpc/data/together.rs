@@ -19,7 +19,7 @@ use super::{
     Answered, READY_MAX, Served, admitted, deadline, in_time, knows, read_failed, read_fault, read_late,
     read_time,
 };
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::shard::{Clock, ReadNow, Shard};
 

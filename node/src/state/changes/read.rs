@@ -6,7 +6,7 @@ use borough_proto::wire::{self, ChangeFilter, ChangeKind, ChangeRecord};
 use prost::Message;
 
 use super::{Rule, Rules, decode, record_range};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::{Apply, Header, View};
 use crate::store::StoreError;
 

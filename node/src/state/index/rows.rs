@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::number;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::record::Record;
 use crate::state::{Apply, View, damaged, keys, status};
 use crate::store::StoreError;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Owner, Phase, owner_of};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::apply::bytes_u64;
 use crate::state::changes::{Rules, holds};
 use crate::state::record::Record;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Phase;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::index::Index;
 use crate::state::record::Record;
 use crate::state::{Apply, View, keys};

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
-use crate::defect::{Defect, PLANTED};
+use crate::fault::defect::{Defect, PLANTED};
 use crate::state::changes::{Query, Rules, Unreadable, read_page};
 use crate::state::subscriptions::Queues;
 use crate::state::tests::{Shard, command, dump, log_strategy, put, unit};

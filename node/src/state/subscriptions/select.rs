@@ -6,7 +6,7 @@ use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
 use super::{Entry, Queue, WINDOW, oldest_listed_ms};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::View;
 use crate::store::StoreError;
 

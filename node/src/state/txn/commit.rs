@@ -7,7 +7,7 @@ use borough_proto::wire::{self, OpStatus, Txn};
 use prost::Message;
 
 use super::{Decision, Event, blocked, covers, in_state, operation_count};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::index::Indexes;
 use crate::state::{Apply, Header, View, begin, keys, refused_at};
 use crate::store::StoreError;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Event, Prepared, blocked, in_state, locks_of};
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::changes::{Change, kind_of};
 use crate::state::record::Record;
 use crate::state::{Apply, View, damaged, keys};

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::LockSet;
 use super::prepare::PrepareRecord;
-use crate::defect::{self, Defect};
+use crate::fault::defect::{self, Defect};
 use crate::state::{View, keys, load_all, read};
 use crate::store::{KeyRange, StoreError};
 

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, Replica, SHARDS, in_ms, sleep_ms};
 use super::workload::{
     call, create_index, email_index, locked_read, maintain_indexes, read, recover, simulate,
 };
-use crate::defect::{Defect, PLANTED};
+use crate::fault::defect::{Defect, PLANTED};
 use crate::shard::locks::Purpose;
 use crate::state::UNITS_MAX;
 use crate::state::tests::{check, command, put, statuses, ttl, unit};

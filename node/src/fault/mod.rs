@@ -1,0 +1,5 @@
+//! Faults that tests inject into a node. Each needs a Cargo feature, so a default build contains none.
+
+pub mod crash;
+pub mod defect;
+pub mod reorder;
