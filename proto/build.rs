@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "data",
         "changes",
         "cluster",
+        "events",
         "raft",
         "reshard_service",
         "security",

@@ -18,6 +18,7 @@ use crate::transport::check_collection;
 use crate::transport::rest::Outgoing;
 
 mod changes;
+mod health;
 mod subscriptions;
 mod tokens;
 

@@ -60,6 +60,8 @@ mod watch;
 
 pub use admin::Admin;
 pub use batch::{BatchGet, BatchWrite, ItemKey};
+pub use borough_proto::conditions::{Condition, Severity};
+pub use borough_proto::doctor::{Finding, Level, Report};
 pub use borough_proto::error::{Outcome, Problem, ProblemType};
 pub use borough_proto::http_api;
 pub use borough_proto::problem::ProblemKind;

@@ -116,6 +116,36 @@ tests:
       - expr: count(ALERTS{alertname="OperationStuck", severity="warning", alertstate="firing"})
         eval_time: 660s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: NoRecentBackup, without any
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="backup_missing", instance="leader"}', values: '1x200'}
+      - {series: 'borough_cluster_conditions{kind="backup_missing", instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 59m, alertname: NoRecentBackup, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NoRecentBackup", severity="warning", alertstate="firing"})
+        eval_time: 61m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: NoRecentBackup, with an old one
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="backup_stale", instance="leader"}', values: '1x200'}
+      - {series: 'borough_cluster_conditions{kind="backup_stale", instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 59m, alertname: NoRecentBackup, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NoRecentBackup", severity="warning", alertstate="firing"})
+        eval_time: 61m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: BackupFailing (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="backup_failing", instance="leader"}', values: '1x200'}
+      - {series: 'borough_cluster_conditions{kind="backup_failing", instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 14m, alertname: BackupFailing, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BackupFailing", severity="warning", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: CertificateExpires (warning)
     interval: 30s
     input_series:
@@ -191,6 +221,7 @@ tests:
       - {series: 'borough_cluster_operation_age_seconds', values: '0+30x200'}
       - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1300000x200'}
       - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
+      - {series: 'borough_cluster_conditions{kind="backup_failing"}', values: '0x100 1x20 0x80'}
       - {series: 'borough_exposed', values: '0x200'}
       - {series: 'borough_clock_offset_seconds', values: '1x200'}
     promql_expr_test:

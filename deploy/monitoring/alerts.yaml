@@ -97,6 +97,20 @@ groups:
         annotations:
           summary: An operation has been running for more than six hours
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-stuck-operation'
+      - alert: NoRecentBackup
+        expr: max(borough_cluster_conditions{kind=~"backup_missing|backup_stale"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has no backup, or its newest one is older than backup-age-max
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
+      - alert: BackupFailing
+        expr: max(borough_cluster_conditions{kind="backup_failing"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup failed, and none has succeeded since
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
       - alert: CertificateExpires
         expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
         for: 1h

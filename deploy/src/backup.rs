@@ -8,9 +8,9 @@ mod output;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_backup::{BackupOptions, Point, RestoreOptions, Storage, StorageOptions, Worker};
+use borough_backup::{BackupOptions, Connection, Point, RestoreOptions, Storage, StorageOptions, Worker};
 use borough_proto::http_api::format_time;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{BackupArgs, BackupCommand, BucketArgs, Expiry, RestoreArgs};
@@ -23,6 +23,8 @@ const CONTINUOUS: Duration = Duration::from_secs(10);
 /// The first pause after a failed run. It doubles up to `RETRY_MAX`.
 const RETRY_FIRST: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(300);
+/// For telling the cluster of a failure.
+const REPORT_MAX: Duration = Duration::from_secs(3);
 const CHECK_MOUNT: &str = "if you expected earlier backups there, check the location and its mount";
 
 pub async fn run(command: BackupCommand) -> Result<()> {
@@ -44,7 +46,15 @@ fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
 async fn back_up(args: &BackupArgs) -> Result<()> {
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
-    let storage = open(&args.to, &args.bucket, true)?;
+    let storage = match open(&args.to, &args.bucket, true) {
+        Ok(storage) => storage,
+        Err(error) => {
+            if let Ok(Ok(connection)) = timeout(REPORT_MAX, Box::pin(nodes::connect(&args.cluster))).await {
+                report_failure(&connection, &error).await;
+            }
+            return Err(error);
+        }
+    };
     let (output, metrics) = (Output::new(args.json)?, Metrics::default());
     if storage.was_created() {
         output.notice(&format!("created the directory {storage}; {CHECK_MOUNT}"));
@@ -76,9 +86,10 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
                 "found no backup in {storage}, although this cluster has been backed up; {CHECK_MOUNT}"
             ));
         }
-        let Some(every) = every else { return worker.run().await.map(drop) };
+        let Some(every) = every else { return run_once(&mut worker, &connection).await };
         // Other parts must notice a full backup whenever the first part starts one.
-        repeat(&mut worker, if args.part.is_first() { every } else { CONTINUOUS }, &output, &metrics).await
+        let every = if args.part.is_first() { every } else { CONTINUOUS };
+        repeat(&mut worker, &connection, every, &output, &metrics).await
     };
     if let Some(result) = stop.run_until_cancelled(work).await {
         return result;
@@ -88,11 +99,32 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     Ok(())
 }
 
-async fn repeat(worker: &mut Worker<'_>, every: Duration, output: &Output, metrics: &Metrics) -> ! {
+async fn run_once(worker: &mut Worker<'_>, connection: &Connection) -> Result<()> {
+    let result = worker.run().await;
+    if let Err(error) = &result {
+        report_failure(connection, error).await;
+    }
+    result.map(drop)
+}
+
+/// If the cluster does not hear of the failure, it still notices that its newest backup grows old.
+async fn report_failure(connection: &Connection, error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let reason = text.split_once("\nhint: ").map_or(&*text, |(reason, _)| reason);
+    drop(timeout(REPORT_MAX, Box::pin(connection.client.report_failure(reason))).await);
+}
+
+async fn repeat(
+    worker: &mut Worker<'_>,
+    connection: &Connection,
+    every: Duration,
+    output: &Output,
+    metrics: &Metrics,
+) -> ! {
     let mut retry = RETRY_FIRST;
     loop {
         let mut next = Instant::now() + every;
-        if let Err(error) = worker.run().await {
+        if let Err(error) = run_once(worker, connection).await {
             let pause = retry.min(every);
             metrics.record_failure();
             output.failure(&format!("backup failed, retrying in {pause:?}: {}", explain(&error)));

@@ -29,6 +29,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Interval between liveness probes while a node is hashing.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 
+const REACH_ADMIN_PORTS: &str = "this command must reach the admin port of every node; start stopped nodes, \
+    check admin-listen, or run it where those addresses are reachable, such as in a router's container";
+
 /// The voters of each shard; `None` is the catalog.
 type Shards = BTreeMap<Option<u32>, Vec<Replica>>;
 
@@ -113,7 +116,9 @@ async fn replicas(http: &Http, status: &ClusterStatus) -> Result<(Shards, Vec<St
 
 async fn list(http: &Http, node: &NodeStatus) -> Result<(String, ReplicaList)> {
     let admin = admin_address(node)?;
-    let list = ask(http, &admin, "", LIST_LIMIT).await?;
+    let list = ask(http, &admin, "", LIST_LIMIT)
+        .await
+        .with_context(|| format!("cannot reach its admin port {admin}"))?;
     // Nodes on different machines may all report the same loopback address.
     ensure!(list.node == node.id, "{admin} leads to node {}; check admin-listen", list.node);
     Ok((admin, list))
@@ -168,7 +173,7 @@ impl Hasher {
     async fn compare(&mut self, shard: Option<u32>, replicas: &[Replica]) -> Found {
         let mut hashes = BTreeMap::new();
         let verdict = match replicas {
-            [] => Verdict::NotCompared("no node told of a voter".to_owned()),
+            [] => Verdict::NotCompared("no node with a replica was reached".to_owned()),
             [_] => Verdict::Alone,
             [..] => {
                 let answers = join_all(replicas.iter().map(|replica| self.hash(replica))).await;
@@ -297,12 +302,14 @@ fn conclude(found: &[Found], silent: &[String]) -> Result<()> {
         bail!("replicas differ in shards: {}", different.join(", "));
     }
     let unknown = of(|verdict| matches!(verdict, Verdict::NotCompared(_)));
+    let mut problems = Vec::new();
     if !unknown.is_empty() {
-        bail!("shards not compared: {}", unknown.join(", "));
+        problems.push(format!("shards not compared: {}", unknown.join(", ")));
     }
     if !silent.is_empty() {
-        bail!("nodes not checked: {}", silent.join("; "));
+        problems.push(format!("nodes not checked: {}\nhint: {REACH_ADMIN_PORTS}", silent.join("; ")));
     }
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }
 

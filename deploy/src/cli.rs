@@ -23,7 +23,7 @@ pub use borough_proto::secret::Secret;
 pub use data::{
     CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, WriteArgs,
 };
-pub use diagnose::{DoctorArgs, HotArgs};
+pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
@@ -196,6 +196,8 @@ pub enum ClusterCommand {
     ///
     /// Exits with 1 if replicas differ or could not be compared.
     Check(CheckArgs),
+    /// Show what has happened recently: nodes, operations and conditions
+    Events(EventsArgs),
     /// Show the most used keys
     Hot(HotArgs),
     /// Spread replicas and leaders evenly over the nodes

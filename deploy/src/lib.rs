@@ -19,6 +19,7 @@ mod collections;
 mod dev;
 mod doctor;
 mod documents;
+mod events;
 pub mod exit;
 mod export;
 mod generate;
@@ -153,6 +154,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Upgrade(target)) => failing(cluster::upgrade(target)),
         Command::Cluster(ClusterCommand::Status(args)) => failing(status::run(args)),
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),
+        Command::Cluster(ClusterCommand::Events(args)) => failing(events::run(args)),
         Command::Cluster(ClusterCommand::Hot(args)) => failing(hot_keys::run(args)),
         Command::Cluster(ClusterCommand::Rebalance(args)) => failing(operations::rebalance(args)),
         Command::Cluster(ClusterCommand::Pause(args)) => failing(operations::pause(args)),

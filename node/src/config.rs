@@ -65,6 +65,10 @@ pub struct Config {
     /// Bound of the engine's own page cache, over all shards, in bytes. Unset: sized from the available memory.
     #[garde(range(min = 8 << 20))]
     pub engine_cache_bytes: Option<u64>,
+    /// The age of the newest backup above which the cluster warns. Zero: it does not expect backups.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub backup_age_max: Duration,
     /// Mutual TLS between nodes, routers and direct clients.
     #[garde(skip)]
     pub cluster_tls: ClusterTlsConfig,
@@ -216,6 +220,7 @@ impl Default for Config {
             cpu_affinity: String::new(),
             cache_bytes: None,
             engine_cache_bytes: None,
+            backup_age_max: Duration::from_secs(48 * 3600),
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),

@@ -9,6 +9,7 @@ use crate::wire;
 
 mod access;
 mod changes;
+mod health;
 mod index;
 mod object;
 mod record;
@@ -20,6 +21,7 @@ pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
 };
 pub use changes::{ChangeOptions, CollectionDetails, Images};
+pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, LastBackup};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
 pub use record::{BatchRestore, Record, parse_time};

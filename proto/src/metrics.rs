@@ -66,6 +66,7 @@ pub const ALL: &[Metric] = table! {
     Router Gauge "borough_router_map_epoch" [] "Version of the router's cluster map";
     Router Gauge "borough_router_jwks_age_seconds" [issuer] "Age of the keys that verify JWTs";
 
+    Node Gauge "borough_cluster_conditions" [kind] "Raised conditions";
     Node Gauge "borough_cluster_shards" [state] "Shards by state";
     Node Gauge "borough_cluster_nodes" [state] "Nodes by state";
     Node Gauge "borough_cluster_moves" [state] "Unfinished replica moves";

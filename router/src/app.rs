@@ -130,9 +130,19 @@ impl App {
             return refuse("the router is stopping");
         }
         if self.forwarder.watch().map().shards().is_empty() {
-            return refuse("no cluster was found among the configured nodes");
+            return Err(self.no_cluster());
         }
         Ok(())
+    }
+
+    /// The refusal of a router that has no map yet.
+    pub fn no_cluster(&self) -> Refusal {
+        let reason = self.forwarder.watch().why_no_map().map(|why| format!(": {why}")).unwrap_or_default();
+        Refusal::new(
+            ProblemType::Unavailable,
+            format!("no cluster was found among the configured nodes{reason}"),
+        )
+        .retry_after(Duration::from_secs(1))
     }
 
     pub fn metrics_page(&self) -> String {

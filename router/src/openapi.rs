@@ -93,7 +93,7 @@ fn description() -> utoipa::openapi::OpenApi {
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
-    components(schemas(http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
+    components(schemas(borough_proto::conditions::Condition, http_api::LastBackup, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
 )]
 struct Description;
 
@@ -112,6 +112,11 @@ impl Modify for AddedMembers {
                     .required("add")
                     .into(),
             );
+        }
+        if let Some(RefOr::T(Schema::Object(status))) = schemas.get_mut("ClusterStatus") {
+            let conditions = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("Condition"));
+            status.properties.insert("conditions".to_owned(), conditions.into());
+            status.properties.insert("backup".to_owned(), Ref::from_schema_name("LastBackup").into());
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());

@@ -141,6 +141,8 @@ table! { |method|
     Target::Upgrade => "/admin/v1/cluster:upgrade", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get);
+    Target::Findings => "/admin/v1/findings", admin(Get);
+    Target::Events => "/admin/v1/events", admin(Get);
     Target::Rebalances => "/admin/v1/rebalances", admin(Post);
     Target::Operations => "/admin/v1/operations", admin(Get);
     Target::Operation { .. } => "/admin/v1/operations/{id}", admin(Get);

@@ -155,3 +155,13 @@ async fn a_node_is_not_compared_with_itself() {
     let error = check_cluster(ClusterStatus { nodes, ..ClusterStatus::default() }, 0).await.unwrap_err();
     assert!(error.to_string().contains("leads to node 1"), "{error}");
 }
+
+#[tokio::test]
+async fn admin_ports_that_cannot_be_reached_are_named() {
+    let port = crate::local_cluster::Port::pick().unwrap();
+    let nodes = vec![NodeStatus { id: 1, admin_addr: port.addr(), ..NodeStatus::default() }];
+    let status = ClusterStatus { nodes, shards: vec![ShardStatus::default()], ..ClusterStatus::default() };
+    let error = check_cluster(status, 0).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("node 1: cannot reach its admin port {}", port.addr())), "{error}");
+    assert!(error.contains("shards not compared: 0") && error.contains("hint: "), "{error}");
+}

@@ -46,6 +46,7 @@ mod slow {
     pub mod readiness;
     pub mod recovery;
     pub mod relay;
+    pub mod remedies;
     pub mod replicas;
     pub mod resharding;
     pub mod unavailable;

@@ -63,6 +63,12 @@ fn the_manual_the_dashboard_and_the_alerts_match_the_metrics_table() -> Result<(
         let row = format!("| `{}` | {kind} | {} | {} |", metric.name, metric.labels.join(", "), metric.help);
         ensure!(manual.contains(&row), "docs/operate/monitoring.md lacks the row\n{row}");
     }
+    for kind in borough_proto::conditions::Kind::ALL {
+        ensure!(
+            manual.contains(&format!("| [`{}`](", kind.name)),
+            "docs/operate/monitoring.md lacks {kind:?}"
+        );
+    }
     let (table, shown) = (ALL.iter().map(|metric| metric.name).collect(), metric_names(&dashboard));
     check_eq!(shown.symmetric_difference(&table).next(), None, "only in the dashboard or only in the table");
     check_eq!(metric_names(&rules).difference(&table).next(), None, "unknown metric in an alert");

@@ -1,6 +1,7 @@
 //! The node's background tasks, one file for each job.
 
 pub mod changes;
+pub(crate) mod events;
 pub mod housekeeping;
 pub mod indexes;
 pub mod join;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::{NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
@@ -160,9 +161,23 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         cache_hit_ratio: node.cache.hit_ratio(),
         replicas: replicas.collect(),
         version: node.version(),
+        diagnostics: serde_json::to_string(&diagnostics(node)).unwrap_or_default(),
         leaving: node.leaving.load(Ordering::Relaxed),
         silences: node.observed.lock().told(),
     }
+}
+
+/// What this node says about itself, to the meta leader and to routers.
+pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
+    let mut report = NodeDiagnostics::default();
+    report.id = node.node_id().get();
+    report.engine = format!("{:?}", node.config.engine).to_lowercase();
+    report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
+    report.disk_full = node.disk_full.load(Ordering::Relaxed);
+    report.disk_full_in_seconds =
+        node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
+    report.idempotency = Some(crate::idempotency::report(node));
+    report
 }
 
 fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wire::IndexProgress> {

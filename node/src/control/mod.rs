@@ -2,7 +2,9 @@
 
 mod admission;
 pub mod bootstrap;
+pub(crate) mod conditions;
 pub mod drive;
+pub(crate) mod events;
 pub mod meta_leader;
 pub mod operate;
 pub mod reconfigure;

@@ -1,23 +1,12 @@
 //! Receives the nodes' reports on the meta leader and serves the cluster status from them.
 
-use borough_proto::{NodeId, http_api, wire};
-use serde_json::json;
+use borough_proto::{NodeId, wire};
 use tonic::Status;
 
 use super::admission::REPORTS_DUE;
-use super::meta_leader;
 use super::operate::hear_all;
+use super::{conditions, meta_leader};
 use crate::node::Node;
-use crate::placement::status;
-
-/// The public status type cannot get new fields.
-#[derive(serde::Serialize)]
-struct Document {
-    #[serde(flatten)]
-    status: http_api::ClusterStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    backup: Option<serde_json::Value>,
-}
 
 /// Takes a node's report if this node leads the meta group.
 pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
@@ -48,11 +37,7 @@ pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
         });
     };
     hear_all(node, meta.view().term, REPORTS_DUE).await;
-    let catalog = node.catalog.catalog();
-    let status = status::document(&catalog, &node.observed.lock());
-    let backup =
-        catalog.last_backup.map(|last| json!({"chain": last.chain, "cut": last.cut, "timeMs": last.time_ms}));
-    let document = Document { status, backup };
+    let document = conditions::status(node, &node.catalog.catalog());
     let json = serde_json::to_string(&document).map_err(|error| Status::internal(error.to_string()))?;
     Ok(wire::StatusReply { json, ..Default::default() })
 }

@@ -12,6 +12,7 @@ use borough_proto::wire::backup_server::BackupServer;
 use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
+use borough_proto::wire::events_server::EventsServer;
 use borough_proto::wire::raft_server::RaftServer;
 use borough_proto::wire::resharder_server::ResharderServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
@@ -32,6 +33,7 @@ use crate::rpc::backup::BackupService;
 use crate::rpc::changes::ChangesService;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
+use crate::rpc::events::EventsService;
 use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
 use crate::rpc::reshard::ReshardService;
@@ -157,6 +159,7 @@ where
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(SubscriptionsServer::new(SubscriptionService(Arc::clone(node))))
+        .add_service(EventsServer::new(EventsService(Arc::clone(node))))
         .add_service(cluster)
         .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());

@@ -46,6 +46,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("change feed", changes::run(shared()).map(Ok).boxed()),
         ("subscription maintenance", subscriptions::run(shared()).map(Ok).boxed()),
+        ("events", crate::background::events::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

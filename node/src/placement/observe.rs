@@ -11,6 +11,7 @@ use std::time::Duration;
 use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
+use super::event_log::EventLog;
 use super::plan::Outlook;
 use room::Room;
 
@@ -74,6 +75,8 @@ pub struct Observed {
     waits: BTreeMap<(u64, u32), String>,
     /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
+    /// Unlike the rest, it outlives the term.
+    pub(crate) events: EventLog,
 }
 
 impl Observed {
@@ -95,6 +98,7 @@ impl Observed {
             room: Room::default(),
             waits: BTreeMap::new(),
             outlook: None,
+            events: EventLog::default(),
         }
     }
 

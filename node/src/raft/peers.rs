@@ -159,6 +159,15 @@ impl Peers {
         Ok(TrafficClient::new(self.book.headers(node).on(channel)))
     }
 
+    /// [`Self::client`] for the `Events` service.
+    pub(crate) fn events_client(
+        &self,
+        node: NodeId,
+    ) -> Result<wire::events_client::EventsClient<FencedChannel>, PeerError> {
+        let channel = self.shared_channel(&self.address(node)?)?;
+        Ok(wire::events_client::EventsClient::new(self.book.headers(node).on(channel)))
+    }
+
     /// [`Self::client`] for the `Backup` service.
     ///
     /// # Errors

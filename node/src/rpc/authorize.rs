@@ -58,6 +58,7 @@ fn may_call(role: Role, path: &str) -> bool {
     let others: &[Role] = match path.strip_prefix("/borough.v1.").unwrap_or_default() {
         "Cluster/Watch" | "Changes/Call" => &[Role::Router, Role::Client, Role::Admin],
         "Traffic/Diagnose" | "Traffic/HotKeys" | "Traffic/ClaimRefresh" => &[Role::Router],
+        "Events/List" => &[Role::Router],
         "Data/Exchange" => &[Role::Router, Role::Client],
         "Cluster/Status"
         | "Cluster/Operate"

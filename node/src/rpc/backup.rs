@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::authorize::{Peer, Trust};
 use crate::backup::{chains, cut::Cuts, phases, source, target};
 use crate::clock::now_ms;
-use crate::control::meta_leader;
+use crate::control::{events, meta_leader};
 use crate::node::Node;
 use crate::transactions::Leader;
 
@@ -82,6 +82,10 @@ impl BackupService {
                 self.propose(Change::Index(change), deadline).await
             }
             Some(Call::SetChanges(set)) => self.propose(Change::SetChanges(set), deadline).await,
+            Some(Call::Failure(reason)) => {
+                events::record_backup_failure(&self.node, &reason);
+                Ok(done(()))
+            }
             Some(Call::Cut(chain)) => self.cuts.take(&self.node, &chain).await,
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use borough_proto::conditions::Kind;
 use borough_proto::metrics::recorder;
 use borough_proto::wire::MoveStep;
 use metrics::{counter, gauge};
 
+use crate::control::conditions;
 use crate::node::Node;
 use crate::placement::catalog::operations::is_open;
-use crate::placement::status;
 use crate::state::subscriptions::oldest_ms;
 use crate::store::Engine as _;
 use crate::{clock, health};
@@ -29,7 +30,14 @@ fn cluster(node: &Node) {
     let leads = health::leads_meta(node);
     gauge!("borough_meta_leader").set(u8::from(leads));
     let catalog = node.catalog.catalog();
-    let status = if leads { status::document(&catalog, &node.observed.lock()) } else { Default::default() };
+    let details = if leads { conditions::status(node, &catalog) } else { Default::default() };
+    let (status, raised) = (details.base, details.conditions.unwrap_or_default());
+    for &kind in Kind::ALL {
+        let count = raised.iter().filter(|found| found.is(kind)).count();
+        // Without a quorum there is no leader to report it.
+        let cut_off = kind == Kind::NO_QUORUM && health::is_cut_off(node);
+        gauge!("borough_cluster_conditions", "kind" => kind.name).set(count.max(cut_off.into()) as f64);
+    }
     for label in ["healthy", "moving", "under_replicated", "unavailable"] {
         let state = label.replace('_', "");
         let count = status.shards.iter().filter(|shard| shard.state.eq_ignore_ascii_case(&state)).count();

@@ -7,6 +7,7 @@ pub mod backup;
 pub mod changes;
 pub mod cluster;
 pub mod data;
+pub(crate) mod events;
 pub mod fence;
 mod gauges;
 pub mod raft;

@@ -1,16 +1,15 @@
 //! The gRPC service for diagnostics, hot keys, refresh claims and cache warming.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
-use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::metrics::recorder;
 use borough_proto::{NodeId, ShardId, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use crate::background::report::diagnostics;
 use crate::blocking;
 use crate::node::Node;
 use crate::traffic::warm;
@@ -39,15 +38,7 @@ fn internal(error: impl ToString) -> Status {
 #[tonic::async_trait]
 impl wire::traffic_server::Traffic for TrafficService {
     async fn diagnose(&self, _: Request<wire::DiagnoseRequest>) -> Reply<wire::DiagnoseReply> {
-        let node = &self.node;
-        let mut report = NodeDiagnostics::default();
-        report.id = node.node_id().get();
-        report.engine = format!("{:?}", node.config.engine).to_lowercase();
-        report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
-        report.disk_full = node.disk_full.load(Ordering::Relaxed);
-        report.disk_full_in_seconds =
-            node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
-        report.idempotency = Some(crate::idempotency::report(node));
+        let mut report = diagnostics(&self.node);
         report.tls = recorder::exposure();
         let clock_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
         Ok(Response::new(wire::DiagnoseReply {

@@ -3,11 +3,14 @@
 //! Epochs only grow (I6): an older map is ignored, an update that does not fit makes the whole map be fetched again. On a loss
 //! the next node is asked, those of the map and the configured seeds in turn.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +39,8 @@ pub struct MapWatch {
     topology: ArcSwap<Topology>,
     epoch: watch::Sender<u64>,
     refresh: Notify,
+    /// Why each seed has sent no map, until the first one arrives.
+    failures: Mutex<BTreeMap<String, String>>,
 }
 
 /// Why one watched stream ended.
@@ -61,7 +66,14 @@ impl MapWatch {
     /// Knows nothing until [`Self::run`] has reached one of `seeds` (`host:port` of nodes).
     pub fn new(seeds: Vec<String>, channel: ChannelSettings) -> Self {
         let (epoch, _) = watch::channel(0);
-        Self { seeds, channel, topology: ArcSwap::default(), epoch, refresh: Notify::new() }
+        Self {
+            seeds,
+            channel,
+            topology: ArcSwap::default(),
+            epoch,
+            refresh: Notify::new(),
+            failures: Mutex::default(),
+        }
     }
 
     /// The map now.
@@ -77,6 +89,27 @@ impl MapWatch {
     /// The map's epoch, and every later one; 0 before there is a map.
     pub fn epochs(&self) -> watch::Receiver<u64> {
         self.epoch.subscribe()
+    }
+
+    /// Why the nodes could not be reached, while there is no map yet. It names no address.
+    pub fn why_no_map(&self) -> Option<String> {
+        let reasons: BTreeSet<String> = self.failures.lock().values().cloned().collect();
+        (!reasons.is_empty()).then(|| Vec::from_iter(reasons).join("; "))
+    }
+
+    fn note_failure(&self, addr: &str, error: &WatchError) {
+        let mut failures = self.failures.lock();
+        match error {
+            _ if self.map().epoch() > 0 => failures.clear(),
+            WatchError::Rpc(status) => {
+                let cause = std::iter::successors(status.source(), |&cause| cause.source()).last();
+                failures.insert(
+                    addr.to_owned(),
+                    cause.map_or_else(|| status.message().to_owned(), ToString::to_string),
+                );
+            }
+            _ => drop(failures.remove(addr)),
+        }
     }
 
     /// Asks for a fresh look at the map, from another node than the one watched.
@@ -107,6 +140,7 @@ impl MapWatch {
             let watched = self.watch(&addr, whole, pool, &mut heard);
             let Some(ended) = stop.run_until_cancelled(Box::pin(watched)).await else { return };
             let Err(error) = ended;
+            self.note_failure(&addr, &error);
             failures = if heard { 0 } else { failures + 1 };
             whole = matches!(error, WatchError::Map(MapError::Gap { .. }));
             let pause = match &error {

@@ -7,7 +7,7 @@ use std::{fmt, io};
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
-use rustls::InvalidMessage;
+use rustls::{CertificateError, InvalidMessage};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::ServiceExt as _;
@@ -96,6 +96,9 @@ impl ClusterTls {
                 }
                 "the node does not speak TLS".to_owned()
             }
+            Some(rustls::Error::InvalidCertificate(
+                CertificateError::Expired | CertificateError::ExpiredContext { .. },
+            )) => crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(),
             Some(other) => other.to_string(),
             None => return Err(error),
         };

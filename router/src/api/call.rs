@@ -102,9 +102,7 @@ impl<'a> Call<'a> {
         watch.reached(1, self.deadline).await;
         let map = watch.map();
         if map.shards().is_empty() {
-            let refusal =
-                Refusal::new(ProblemType::Unavailable, "no cluster was found among the configured nodes");
-            return Err(refusal.retry_after(Duration::from_secs(1)));
+            return Err(self.app.no_cluster());
         }
         Ok(map)
     }

@@ -20,9 +20,9 @@ use crate::http::refusal::Refusal;
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the nodes' replies by node id, and the ids of the nodes without one.
-async fn ask_all<T, F: Future<Output = Option<T>>>(
+pub(super) async fn ask_all<T, F: Future<Output = Option<T>>>(
     call: &Call<'_>,
-    ask: impl Fn(TrafficClient<FencedChannel>) -> F,
+    ask: impl Fn(FencedChannel) -> F,
 ) -> Result<(BTreeMap<u64, T>, Vec<u64>), Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let map = call.map().await?;
@@ -35,7 +35,7 @@ async fn ask_all<T, F: Future<Output = Option<T>>>(
         .collect();
     let mut calls = Vec::new();
     for &id in &ids {
-        let reply = call.app.forwarder.pool().traffic_client(NodeId(id)).map(&ask);
+        let reply = call.app.forwarder.pool().unary_channel(NodeId(id)).map(&ask);
         calls.push(async move { Some((id, timeout_at(deadline, reply?).await.ok()??)) });
     }
     let replies: BTreeMap<u64, T> = futures::future::join_all(calls).await.into_iter().flatten().collect();
@@ -48,9 +48,10 @@ async fn ask_all<T, F: Future<Output = Option<T>>>(
 /// # Errors
 /// 400 for a query; 503 without a cluster map.
 pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
-    let (replies, unreachable) =
-        ask_all(call, |mut client| async move { client.hot_keys(wire::HotKeysRequest {}).await.ok() })
-            .await?;
+    let (replies, unreachable) = ask_all(call, |channel| async move {
+        TrafficClient::new(channel).hot_keys(wire::HotKeysRequest {}).await.ok()
+    })
+    .await?;
     let map = call.map().await?;
     let mut items: BTreeMap<wire::DocumentKey, HotKey> = BTreeMap::new();
     for (node, reply) in replies {
@@ -78,16 +79,21 @@ pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
 /// # Errors
 /// 400 for a query; 503 without a cluster map.
 pub async fn diagnostics(call: &Call<'_>) -> Result<Response, Refusal> {
+    Ok(json_value(StatusCode::OK, &collect(call).await?))
+}
+
+pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     let (nodes, unreachable) = ask_all(call, diagnose).await?;
     let mut report = Diagnostics::default();
     report.router_version = env!("CARGO_PKG_VERSION").to_owned();
     report.data_format = Some(format::of(&*call.map().await?));
     report.router_tls = recorder::exposure();
     (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
-    Ok(json_value(StatusCode::OK, &report))
+    Ok(report)
 }
 
-async fn diagnose(mut client: TrafficClient<FencedChannel>) -> Option<NodeDiagnostics> {
+async fn diagnose(channel: FencedChannel) -> Option<NodeDiagnostics> {
+    let mut client = TrafficClient::new(channel);
     let (sent_ms, sent) = (UNIX_EPOCH.elapsed().ok()?.as_millis() as i64, Instant::now());
     let reply = client.diagnose(wire::DiagnoseRequest {}).await.ok()?.into_inner();
     let mut node: NodeDiagnostics = serde_json::from_str(&reply.json).ok()?;

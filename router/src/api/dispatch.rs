@@ -9,8 +9,8 @@ use super::call::{Call, check_sort};
 use super::preconditions::{check_batch, check_post};
 use super::watcher::Subject;
 use super::{
-    admin, batch_get, batch_write, diagnostics, document, indexes, list, operations, query, subscriptions,
-    tokens, transact, watch, write,
+    admin, batch_get, batch_write, diagnostics, document, health, indexes, list, operations, query,
+    subscriptions, tokens, transact, watch, write,
 };
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
@@ -75,6 +75,8 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Upgrade => Box::pin(operations::upgrade(call)).await,
         Target::HotKeys => Box::pin(diagnostics::hot_keys(call)).await,
         Target::Diagnostics => Box::pin(diagnostics::diagnostics(call)).await,
+        Target::Findings => Box::pin(health::findings(call)).await,
+        Target::Events => Box::pin(health::events(call)).await,
         Target::Rebalances => Box::pin(operations::rebalance(call)).await,
         Target::Operations => Box::pin(operations::show(call, None)).await,
         Target::Operation { id } => Box::pin(operations::show(call, Some(*id))).await,

@@ -8,6 +8,7 @@ pub mod diagnostics;
 pub mod dispatch;
 pub mod document;
 mod exact_expiry;
+pub mod health;
 pub mod indexes;
 pub mod list;
 pub mod operations;

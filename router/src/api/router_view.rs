@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use borough_proto::exchange::fence::Run;
-use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus};
+use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus};
 use borough_proto::wire::{NodeInfo, NodeState, ReplicaRole, ShardInfo};
-use borough_proto::{NodeId, ShardId};
+use borough_proto::{NodeId, ShardId, conditions, token};
 use tokio::time::Instant;
 
 use super::call::Call;
@@ -19,7 +19,7 @@ const CONNECT_POLL: Duration = Duration::from_millis(20);
 
 /// # Errors
 /// 503 if the router has never received a map.
-pub async fn status(call: &Call<'_>) -> Result<ClusterStatus, Refusal> {
+pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
     let map = call.map().await?;
     let up = reachable(call, map.nodes()).await;
     let members = map.nodes().iter().filter(|node| node.state() == NodeState::Member).count();
@@ -28,14 +28,17 @@ pub async fn status(call: &Call<'_>) -> Result<ClusterStatus, Refusal> {
     let topology = call.app.forwarder.watch().topology();
     let shards: Vec<_> =
         map.shards().iter().map(|info| shard(info, topology.leader(ShardId(info.id)), wanted, &up)).collect();
-    Ok(ClusterStatus {
+    let mut view = ClusterDetails::default();
+    view.base = ClusterStatus {
         cluster_id: map.cluster_id().to_owned(),
         epoch: map.epoch(),
         replication_factor,
         nodes: map.nodes().iter().map(|info| node(info, &shards, up.contains(&info.id))).collect(),
         shards,
         operations: Vec::new(),
-    })
+    };
+    view.conditions = Some(conditions::of_status(&view.base, map.meta(), token::now_ms()));
+    Ok(view)
 }
 
 /// Connections open on first use, so an idle router has to wait for them.

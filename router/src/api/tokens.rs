@@ -28,20 +28,20 @@ use crate::routes::Spec;
 pub async fn all(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     match call.head.method {
-        Method::GET | Method::HEAD => list(call).await,
+        Method::GET | Method::HEAD => Ok(json_value(StatusCode::OK, &listed(call).await?)),
         Method::POST => create(call, body).await,
         _ => Err(Refusal::method("GET, HEAD, POST", "use GET to list tokens or POST to create one")),
     }
 }
 
-async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
+pub(super) async fn listed(call: &Call<'_>) -> Result<TokenList, Refusal> {
     let mut list = TokenList::default();
     list.items.extend(call.map().await?.security().tokens.iter().map(Token::from));
     let auth = call.app.security.auth.load();
     list.items
         .extend(auth.config.tokens.iter().map(|token| Token::from_file(token.name.clone(), token.grant())));
     list.items.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(json_value(StatusCode::OK, &list))
+    Ok(list)
 }
 
 async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {

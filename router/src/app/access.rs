@@ -81,10 +81,12 @@ impl App {
         };
         tokio::select! {
             biased;
-            found = self.forwarder.watch().reached(1, deadline) => found.then_some(()).ok_or_else(|| {
-                Refusal::new(ProblemType::Unavailable, "no cluster was found among the configured nodes")
-            }),
-            Err(refusal) = cause, if !waits => Err(refusal),
+            found = self.forwarder.watch().reached(1, deadline) => found.then_some(()).ok_or_else(|| self.no_cluster()),
+            Err(refusal) = cause, if !waits => {
+                // The last node that was tried may not be the one with the real cause.
+                let unreachable = refusal.status() == 503 && self.forwarder.watch().why_no_map().is_some();
+                Err(if unreachable { self.no_cluster() } else { refusal })
+            }
         }
     }
 

@@ -99,6 +99,8 @@ pub enum Target<'a> {
     Upgrade,
     HotKeys,
     Diagnostics,
+    Findings,
+    Events,
     AdminCollections,
     AdminCollection {
         name: Cow<'a, str>,
@@ -188,6 +190,8 @@ impl<'a> Target<'a> {
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),
+            "/admin/v1/findings" => return Ok(Self::Findings),
+            "/admin/v1/events" => return Ok(Self::Events),
             "/admin/v1/collections" => return Ok(Self::AdminCollections),
             "/admin/v1/subscriptions" => return Ok(Self::Subscriptions),
             "/admin/v1/tokens" => return Ok(Self::Tokens),

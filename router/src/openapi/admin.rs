@@ -3,9 +3,10 @@
 #![expect(dead_code, reason = "only their descriptions are used")]
 
 use borough_proto::diagnostics::{Diagnostics, HotKeys};
+use borough_proto::doctor::Report;
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
-    OperationStatus, RebalancePlan,
+    ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade,
+    OperationList, OperationStatus, RebalancePlan,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
@@ -17,6 +18,8 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     upgrade_cluster,
     hot_keys,
     diagnostics,
+    findings,
+    events,
     list_collections,
     get_collection,
     put_collection,
@@ -42,7 +45,7 @@ pub struct Routes;
 
 /// Get the cluster status
 #[utoipa::path(get, path = "/admin/v1/cluster", operation_id = "clusterStatus", tag = "admin", params(Source, Timeout),
-    responses((status = 200, description = "Nodes and shards.", body = ClusterStatus), CallProblems))]
+    responses((status = 200, description = "Nodes, shards, operations and conditions.", body = ClusterStatus), CallProblems))]
 fn cluster_status() {}
 
 /// Raise the cluster to the newest data format, permanently
@@ -63,6 +66,18 @@ fn hot_keys() {}
 #[utoipa::path(get, path = "/admin/v1/diagnostics", operation_id = "diagnostics", tag = "admin", params(Timeout),
     responses((status = 200, description = "What this router and each node report.", body = Diagnostics), CallProblems))]
 fn diagnostics() {}
+
+/// Run the cluster checks of `borough doctor`
+///
+/// It also works without a meta leader, and reports that as a finding.
+#[utoipa::path(get, path = "/admin/v1/findings", operation_id = "findings", tag = "admin", params(Timeout),
+    responses((status = 200, description = "The problems, and the checks that passed.", body = Report), CallProblems))]
+fn findings() {}
+
+/// List recent cluster events
+#[utoipa::path(get, path = "/admin/v1/events", operation_id = "listEvents", tag = "admin", params(Timeout),
+    responses((status = 200, description = "Up to 500 events, newest first.", body = ClusterEventList), CallProblems))]
+fn events() {}
 
 /// List collections
 #[utoipa::path(get, path = "/admin/v1/collections", operation_id = "listCollections", tag = "admin", params(Timeout),

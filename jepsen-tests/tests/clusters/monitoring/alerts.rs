@@ -3,6 +3,7 @@
 //! Only the rules' durations are shortened here. `alerts.test.yaml` checks the real ones.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -123,6 +124,8 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
         Cluster::start(Options { nodes: 5, shards: 5, env, preload, ..Options::default() }).await?;
     cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     restart_router(&mut cluster, &[SHORT_QUEUE]).await?;
+    let backups = cluster.dir().join("backups");
+    back_up(&cluster, &backups, true).await?;
     let spare = Port::pick()?;
     let nodes = cluster.nodes.iter().map(|node| node.admin.clone());
     let targets: Vec<_> = nodes.chain([cluster.router.addr.clone(), spare.addr()]).collect();
@@ -142,6 +145,7 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
         cluster.http().put("/v1/users/keyed", &json!({})).key(&format!("{number:0256}")).send().await?;
     }
     prometheus.expect(&["NoRoomForKeys"]).await?;
+    failing_backups(&mut cluster, &backups, &mut prometheus).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
     check_eq!(prometheus.untested, BTreeSet::new());
     Ok(())
@@ -200,6 +204,26 @@ async fn careless_router(cluster: &Cluster, port: &Port, prometheus: &mut Promet
     }
     let _router = Process::start("careless", cluster.dir(), &args, &[])?;
     prometheus.expect(&["Exposed", "CertificateExpires"]).await
+}
+
+async fn back_up(cluster: &Cluster, to: &Path, succeeds: bool) -> Result<()> {
+    let (router, to) = (cluster.router.http.base(), to.to_string_lossy());
+    let output = run_plain(&["backup", "run", "--one-off", "--router", router, "--to", &to]).await?;
+    check_eq!(output.status.success(), succeeds, "{output:?}");
+    Ok(())
+}
+
+async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut Prometheus) -> Result<()> {
+    std::fs::write(backups.join("file"), "")?;
+    back_up(cluster, &backups.join("file/below"), false).await?;
+    prometheus.expect(&["BackupFailing"]).await?;
+    for node in &mut cluster.nodes {
+        node.terminate().await?;
+        node.launch.env.extend(env(&[("BOROUGH_BACKUP_AGE_MAX", "1s")]));
+        node.launch().await?;
+    }
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    prometheus.expect(&["NoRecentBackup"]).await
 }
 
 async fn dead_nodes(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {

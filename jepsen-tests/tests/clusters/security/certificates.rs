@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
 use borough_proto::exchange::channel::{ByteStream, ChannelSettings, Connect};
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role, parse_pem, provider};
@@ -17,7 +18,8 @@ use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::wire::{self};
 use futures::future::BoxFuture;
 use futures::stream::empty;
-use jepsen_tests::cluster::Node;
+use jepsen_tests::cluster::{Node, Router};
+use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject as _;
@@ -27,6 +29,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{Shell, cluster_tls, logged, metric, process, words};
+use crate::slow::remedies::Operator;
 
 /// A channel with the certificate `name` in `dir`.
 pub fn channel(addr: &str, dir: &Path, name: &str, role: Role) -> Result<Channel> {
@@ -220,6 +223,42 @@ async fn bad_files_stop_a_start_but_not_a_running_node() -> Result<()> {
     ClusterTls::enable(&mut settings, &config, Role::Node)?;
     assert_eq!(allowed(settings.lazy(&node.addr)?).await, "");
     Ok(())
+}
+
+#[tokio::test]
+async fn doctor_names_expired_node_certificates_before_and_after_a_router_restarts() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    let (node, shell) = start(dir).await?;
+    let token = shell.ok(&format!("token create ops --right admin --node {}", node.addr)).await?;
+    let (flags, seeds) = (cluster_tls(dir, "router"), [node.addr.clone()]);
+    let mut router = Router::start_with(dir, "router", &seeds, &Vec::from_iter(flags.split(' '))).await?;
+    let operator =
+        Operator { env: shell.with("BOROUGH_TOKEN", token).with("BOROUGH_ROUTER", router.http.base()).0 };
+    operator.passes("certificates").await?;
+
+    // A node loads no expired certificate, so this one is replaced until the node has been quick enough.
+    let expiry = r#"borough_tls_certificate_expiry_timestamp_seconds{use="cluster"}"#;
+    let lasting = metric(&node.admin, expiry).await?;
+    until(super::LIMIT, "a short-lived certificate", || async {
+        let end = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed()? + Duration::from_secs(3);
+        issue(dir, "node", Role::Node.dns_name(), |params| params.not_after = end)?;
+        node.signal(Signal::SIGHUP)?;
+        until(Duration::from_secs(3), "the reload", || async {
+            ensure!(metric(&node.admin, expiry).await? < lasting);
+            Ok(())
+        })
+        .await
+    })
+    .await?;
+    let before = operator.finds("certificate of node 1 has expired").await?;
+    router.kill()?;
+    router.launch().await?;
+    let after = operator.finds("node certificates have expired").await?;
+    assert_eq!(before.fix, after.fix);
+    operator.follow(&after.fix, "cert node", &[]).await?;
+    operator.passes("certificates").await?;
+    operator.passes("status").await
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 
 use super::{LIMIT, Shell, cluster_tls, logged, metric, rest_tls, words};
+use crate::slow::remedies::Operator;
 
 fn node_line(dir: &Path, port: &Port) -> String {
     format!(
@@ -40,7 +41,7 @@ async fn start_router(dir: &Path, line: &str) -> Result<(Process, String)> {
 async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Result<()> {
     for flag in ["", "--insecure"] {
         let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
-        let (node, admin) = start_node(dir.path(), &node_line(dir.path(), &port)).await?;
+        let (mut node, admin) = start_node(dir.path(), &node_line(dir.path(), &port)).await?;
         let (router, url) =
             start_router(dir.path(), &format!("router --listen 0.0.0.0:0 --nodes {}", port.addr())).await?;
         Http::new(&url)?
@@ -61,9 +62,27 @@ async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Res
             assert_eq!(metric(addr, "borough_exposed").await?, 1.0);
         }
         let token = shell.ok("token create ops --right admin").await?;
-        shell.with("BOROUGH_TOKEN", token).exits("cluster secure", 1, "this router would not start").await?;
+        let shell = shell.with("BOROUGH_TOKEN", &token);
+        shell.exits("cluster secure", 1, "this router would not start").await?;
+        if flag.is_empty() {
+            let exposed = Operator { env: shell.0 }.finds("without TLS").await?;
+            node.terminate(LIMIT).await?;
+            secure(dir.path(), &port, &token, &exposed.fix).await?;
+        }
     }
     Ok(())
+}
+
+/// Follows the doctor's remedy for a cluster that is reachable without TLS.
+async fn secure(dir: &Path, port: &Port, token: &str, remedy: &str) -> Result<()> {
+    let shell = Shell::with_certificates(dir).await?.with("BOROUGH_TOKEN", token);
+    let _node = start_node(dir, &format!("{} {}", node_line(dir, port), cluster_tls(dir, "node"))).await?;
+    let router = format!("router --listen 0.0.0.0:0 --nodes {} {}", port.addr(), cluster_tls(dir, "router"));
+    let (_router, url) = start_router(dir, &format!("{router} {}", rest_tls(dir))).await?;
+    let operator = Operator { env: shell.with("BOROUGH_ROUTER", url).0 };
+    operator.passes("status").await?;
+    operator.follow(remedy, "cluster secure", &[]).await?;
+    operator.passes("exposure").await
 }
 
 #[tokio::test]

@@ -51,6 +51,14 @@ impl BackupClient {
         self.change(chain, Duration::ZERO, Action::RenewChain(wire::LastBackup::default())).await.map(drop)
     }
 
+    /// Tells the cluster why a backup has failed, so that its status shows it until the next one succeeds.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn report_failure(&self, reason: &str) -> Result<(), BackupError> {
+        self.call(None, Call::Failure(reason.to_owned())).await.map(drop)
+    }
+
     async fn hold(
         &self,
         chain: &str,

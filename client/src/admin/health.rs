@@ -1,0 +1,63 @@
+//! What is wrong with the cluster, and what has happened in it.
+
+use std::time::UNIX_EPOCH;
+
+use borough_proto::conditions::Condition;
+use borough_proto::doctor::Report;
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{ClusterDetails, ClusterEventList};
+use http::Method;
+use serde::de::DeserializeOwned;
+
+use super::Admin;
+use crate::error::Result;
+use crate::transport::rest::Outgoing;
+
+impl Admin {
+    /// [`Self::status`] with the newest backup and the conditions.
+    ///
+    /// # Errors
+    /// When the request fails or times out, as it does without a meta leader.
+    pub async fn describe_cluster(&self) -> Result<ClusterDetails> {
+        self.read("get cluster status", "cluster").await
+    }
+
+    /// What needs an operator's attention, errors first. If the meta leader does not respond, these are the
+    /// conditions that the router sees.
+    ///
+    /// # Errors
+    /// When the request fails or times out, and the router sees no lost quorum.
+    pub async fn conditions(&self) -> Result<Vec<Condition>> {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let error = match self.describe_cluster().await {
+            Ok(status) => return Ok(status.conditions_at(now_ms)),
+            Err(error) => error,
+        };
+        let view = self.read::<ClusterDetails>("get the router's view", "cluster?source=router").await;
+        let seen = view.map(|view| view.conditions_at(now_ms)).unwrap_or_default();
+        let explains = |found: &Condition| found.is(borough_proto::conditions::Kind::NO_QUORUM);
+        if seen.iter().any(explains) { Ok(seen) } else { Err(error) }
+    }
+
+    /// The cluster checks of `borough doctor`: the conditions, and clocks, versions, certificates and tokens.
+    ///
+    /// # Errors
+    /// When the request fails or times out; [`Error::Invalid`](crate::Error::Invalid) with status 404 from a router
+    /// before release 0.3.
+    pub async fn findings(&self) -> Result<Report> {
+        self.read("get findings", "findings").await
+    }
+
+    /// The recent events of the cluster, newest first.
+    ///
+    /// # Errors
+    /// As [`Self::findings`].
+    pub async fn events(&self) -> Result<ClusterEventList> {
+        self.read("list events", "events").await
+    }
+
+    async fn read<T: DeserializeOwned>(&self, operation: &str, path: &str) -> Result<T> {
+        let out = Outgoing::read(Method::GET, format!("/admin/v1/{path}"));
+        self.typed(operation.to_owned(), out, Outcome::NotApplied).await
+    }
+}

@@ -1,0 +1,73 @@
+//! The conditions that the meta leader raises, from the catalog and the nodes' reports. The status, `borough doctor`,
+//! the console, the events and `borough_cluster_conditions` all show this one list.
+//!
+//! Each subject has a file with a pure function of [`Facts`], listed in [`RULES`]. Its kinds are in
+//! `proto/src/conditions.rs`.
+
+use std::cmp::Reverse;
+
+use borough_proto::conditions::{self, Condition};
+use borough_proto::http_api::{ClusterDetails, ClusterStatus};
+use borough_proto::{NodeId, wire};
+
+use crate::clock::now_ms;
+use crate::config::Config;
+use crate::node::Node;
+use crate::placement::observe::Observed;
+use crate::placement::status;
+
+mod backups;
+
+mod nodes;
+
+/// More would not be read, and the event log must have room for all of them (I8).
+const CONDITIONS_MAX: usize = 200;
+
+#[rustfmt::skip]
+const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
+    |facts| conditions::of_status(facts.status, facts.map.meta.as_ref(), facts.now_ms),
+
+    nodes::conditions,
+
+    backups::conditions,
+];
+
+/// Everything that a rule may depend on.
+struct Facts<'a> {
+    catalog: &'a wire::Catalog,
+    map: &'a wire::ClusterMap,
+    observed: &'a Observed,
+    status: &'a ClusterStatus,
+    /// The meta leader's settings.
+    config: &'a Config,
+    now_ms: u64,
+}
+
+impl Facts<'_> {
+    /// The latest reports of the members that are up. A silent node's report may no longer be true.
+    fn reports(&self) -> impl Iterator<Item = &wire::NodeReport> {
+        let members = self.map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
+        let up = members.map(|info| NodeId(info.id)).filter(|&id| self.observed.is_up(id));
+        up.filter_map(|id| self.observed.latest(id))
+    }
+}
+
+/// The status document with its conditions. Only the meta leader has the reports for it.
+pub(crate) fn status(node: &Node, catalog: &wire::Catalog) -> ClusterDetails {
+    document(catalog, &node.observed.lock(), &node.config, now_ms())
+}
+
+fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_ms: u64) -> ClusterDetails {
+    let mut details = ClusterDetails::default();
+    details.base = status::document(catalog, observed);
+    details.backup = catalog.last_backup.as_ref().map(Into::into);
+    let mut raised = Vec::new();
+    if let Some(map) = &catalog.map {
+        let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
+        raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));
+    }
+    raised.sort_by_key(|found| Reverse(found.severity));
+    raised.truncate(CONDITIONS_MAX);
+    details.conditions = Some(raised);
+    details
+}

@@ -1,0 +1,130 @@
+//! Conditions: what is wrong with a cluster, why it matters and how to fix it.
+//!
+//! The meta leader raises them (`node/src/control/conditions/`). The rules in this folder need only the status
+//! document or one node's diagnostics, so routers and `borough doctor` also apply them, to a cluster that has no
+//! meta leader or runs an older release.
+
+use serde::{Deserialize, Serialize};
+
+mod cluster;
+mod node;
+mod quorum;
+pub mod text;
+
+pub use cluster::of_status;
+pub use node::of_node;
+pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
+
+/// A kind of condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Kind {
+    /// `kind` in the API, and the label of `borough_cluster_conditions`.
+    pub name: &'static str,
+    /// The check of `borough doctor` that reports it.
+    pub check: &'static str,
+}
+
+macro_rules! kinds {
+    ($($constant:ident $name:literal $check:literal;)*) => {
+        impl Kind {
+            $(pub const $constant: Self = Self { name: $name, check: $check };)*
+            pub const ALL: &[Self] = &[$(Self::$constant),*];
+        }
+    };
+}
+
+// Each kind has a row in docs/operate/monitoring.md.
+kinds! {
+    NO_QUORUM "no_quorum" "status";
+
+    NODE_DOWN "node_down" "nodes";
+
+    SHARDS_UNAVAILABLE "shards_unavailable" "shards";
+    SHARDS_UNDER_REPLICATED "shards_under_replicated" "shards";
+
+    LOW_REDUNDANCY "low_redundancy" "redundancy";
+    SHARED_ZONE "shared_zone" "zones";
+    OPERATION_STUCK "operation_stuck" "operations";
+    ENGINE_CACHE_SMALL "engine_cache_small" "engines";
+
+    DISK_FULL "disk_full" "disks";
+    DISK_FILLING "disk_filling" "disks";
+
+    KEYS_REFUSED "keys_refused" "retries";
+    KEYS_EVICTED "keys_evicted" "retries";
+
+    BACKUP_MISSING "backup_missing" "backups";
+    BACKUP_STALE "backup_stale" "backups";
+    BACKUP_FAILING "backup_failing" "backups";
+}
+
+impl Kind {
+    /// A condition that makes `borough doctor` fail.
+    pub fn error(
+        self,
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Condition {
+        Condition { severity: Severity::Error, ..self.warning(subject, message, remedy) }
+    }
+
+    pub fn warning(
+        self,
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Condition {
+        Condition {
+            kind: self.name.to_owned(),
+            check: self.check.to_owned(),
+            severity: Severity::Warning,
+            subject: subject.into(),
+            message: message.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
+/// Something that needs an operator's attention now. Its kind and subject identify it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Condition {
+    /// For example `node_down`. Later releases add kinds.
+    pub kind: String,
+    /// The check of `borough doctor` that reports it.
+    pub check: String,
+    pub severity: Severity,
+    /// What it concerns, for example `cluster`, `node 3` or `operation 7`.
+    pub subject: String,
+    /// What is wrong and why it matters.
+    pub message: String,
+    pub remedy: String,
+}
+
+impl Condition {
+    pub fn is(&self, kind: Kind) -> bool {
+        self.kind == kind.name
+    }
+}
+
+/// An error needs action now. A warning can wait, or may be intended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Severity {
+    Warning,
+    Error,
+}
+
+impl Severity {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+}

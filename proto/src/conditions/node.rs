@@ -1,0 +1,57 @@
+//! The conditions that follow from what one node reports about itself: its engine, disk and idempotency keys.
+
+use super::{Condition, Kind, text};
+use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics};
+use crate::limits::IDEMPOTENCY_RETENTION;
+
+const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
+
+/// `held_bytes` is the size of the documents in the node's replicas.
+pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
+    let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
+    [engine(node, held_bytes), disk(node), keys].into_iter().flatten().collect()
+}
+
+fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
+    (node.engine == "sled" && held_bytes > node.engine_cache_bytes).then(|| {
+        let (id, held, cache) = (node.id, text::bytes(held_bytes), text::bytes(node.engine_cache_bytes));
+        Kind::ENGINE_CACHE_SMALL.warning(
+            format!("node {id}"),
+            format!("node {id} holds {held}, and sled slows down beyond its cache of {cache}"),
+            "raise engine-cache-bytes, or replace it with `borough node --engine fjall`",
+        )
+    })
+}
+
+fn disk(node: &NodeDiagnostics) -> Option<Condition> {
+    let subject = format!("node {}", node.id);
+    if node.disk_full {
+        let message = format!("the disk of {subject} is full, so it rejects writes");
+        return Some(Kind::DISK_FULL.error(subject, message, ADD_ROOM));
+    }
+    let hours = node.disk_full_in_seconds?.div_ceil(3600);
+    let message = format!("the disk of {subject} will be full within {hours} h");
+    (hours <= 24).then(|| Kind::DISK_FILLING.warning(subject, message, ADD_ROOM))
+}
+
+fn keys(id: u64, keys: &IdempotencyKeys) -> Option<Condition> {
+    let (subject, window) = (format!("node {id}"), text::duration(keys.window_seconds));
+    if keys.explicit_limit {
+        let message = format!(
+            "node {id} sets limits.idempotency-bytes-max, so it can evict keys of any age and a retry could \
+             apply twice; it now keeps them for {window}"
+        );
+        Some(Kind::KEYS_EVICTED.warning(subject, message, "remove that setting and restart the node"))
+    } else if keys.refusing {
+        let message = format!(
+            "the last hour's idempotency keys fill their {} on node {id}, so the callers with the most get 503",
+            text::bytes(keys.bytes_max)
+        );
+        Some(Kind::KEYS_REFUSED.error(subject, message, ADD_ROOM))
+    } else if keys.window_seconds < IDEMPOTENCY_RETENTION.as_secs() {
+        let message = format!("node {id} has room to keep idempotency keys for {window}, not for 24 hours");
+        Some(Kind::KEYS_EVICTED.warning(subject, message, ADD_ROOM))
+    } else {
+        None
+    }
+}

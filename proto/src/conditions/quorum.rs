@@ -1,0 +1,22 @@
+//! The condition of a meta group without a quorum.
+
+use super::cluster::is_silent;
+use super::{Condition, Kind};
+use crate::http_api::ClusterStatus;
+
+/// What to do when the meta group or a shard has lost the majority of its replicas.
+pub const LOST_QUORUM_REMEDY: &str =
+    "start the stopped nodes with their own data directories; a group needs a majority of its members";
+
+/// Raised when too few voters of the meta group are up in `status`.
+pub fn lost_quorum(meta: Option<&crate::wire::ShardInfo>, status: &ClusterStatus) -> Option<Condition> {
+    let voters = meta?.replicas.iter().filter(|replica| replica.role() != crate::wire::ReplicaRole::Learner);
+    let is_lost = |id| status.nodes.iter().any(|node| node.id == id && is_silent(node));
+    let (all, lost) = (voters.clone().count(), voters.filter(|voter| is_lost(voter.node)).count());
+    (lost > 0 && lost * 2 >= all).then(|| {
+        let message = format!(
+            "the meta group has no quorum, so the cluster cannot repair itself: {lost} of its {all} nodes do not respond"
+        );
+        Kind::NO_QUORUM.error("cluster", message, LOST_QUORUM_REMEDY)
+    })
+}

@@ -1,0 +1,149 @@
+//! The checks that need a router: its connections, the versions, clocks, certificates and tokens.
+
+use std::collections::BTreeSet;
+
+use super::Level::{Error, Warning};
+use super::Report;
+use crate::diagnostics::{Diagnostics, NodeDiagnostics};
+use crate::format;
+use crate::http_api::{NodeStatus, TokenList, parse_time};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const CLOCK_SKEW_MAX_MS: i64 = 1000;
+
+/// `nodes` is empty if the cluster status is unknown.
+pub(super) fn connectivity(report: &mut Report, found: &Diagnostics, nodes: &[NodeStatus]) {
+    let is_silent = |id| nodes.iter().any(|node| node.id == id && matches!(&*node.state, "suspect" | "down"));
+    // The check of the nodes has named the silent ones. This one neither repeats them nor passes.
+    if !found.unreachable.is_empty() && found.unreachable.iter().all(|&id| is_silent(id)) {
+        return;
+    }
+    report.check("connectivity");
+    for id in found.unreachable.iter().filter(|&&id| !is_silent(id)) {
+        let problem =
+            format!("node {id} was not checked: the router cannot reach it, or it runs an older version");
+        report.add(Warning, problem, "check the node's process and the network between it and the router");
+    }
+}
+
+pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeStatus]) {
+    report.check("versions");
+    let members = nodes.iter().filter(|node| node.state != "removed");
+    let versions: BTreeSet<&str> =
+        members.map(|node| &*node.version).chain([&*found.router_version]).collect();
+    if versions.len() > 1 {
+        let problem = format!(
+            "versions are mixed ({}), so new features may be off",
+            Vec::from_iter(versions).join(", ")
+        );
+        report.add(
+            Warning,
+            problem,
+            "finish the upgrade; `borough cluster status` shows each node's version",
+        );
+    }
+    data_format(report, found.data_format);
+}
+
+/// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.
+fn data_format(report: &mut Report, found: Option<u32>) {
+    report.check("data format");
+    let state = match found {
+        Some(format::V3..) => return,
+        Some(found) => format!("the cluster has data format {found}"),
+        None => "the router is too old to report the data format".to_owned(),
+    };
+    let problem = format!(
+        "{state}; these stay off until format {}: keeping idempotency keys for a guaranteed hour, refusing keys \
+         from before a collection was recreated, the fixes that keep \
+         subscriptions from losing events, backups of subscriptions, and named consumers",
+        format::V3
+    );
+    let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
+    report.add(Warning, problem, fix);
+}
+
+pub(super) fn clocks(report: &mut Report, nodes: &[NodeDiagnostics]) {
+    report.check("clocks");
+    // Only a difference beyond the measuring error counts.
+    let bounds = |sign: i64| {
+        let bound = move |node: &NodeDiagnostics| {
+            (node.clock_offset_ms + sign * node.clock_error_ms, format!("node {}", node.id))
+        };
+        nodes.iter().map(bound).chain([(0, "the router".to_owned())])
+    };
+    if let (Some((latest, ahead)), Some((earliest, behind))) = (bounds(-1).max(), bounds(1).min())
+        && latest - earliest > CLOCK_SKEW_MAX_MS
+    {
+        let seconds = (latest - earliest) as f64 / 1e3;
+        let problem =
+            format!("the clock of {ahead} is {seconds:.1} s ahead of {behind}, so expiry times are off");
+        report.add(Warning, problem, "synchronize the clocks, for example with `timedatectl set-ntp true`");
+    }
+}
+
+pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
+    let nodes = found.nodes.iter().map(|node| (format!("node {}", node.id), &node.tls));
+    let processes: Vec<_> = nodes.chain([("the router".to_owned(), &found.router_tls)]).collect();
+    report.check("exposure");
+    for (name, _) in processes.iter().filter(|(_, tls)| tls.exposed) {
+        let problem =
+            format!("other machines can reach {name} without TLS, and can read or alter its traffic");
+        report.add(Warning, problem, "create certificates with `borough cert`, restart nodes and routers with cluster-tls and routers also \
+             with tls, then run `borough cluster secure` with an admin token");
+    }
+    report.check("certificates");
+    for (name, tls) in &processes {
+        for certificate in &tls.certificates {
+            let (level, when) = match certificate.expires_ms.saturating_sub(now_ms) {
+                0 => (Error, "has expired".to_owned()),
+                left if left < 2 * DAY_MS => (Error, format!("expires within {} h", left.div_ceil(HOUR_MS))),
+                left if left < 14 * DAY_MS => (Warning, format!("expires in {} days", left / DAY_MS)),
+                _ => continue,
+            };
+            let problem = format!(
+                "the {} certificate of {name} {when}; connections need a valid one",
+                certificate.purpose
+            );
+            report.add(level, problem, renew(if name.starts_with("node") { "node" } else { "router" }));
+        }
+    }
+}
+
+pub(super) fn renew(role: &str) -> String {
+    format!(
+        "issue a new one with `borough cert {role} --force` and install it; it is reloaded without a restart"
+    )
+}
+
+pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, now_ms: u64) {
+    report.check("tokens");
+    if !required {
+        let problem = "tokens are not required, so whoever reaches the router can read and change everything";
+        report.add(
+            Warning,
+            problem,
+            "create tokens, such as `borough token create NAME --right admin --ttl 90d`, then run `borough auth require`",
+        );
+    }
+    let (mut lasting, mut expiring) = (Vec::new(), Vec::new());
+    for token in &tokens.items {
+        let name = format!("{:?}", token.name);
+        match token.expires.as_deref().and_then(parse_time) {
+            None => lasting.push(name),
+            Some(expires_ms) if expires_ms < now_ms + 14 * DAY_MS => expiring.push(name),
+            Some(_) => {}
+        }
+    }
+    for (names, problem) in [
+        (lasting, "tokens without an expiry stay valid after a leak"),
+        (expiring, "tokens have expired or will within 14 days"),
+    ] {
+        if !names.is_empty() {
+            let fix =
+                "replace them using `borough token create NAME --right RIGHT --ttl 90d`, then revoke them";
+            report.add(Warning, format!("{problem}: {}", names.join(", ")), fix);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Each cluster check against a healthy cluster with one thing changed.
+
+use serde_json::{Value, json};
+
+use super::Level::{Error, Warning};
+use super::*;
+use crate::http_api::{OperationStatus, ShardStatus, Token};
+
+const DAY_MS: u64 = 86_400_000;
+
+fn healthy() -> Value {
+    let node = |id: u64| NodeStatus { id, state: "up".into(), zone: id.to_string(), ..Default::default() };
+    let status = ClusterStatus {
+        replication_factor: 3,
+        nodes: (1..=3).map(node).collect(),
+        shards: vec![ShardStatus { replicas: vec![1, 2, 3], state: "healthy".into(), ..Default::default() }],
+        operations: vec![OperationStatus { started_ms: DAY_MS, ..Default::default() }],
+        ..Default::default()
+    };
+    let tls = json!({"exposed": false, "certificates": [{"use": "cluster", "expiresMs": 30 * DAY_MS}]});
+    let node = json!({"id": 1, "clockOffsetMs": 1200, "clockErrorMs": 300, "engine": "sled", "engineCacheBytes": 9,
+        "diskFull": false, "diskFullInSeconds": 90_000, "tls": tls,
+        "idempotency": {"windowSeconds": 86_400, "bytes": 1, "bytesMax": 2, "explicitLimit": false, "refusing": false}});
+    json!({
+        "status": status,
+        "required": true,
+        "found": {"routerVersion": "", "dataFormat": 3, "routerTls": tls, "nodes": [node], "unreachable": []},
+        "expires": "2030-01-01T00:00:00Z",
+    })
+}
+
+fn evidence(cluster: &Value) -> Evidence {
+    let status = serde_json::from_value(cluster["status"].clone()).unwrap();
+    let mut evidence =
+        Evidence::new(Ok(status), Ok(serde_json::from_value(cluster["found"].clone()).unwrap()));
+    let token = Token { expires: cluster["expires"].as_str().map(str::to_owned), ..Token::default() };
+    evidence.tokens = Some((TokenList { items: vec![token] }, cluster["required"] == true));
+    evidence
+}
+
+fn problems(evidence: &Evidence) -> Vec<(String, Level)> {
+    let findings = Report::of_cluster(evidence, DAY_MS).findings.into_iter();
+    findings.filter(|found| found.level > Level::Ok).map(|found| (found.check, found.level)).collect()
+}
+
+#[test]
+fn the_checks_of_an_older_cluster_keep_their_names_and_order() {
+    let checks = |cluster| -> Vec<String> {
+        Report::of_cluster(&evidence(cluster), DAY_MS).findings.into_iter().map(|found| found.check).collect()
+    };
+    let (old, mut new) = (healthy(), healthy());
+    new["status"]["conditions"] = json!([]);
+    assert_eq!(
+        checks(&old).join(", "),
+        "status, nodes, shards, redundancy, zones, operations, connectivity, versions, data format, engines, disks, \
+         retries, clocks, exposure, certificates, tokens"
+    );
+    assert!(checks(&new).starts_with(&checks(&old)) && checks(&new).contains(&"backups".to_owned()));
+}
+
+#[test]
+fn reported_conditions_appear_once_even_if_their_kind_is_unknown() {
+    let mut cluster = healthy();
+    let newer = Condition { check: "newer".to_owned(), ..Kind::BACKUP_STALE.warning("cluster", "", "") };
+    cluster["status"]["conditions"] = json!([newer, Kind::DISK_FULL.error("node 1", "", "")]);
+    cluster["found"]["nodes"][0]["diskFull"] = json!(true);
+    assert_eq!(problems(&evidence(&cluster)), [("disks".to_owned(), Error), ("newer".to_owned(), Warning)]);
+}
+
+#[test]
+fn without_a_quorum_no_check_passes_and_no_remedy_needs_one() {
+    let mut cluster = healthy();
+    cluster["status"]["shards"][0]["state"] = json!("unavailable");
+    for node in [1, 2] {
+        cluster["status"]["nodes"][node]["state"] = json!("down");
+    }
+    let view: ClusterStatus = serde_json::from_value(cluster["status"].clone()).unwrap();
+    let replicas = (1..=3).map(|node| crate::wire::ReplicaInfo { node, ..Default::default() }).collect();
+    let meta = crate::wire::ShardInfo { replicas, ..Default::default() };
+    cluster["status"]["conditions"] = json!(conditions::of_status(&view, Some(&meta), DAY_MS));
+    let old_leader = evidence(&cluster);
+    let no_leader =
+        Evidence { status: Err("timed out".into()), router_view: Some(view), ..old_leader.clone() };
+    for (evidence, cause) in
+        [(old_leader, "2 of its 3 nodes"), (no_leader, "node 2 (), node 3 (), and 1 of 1")]
+    {
+        let Report { ok, findings } = Report::of_cluster(&evidence, DAY_MS);
+        assert!(!ok && findings[0].check == "status" && findings[0].problem.contains(cause), "{findings:?}");
+        assert!(findings.iter().all(|found| found.level == Error && !found.fix.contains("cluster remove")));
+    }
+}
+
+#[test]
+fn each_fault_gives_exactly_its_finding() {
+    assert_eq!(problems(&evidence(&healthy())), []);
+    for (pointer, value, check, level) in [
+        ("/status/nodes/0/state", json!("suspect"), "nodes", Error),
+        ("/status/nodes/0/state", json!("removed"), "redundancy", Warning),
+        ("/status/replicationFactor", json!(1), "redundancy", Warning),
+        ("/status/shards/0/state", json!("unavailable"), "shards", Error),
+        ("/status/shards/0/state", json!("underReplicated"), "shards", Error),
+        ("/status/nodes/0/zone", json!("2"), "zones", Warning),
+        ("/status/nodes/0/version", json!("9.0.0"), "versions", Warning),
+        ("/status/nodes/0/bytes", json!(10), "engines", Warning),
+        ("/status/operations/0/startedMs", json!(0), "operations", Warning),
+        ("/found/dataFormat", json!(2), "data format", Warning),
+        ("/found/dataFormat", json!(null), "data format", Warning),
+        ("/found/unreachable", json!([2]), "connectivity", Warning),
+        ("/found/nodes/0/diskFull", json!(true), "disks", Error),
+        ("/found/nodes/0/diskFullInSeconds", json!(80_000), "disks", Warning),
+        ("/found/nodes/0/idempotency/windowSeconds", json!(7200), "retries", Warning),
+        ("/found/nodes/0/idempotency/explicitLimit", json!(true), "retries", Warning),
+        ("/found/nodes/0/idempotency/refusing", json!(true), "retries", Error),
+        ("/found/nodes/0/clockOffsetMs", json!(-1400), "clocks", Warning),
+        ("/found/nodes/0/tls/exposed", json!(true), "exposure", Warning),
+        ("/found/nodes/0/tls/certificates/0/expiresMs", json!(10 * DAY_MS), "certificates", Warning),
+        ("/found/routerTls/certificates/0/expiresMs", json!(2 * DAY_MS), "certificates", Error),
+        ("/expires", json!(null), "tokens", Warning),
+        ("/expires", json!("1970-01-09T00:00:00Z"), "tokens", Warning),
+        ("/required", json!(false), "tokens", Warning),
+    ] {
+        let mut cluster = healthy();
+        *cluster.pointer_mut(pointer).unwrap() = value;
+        assert_eq!(problems(&evidence(&cluster)), [(check.to_owned(), level)], "{pointer}");
+    }
+}

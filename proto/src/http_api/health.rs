@@ -1,0 +1,83 @@
+//! The JSON types of the cluster status with its conditions, and of `GET /admin/v1/events`.
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterStatus;
+use crate::conditions::{self, Condition, Severity};
+
+/// The most events that a cluster keeps.
+pub const EVENTS_MAX: usize = 500;
+
+/// The whole document of `GET /admin/v1/cluster`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterDetails {
+    #[serde(flatten)]
+    pub base: ClusterStatus,
+    /// The newest finished backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<LastBackup>,
+    /// Errors first. `None` from a cluster before release 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conditions: Option<Vec<Condition>>,
+}
+
+impl ClusterDetails {
+    /// The reported conditions or, for an older cluster, those that follow from its nodes, shards and operations.
+    pub fn conditions_at(&self, now_ms: u64) -> Vec<Condition> {
+        self.conditions.clone().unwrap_or_else(|| conditions::of_status(&self.base, None, now_ms))
+    }
+}
+
+/// The newest backup that was stored completely, in any location.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LastBackup {
+    pub chain: String,
+    pub cut: u64,
+    /// Milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl From<&crate::wire::LastBackup> for LastBackup {
+    fn from(last: &crate::wire::LastBackup) -> Self {
+        Self { chain: last.chain.clone(), cut: last.cut, time_ms: last.time_ms }
+    }
+}
+
+/// Something that happened in the cluster. Events are ordered by time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ClusterEvent {
+    /// Milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// `node_joined`, `node_restarted`, `node_removed`, `meta_leader_elected`, `operation_started`,
+    /// `operation_ended`, `backup_failed`, `condition_raised` or `condition_cleared`. Later releases add kinds.
+    pub kind: String,
+    /// What it concerns, for example `cluster`, `node 3` or `operation 7`.
+    pub subject: String,
+    /// The kind of the condition that was raised or cleared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub condition: Option<String>,
+    /// Present if the event is bad news.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Severity, required = false))]
+    pub severity: Option<Severity>,
+    pub message: String,
+}
+
+/// Response of `GET /admin/v1/events`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ClusterEventList {
+    /// The newest first.
+    pub items: Vec<ClusterEvent>,
+    /// Nodes that did not respond or run an older version.
+    pub unreachable: Vec<u64>,
+}

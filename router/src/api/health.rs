@@ -1,0 +1,59 @@
+//! `GET /admin/v1/findings` and `GET /admin/v1/events`. Both also work without a meta leader.
+
+use std::collections::BTreeSet;
+
+use axum::response::Response;
+use borough_proto::doctor::{Evidence, Report};
+use borough_proto::http_api::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX};
+use borough_proto::token::now_ms;
+use borough_proto::wire::{self, events_client::EventsClient};
+use http::StatusCode;
+use tokio::time::Instant;
+
+use super::call::Call;
+use super::{diagnostics, router_view, tokens};
+use crate::http::answer::json_value;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+/// Runs the cluster checks of `borough doctor`.
+///
+/// # Errors
+/// 400 for a query.
+pub async fn findings(call: &Call<'_>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let (status, found, view, tokens) = tokio::join!(
+        status(call),
+        diagnostics::collect(call),
+        router_view::status(call),
+        tokens::listed(call)
+    );
+    let mut evidence = Evidence::new(status, found.map_err(|refusal| refusal.problem().detail.clone()));
+    evidence.router_view = view.ok().map(|view| view.base);
+    evidence.tokens = tokens.ok().map(|tokens| (tokens, call.app.requires_tokens()));
+    Ok(json_value(StatusCode::OK, &Report::of_cluster(&evidence, now_ms())))
+}
+
+async fn status(call: &Call<'_>) -> Result<ClusterDetails, String> {
+    // A missing meta leader is a finding, so the caller must still be waiting when that is known.
+    let margin = call.deadline.saturating_duration_since(Instant::now()) / 5;
+    let reply = call.app.cluster.status(call.deadline - margin).await;
+    let json = reply.map_err(|refusal| refusal.problem().detail.clone())?.json;
+    serde_json::from_str(&json).map_err(|error| error.to_string())
+}
+
+/// Merges the nodes' copies of the event log.
+///
+/// # Errors
+/// 400 for a query; 503 without a cluster map.
+pub async fn events(call: &Call<'_>) -> Result<Response, Refusal> {
+    let (logs, unreachable) = diagnostics::ask_all(call, |channel| async move {
+        let log = EventsClient::new(channel).list(wire::ListEventsRequest {}).await.ok()?.into_inner();
+        serde_json::from_str::<Vec<ClusterEvent>>(&log.json).ok()
+    })
+    .await?;
+    let merged: BTreeSet<ClusterEvent> = logs.into_values().flatten().collect();
+    let mut list = ClusterEventList::default();
+    (list.items, list.unreachable) = (merged.into_iter().rev().take(EVENTS_MAX).collect(), unreachable);
+    Ok(json_value(StatusCode::OK, &list))
+}
