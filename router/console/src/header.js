@@ -1,8 +1,9 @@
 // The header: cluster health, the theme switch, and signing out.
 import { session } from "./api.js";
-import { byId, patch } from "./dom.js";
+import { byId, h, patch } from "./dom.js";
 import { plural, words } from "./format.js";
 import { live, members } from "./live.js";
+import { worstOf } from "./problems.js";
 import { badge, button, icon, muted } from "./ui.js";
 
 /** A live region, so it contains only states and no changing figures. */
@@ -13,9 +14,15 @@ export function showHealth() {
   const up = nodes.filter(({ state }) => state === "up" || state === "draining").length;
   const count = (/** @type {string} */ state) => cluster.shards.filter((shard) => shard.state === state).length;
   const worst = ["unavailable", "underReplicated", "moving"].find(count) ?? "healthy";
+  const { conditions = [] } = cluster;
+  const level = worstOf(conditions);
+  const raised = conditions.filter(({ severity }) => severity === level).length;
+  // Nodes can be up and shards healthy while every write fails, so nothing is green beside a condition.
+  const fine = level || source === "router" ? "" : "healthy";
   patch(byId("health"),
-    badge(up === nodes.length ? "up" : "suspect", `${up} of ${plural(nodes.length, "node")} up`),
-    badge(worst, `${plural(count(worst), "shard")} ${words(worst)}`));
+    level && h("a", { href: "#health" }, badge(level, plural(raised, level))),
+    badge(up === nodes.length ? fine : "suspect", `${up} of ${plural(nodes.length, "node")} up`),
+    badge(worst === "healthy" ? fine : worst, `${plural(count(worst), "shard")} ${words(worst)}`));
 }
 
 function switchTheme() {

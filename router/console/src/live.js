@@ -31,6 +31,26 @@ export function watch(render, signal) {
   render();
 }
 
+/**
+ * A value that `poll` loads again once it is five seconds old, one request at a time.
+ * @template T @param {() => Promise<T>} load @param {() => unknown} changed
+ */
+export function polled(load, changed) {
+  let due = 0;
+  const source = {
+    value: /** @type {T | undefined} */ (undefined),
+    error: "",
+    async poll() {
+      if (Date.now() < due) return;
+      due = Infinity;
+      Object.assign(source, await load().then((value) => ({ value, error: "" }), (error) => ({ value: undefined, error: message(error) })));
+      due = Date.now() + 5000;
+      changed();
+    },
+  };
+  return source;
+}
+
 /** @param {Shard[]} shards @param {"keys" | "bytes" | "readsPerSecond" | "writesPerSecond"} name */
 export const total = (shards, name) => shards.reduce((sum, shard) => sum + shard[name], 0);
 
@@ -50,7 +70,8 @@ async function fallBackToRouter() {
   /** @type {Cluster} */
   const view = JSON.parse(await get("/admin/v1/cluster?source=router"));
   const nodes = withKnownFigures(view.nodes, live.cluster?.nodes);
-  live.cluster = { ...view, ...live.cluster, nodes, shards: withKnownFigures(view.shards, live.cluster?.shards) };
+  const shards = withKnownFigures(view.shards, live.cluster?.shards);
+  live.cluster = { ...view, ...live.cluster, nodes, shards, conditions: view.conditions };
   live.source = "router";
 }
 

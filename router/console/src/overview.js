@@ -1,12 +1,15 @@
-// The overview page: load, nodes, shards, open operations and hot keys.
-/** @import { Cluster, ClusterNode, HotKey, Page, Sample } from "./types.js" */
+// The overview page: conditions, load, nodes, shards, open operations and hot keys.
+/** @import { Cluster, ClusterNode, Condition, HotKey, Page, Sample } from "./types.js" */
 import { admin, may, query } from "./api.js";
 import { div, h, patch, svg } from "./dom.js";
 import { bytes, duration, number, plural } from "./format.js";
-import { SAMPLES_MAX, live, members, staleNotice, total, watch } from "./live.js";
+import { SAMPLES_MAX, live, members, polled, staleNotice, total, watch } from "./live.js";
 import { isOpen, operationTable } from "./operations.js";
+import { problem } from "./problems.js";
 import { shardMap } from "./shards.js";
-import { badge, card, code, heading, message, muted, table } from "./ui.js";
+import { badge, card, code, heading, muted, table } from "./ui.js";
+
+const CONDITIONS_SHOWN = 3;
 
 /** @param {string} title @param {string} scope @param {keyof Sample} name @param {(value: number) => string} format */
 function chart(title, scope, name, format = (value) => `${number(value)}/s`) {
@@ -47,32 +50,30 @@ function summary({ shards, replicationFactor }) {
   return `${live.updated ? size : ""}${plural(replicationFactor, "replica")} per shard`;
 }
 
+/** @param {Condition[]} conditions */
+const conditionList = (conditions) =>
+  h("section", { class: "stack tight", "aria-label": "Conditions" }, conditions.slice(0, CONDITIONS_SHOWN).map(problem),
+    conditions.length > CONDITIONS_SHOWN && h("a", { href: "#health" }, `See all ${conditions.length}`));
+
 /** @type {Page} */
 export function overview(root, _params, signal) {
-  const hot = { keys: /** @type {HotKey[]} */ ([]), empty: "Loading…", due: 0 };
-
-  async function loadHotKeys() {
-    hot.due = Infinity;
-    try {
-      Object.assign(hot, { keys: (await admin("GET", "hot-keys")).items, empty: "No key is busy right now." });
-    } catch (error) {
-      Object.assign(hot, { keys: [], empty: message(error) });
-    }
-    hot.due = Date.now() + 5000;
-    render();
-  }
+  /** @type {ReturnType<typeof polled<{ items: HotKey[] }>>} */
+  const hot = polled(() => admin("GET", "hot-keys"), render);
 
   function render() {
     const { cluster } = live;
-    if (Date.now() >= hot.due) loadHotKeys();
+    hot.poll();
+    const conditions = (live.source !== "none" && cluster?.conditions) || [];
+    const noKeys = hot.value ? "No key is busy right now." : hot.error || "Loading…";
     const columns = ["Node", "State", "Address", "Zone", "Shards led", "Data", "Disk free", "Cache hits", "Version"];
     patch(root, heading("Overview", cluster && summary(cluster)), staleNotice(), cluster && [
+      conditions.length > 0 && conditionList(conditions),
       div("charts", chart("Reads", "cluster", "reads"), chart("Writes", "cluster", "writes"),
         chart("Errors", "this router", "errors"), chart("p99", "this router", "p99", duration)),
       card("Nodes", muted("Cluster ", code(cluster.clusterId)), table("Nodes", columns, members(cluster).map(nodeRow))),
       cluster.operations.some(isOpen) && card("In progress", null, operationTable(cluster.operations.filter(isOpen))),
       div("columns", shardMap(cluster.shards), card("Hot keys", muted("sampled"),
-        table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], hot.keys.slice(0, 8).map(hotKeyRow), hot.empty))),
+        table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], hot.value?.items.slice(0, 8).map(hotKeyRow) ?? [], noKeys))),
     ]);
   }
 

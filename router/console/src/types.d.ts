@@ -24,6 +24,19 @@ export interface Cluster {
   nodes: ClusterNode[];
   shards: Shard[];
   operations: Operation[];
+  backup?: { chain: string; cut: number; timeMs: number };
+  /** Absent while the meta leader runs an older release. */
+  conditions?: Condition[];
+}
+
+export interface Condition { kind: string; severity: string; message: string; remedy: string }
+export interface Finding { check: string; level: string; problem?: string; fix?: string }
+export interface ClusterEvent { timeMs: number; kind: string; severity?: string; message: string }
+
+export interface Subscription {
+  name: string; collection: string; types: string[]; maxAttempts: number | null; deadLetters: string | null;
+  retryDelay: string; whenFull: string; consumers?: string[];
+  backlog?: { events: number; bytes: number; leased: number; oldest: string | null; missing: number; unavailableShards: number };
 }
 
 export interface ClusterNode {

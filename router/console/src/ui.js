@@ -7,8 +7,8 @@ const ROWS_MAX = 500;
 const TONES = {
   good: ["up", "healthy", "done", "ready"],
   info: ["moving", "running", "copying", "draining", "building"],
-  warn: ["suspect", "underReplicated", "paused", "undoing"],
-  bad: ["down", "unavailable", "failed", "expired"],
+  warn: ["suspect", "underReplicated", "paused", "undoing", "warning"],
+  bad: ["down", "unavailable", "failed", "expired", "error"],
 };
 
 /** @param {string} state */

@@ -17,6 +17,7 @@ test("killed nodes turn down and come back", async (t) => {
   cluster.killNode(1);
   await user.seesRow(/Node 1 down/);
   await user.sees("4 shards under-replicated");
+  await user.sees(/node 1 .* so its replicas are out of service/);
   await user.screenshot("node down");
   assert.ok(await cells.nth(1).evaluate((cell) => cell.matches(":focus")), "updates keep the focus");
   await user.page.keyboard.press("Enter");
@@ -32,7 +33,14 @@ test("killed nodes turn down and come back", async (t) => {
   await user.sees(/meta leader is not responding.*Figures are \d.* old/);
   await user.seesRow(/Node 2 down/);
   await user.sees("4 shards unavailable");
+  await user.sees("the meta group has no quorum");
   await user.screenshot("no quorum");
+  await user.press("Health", "link");
+  await user.sees(/cannot repair itself/);
+  await user.sees("node 3 has no quorum of the meta group");
+  assert.equal(await user.page.getByText("Passed:").count(), 0);
+  await user.screenshot("health without a quorum");
+  await user.press("Overview", "link");
   await user.press("Sign out");
   await user.signIn();
   await user.seesRow(/Node 3 up/);

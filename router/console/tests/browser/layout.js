@@ -29,6 +29,7 @@ async function inspect(user, name) {
 test("pages fit and are accessible", async (t) => {
   assert.deepEqual(await once(cluster.run("import", "users", USERS, `--router=${cluster.url}`), "exit"), [0, null]);
   await cluster.call("POST", "/admin/v1/tokens", { name: "shop", rights: ["read", "write"], collections: ["users"], ttl: "90d" });
+  await cluster.call("PUT", "/admin/v1/subscriptions/mailer", { collection: "users" });
   const user = await visit(t, cluster);
   await user.page.evaluate(axe.source);
   await user.field("Token").waitFor();
@@ -54,7 +55,7 @@ test("pages fit and are accessible", async (t) => {
   await user.press("Send");
   await user.sees("200 OK");
   await inspect(user, "requests");
-  for (const [page, text] of [["Operations", "Recent operations"], ["Tokens", "shop"]]) {
+  for (const [page, text] of [["Health", "leads the meta group"], ["Subscriptions", "mailer"], ["Operations", "Recent operations"], ["Tokens", "shop"]]) {
     await user.press(page, "link");
     await user.sees(text);
     await inspect(user, page.toLowerCase());
