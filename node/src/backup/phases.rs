@@ -15,8 +15,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
-use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
+use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::raft::barrier::Attempt;
 use crate::raft::proposal;
@@ -65,7 +65,7 @@ async fn run(
         Phase::Locate => group.read_index().await.map(drop).map_err(|_| Refusal::NotLeader)?,
         Phase::Close => close(&leader, attempt, hold_max).await?,
         Phase::Report => {
-            widen_planted_race(id, hold_max).await;
+            planted::delay_report(id, hold_max).await;
             let (applied, header) = (group.state.settle().await, leader.machine().header());
             // A sealed shard's log goes on, but its positions belong to its successors.
             if header.is_closed() {
@@ -124,16 +124,4 @@ async fn confirm(leader: &Leader, attempt: Attempt, hold_max: Duration) -> Resul
     } else {
         Ok(())
     }
-}
-
-/// Delays the reports of some shards, as a slow network could.
-async fn widen_planted_race(shard: u32, hold_max: Duration) {
-    let delay = if defect::has(Defect::CutWithoutConfirm) {
-        hold_max * 3 / 2
-    } else if defect::has(Defect::CutWithoutGate) || defect::has(Defect::TellAndOpen) {
-        hold_max / 2
-    } else {
-        return;
-    };
-    tokio::time::sleep(delay * (shard % 2)).await;
 }

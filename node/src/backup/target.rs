@@ -1,16 +1,13 @@
 //! Checks the steps of a restore and proposes them to a shard that this node leads.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
 use borough_proto::wire::{self, Fault, FaultCode};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::fault::crash;
-use crate::fault::defect::{self, Defect};
+use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::state::install::{FLOOR_MAX, is_installable};
 use crate::subscriptions::Subscription;
@@ -73,17 +70,10 @@ pub async fn install(
     let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
     crash::reached("page-installed");
-    if defect::has(Defect::InstallOldPage) {
-        deliver_late_copy(leader, command, deadline).await?;
+    if let Some(mut late) = planted::late_batch(leader.id().get(), command) {
+        leader.propose(&mut late, deadline).await?;
     }
     Ok(())
-}
-
-/// Repeats each batch after the next one, as a slow network could.
-async fn deliver_late_copy(leader: &Leader, command: wire::Command, deadline: Instant) -> Result<(), Fault> {
-    static PREVIOUS: Mutex<BTreeMap<u32, wire::Command>> = Mutex::new(BTreeMap::new());
-    let Some(mut previous) = PREVIOUS.lock().insert(leader.id().get(), command) else { return Ok(()) };
-    leader.propose(&mut previous, deadline).await.map(drop)
 }
 
 /// # Errors

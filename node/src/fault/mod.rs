@@ -2,4 +2,5 @@
 
 pub mod crash;
 pub mod defect;
+pub mod planted;
 pub mod reorder;

@@ -6,7 +6,7 @@
 //! is handled all the same. Some frames of Raft are handled twice, the second time later.
 
 #[cfg(feature = "reordering")]
-mod ordered {
+mod imp {
     use std::path::{Path, PathBuf};
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ mod ordered {
     use serde::Deserialize;
 
     /// Between two looks at the file.
-    const LOOK_EVERY: Duration = Duration::from_millis(20);
+    const RELOAD_EVERY: Duration = Duration::from_millis(20);
     /// Frames that left their place in the order, for whoever gave the order.
     const OVERTAKEN: &str = "borough_overtaken_messages_total";
 
@@ -27,7 +27,7 @@ mod ordered {
     /// What the file says.
     #[derive(Debug, Clone, PartialEq, Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
-    struct Order {
+    struct Settings {
         seed: u64,
         longest_ms: u64,
         /// Share of Raft's frames.
@@ -37,39 +37,39 @@ mod ordered {
     #[derive(Default)]
     struct State {
         file: Option<PathBuf>,
-        looked: Option<Instant>,
-        order: Option<(Order, StdRng)>,
+        loaded_at: Option<Instant>,
+        settings: Option<(Settings, StdRng)>,
     }
 
     impl State {
         /// The order, if there is one now.
-        fn now(&mut self) -> Option<&mut (Order, StdRng)> {
-            if self.looked.is_none_or(|looked| looked.elapsed() > LOOK_EVERY) {
-                self.looked = Some(Instant::now());
+        fn now(&mut self) -> Option<&mut (Settings, StdRng)> {
+            if self.loaded_at.is_none_or(|loaded_at| loaded_at.elapsed() > RELOAD_EVERY) {
+                self.loaded_at = Some(Instant::now());
                 // Told before there is anything to tell: who gives orders sees that they can be given.
                 metrics::counter!(OVERTAKEN).increment(0);
-                let told = self.file.as_ref().and_then(|file| std::fs::read(file).ok());
-                let told: Option<Order> = told.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-                if told.as_ref() != self.order.as_ref().map(|(order, _)| order) {
-                    self.order = told.map(|order| {
-                        let rng = StdRng::seed_from_u64(order.seed);
-                        (order, rng)
+                let parsed = self.file.as_ref().and_then(|file| std::fs::read(file).ok());
+                let parsed: Option<Settings> = parsed.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+                if parsed.as_ref() != self.settings.as_ref().map(|(settings, _)| settings) {
+                    self.settings = parsed.map(|settings| {
+                        let rng = StdRng::seed_from_u64(settings.seed);
+                        (settings, rng)
                     });
                 }
             }
-            self.order.as_mut()
+            self.settings.as_mut()
         }
 
         /// For how long the next frame is on its way.
         fn pause(&mut self) -> Option<Duration> {
-            let (order, rng) = self.now()?;
+            let (settings, rng) = self.now()?;
             // Most are quick, so that the slow ones are overtaken by many.
             let share = rng.random::<f64>().powi(4);
-            Some(Duration::from_millis(order.longest_ms).mul_f64(share))
+            Some(Duration::from_millis(settings.longest_ms).mul_f64(share))
         }
 
-        fn twice(&mut self) -> bool {
-            self.now().is_some_and(|(order, rng)| rng.random_bool(order.twice.clamp(0.0, 1.0)))
+        fn duplicates(&mut self) -> bool {
+            self.now().is_some_and(|(settings, rng)| rng.random_bool(settings.twice.clamp(0.0, 1.0)))
         }
     }
 
@@ -80,26 +80,26 @@ mod ordered {
 
     /// The way of one stream's frames in one direction.
     #[derive(Debug, Default)]
-    struct Line {
-        came: AtomicU64,
+    struct Direction {
+        arrived: AtomicU64,
         /// The last to come of those that were let go.
         newest: AtomicU64,
     }
 
-    impl Line {
+    impl Direction {
         /// Lets a frame go; whether one that came later was let go before it.
-        fn let_go(&self, number: u64) -> bool {
+        fn release(&self, number: u64) -> bool {
             self.newest.fetch_max(number, Ordering::Relaxed) > number
         }
 
-        async fn pass(&self) {
-            let number = self.came.fetch_add(1, Ordering::Relaxed);
+        async fn delay(&self) {
+            let number = self.arrived.fetch_add(1, Ordering::Relaxed);
             let pause = STATE.lock().pause();
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
             }
             // What threads do to each other is no order of anybody's.
-            if self.let_go(number) && pause.is_some() {
+            if self.release(number) && pause.is_some() {
                 metrics::counter!(OVERTAKEN).increment(1);
             }
         }
@@ -108,8 +108,8 @@ mod ordered {
     /// A stream that this node serves.
     #[derive(Debug, Default)]
     pub struct Stream {
-        inward: Line,
-        outward: Line,
+        inward: Direction,
+        outward: Direction,
     }
 
     impl Stream {
@@ -119,19 +119,19 @@ mod ordered {
         }
 
         /// Waits until a frame has come.
-        pub async fn comes(&self) {
-            self.inward.pass().await;
+        pub async fn delay_request(&self) {
+            self.inward.delay().await;
         }
 
         /// Waits until an answer leaves.
-        pub async fn leaves(&self) {
-            self.outward.pass().await;
+        pub async fn delay_reply(&self) {
+            self.outward.delay().await;
         }
     }
 
     /// Whether a frame of Raft comes twice.
-    pub fn twice() -> bool {
-        STATE.lock().twice()
+    pub fn duplicates() -> bool {
+        STATE.lock().duplicates()
     }
 
     #[cfg(test)]
@@ -139,7 +139,7 @@ mod ordered {
         use super::*;
 
         #[test]
-        fn frames_wait_while_the_file_says_so_and_as_its_seed_decides() {
+        fn frames_are_delayed_reproducibly_while_the_file_exists() {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("reorder");
             let drawn = |text: Option<&str>| -> Vec<Option<Duration>> {
@@ -150,23 +150,23 @@ mod ordered {
                 let mut state = State { file: Some(file.clone()), ..State::default() };
                 (0..20).map(|_| state.pause()).collect()
             };
-            let order = |seed: u64| format!("{{\"seed\": {seed}, \"longestMs\": 100, \"twice\": 0.5}}");
+            let settings = |seed: u64| format!("{{\"seed\": {seed}, \"longestMs\": 100, \"twice\": 0.5}}");
             let nothing = vec![None; 20];
             assert_eq!(drawn(None), nothing);
-            let seven = drawn(Some(&order(7)));
+            let seven = drawn(Some(&settings(7)));
             assert!(seven.iter().all(|pause| pause.is_some_and(|pause| pause <= Duration::from_millis(100))));
-            assert_eq!(drawn(Some(&order(7))), seven);
-            assert_ne!(drawn(Some(&order(8))), seven);
+            assert_eq!(drawn(Some(&settings(7))), seven);
+            assert_ne!(drawn(Some(&settings(8))), seven);
             // Written by half.
             assert_eq!(drawn(Some("{\"seed\": 7")), nothing);
             assert_eq!(drawn(None), nothing);
         }
 
         #[test]
-        fn a_frame_is_overtaken_by_those_that_came_later_and_went_before() {
-            let line = Line::default();
+        fn a_frame_released_after_a_later_one_counts_as_overtaken() {
+            let direction = Direction::default();
             assert_eq!(
-                [0, 2, 1, 4, 3, 5].map(|number| line.let_go(number)),
+                [0, 2, 1, 4, 3, 5].map(|number| direction.release(number)),
                 [false, false, true, false, true, false]
             );
         }
@@ -174,7 +174,7 @@ mod ordered {
 }
 
 #[cfg(not(feature = "reordering"))]
-mod ordered {
+mod imp {
     use std::path::Path;
 
     pub fn watch(_data_dir: &Path) {}
@@ -188,21 +188,21 @@ mod ordered {
             true
         }
 
-        pub async fn comes(&self) {}
+        pub async fn delay_request(&self) {}
 
-        pub async fn leaves(&self) {}
+        pub async fn delay_reply(&self) {}
     }
 
-    pub const fn twice() -> bool {
+    pub const fn duplicates() -> bool {
         false
     }
 }
 
 /// Looks for the file in this node's data directory.
-pub use ordered::watch;
+pub use imp::watch;
 
 /// What passes here overtakes and is overtaken.
-pub use ordered::Stream;
+pub use imp::Stream;
 
 /// Whether a frame of Raft is to be handled twice.
-pub use ordered::twice;
+pub use imp::duplicates;

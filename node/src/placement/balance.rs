@@ -6,21 +6,21 @@
 //! Replicas are planned in two steps. First, each group's replicas are divided evenly among the zones. Where
 //! that leaves a choice, as with three replicas in two zones, the choice balances the nodes. Second, each
 //! zone spreads its replicas over its own nodes. The result is as even as possible and needs close to the
-//! fewest moves and bytes. Unless the cluster is too large, `thrift` then finds the exact minimum. Leaders
+//! fewest moves and bytes. Unless the cluster is too large, `min_cost` then finds the exact minimum. Leaders
 //! are spread last, over the replicas that exist after the moves.
 
 mod flow;
+mod min_cost;
 #[cfg(test)]
 mod tests;
-mod thrift;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use borough_proto::{GroupId, NodeId};
 
-use flow::Field;
-use thrift::Placed;
+use flow::Solver;
+use min_cost::Placed;
 
 /// What the planner knows of the cluster. Ids of nodes and of groups are unique.
 #[derive(Debug, Clone, PartialEq)]
@@ -122,17 +122,17 @@ pub struct Transfer {
 pub fn plan(cluster: &Cluster) -> Plan {
     let map = Map::of(cluster);
     let needs = map.needs(cluster);
-    let homes = map.homes(&needs);
+    let targets = map.targets(&needs);
 
     let mut plan = Plan::default();
     let mut after = Vec::with_capacity(needs.len());
     let mut moves = Vec::new();
-    for (need, homes) in needs.iter().zip(homes) {
+    for (need, targets) in needs.iter().zip(targets) {
         if need.short {
             plan.short.push(need.group.id);
         }
-        map.pair(need, &homes, &mut moves);
-        let stay = homes.iter().chain(&need.keep).filter_map(|at| map.id(*at));
+        map.pair(need, &targets, &mut moves);
+        let stay = targets.iter().chain(&need.keep).filter_map(|at| map.id(*at));
         let mut now: Vec<NodeId> = stay.chain(need.stuck.iter().copied()).collect();
         now.sort_unstable();
         after.push(now);
@@ -174,10 +174,10 @@ pub fn moves_lower_bound(cluster: &Cluster) -> usize {
     let mut counts = vec![0; map.places.len()];
     let mut dropped = 0;
     let mut forced = 0;
-    for (need, homes) in needs.iter().zip(map.homes(&needs)) {
+    for (need, targets) in needs.iter().zip(map.targets(&needs)) {
         dropped += need.dropped;
         let mut more = need.open_wanted();
-        for at in &homes {
+        for at in &targets {
             if let Some(total) = totals.get_mut(map.zone_of(*at)) {
                 *total += 1;
             }
@@ -193,16 +193,16 @@ pub fn moves_lower_bound(cluster: &Cluster) -> usize {
             }
         }
     }
-    let mut lack = 0;
+    let mut deficit = 0;
     for (zone, total) in map.zones.iter().zip(totals) {
         let held = zone.open.iter().filter_map(|at| counts.get(*at).copied());
         let mut held: Vec<usize> = held.collect();
         held.sort_unstable_by_key(|count| Reverse(*count));
         let (floor, odd) = (total / held.len().max(1), total % held.len().max(1));
         let even = (0..held.len()).map(|at| floor + usize::from(at < odd));
-        lack += held.iter().zip(even).map(|(held, even)| even.saturating_sub(*held)).sum::<usize>();
+        deficit += held.iter().zip(even).map(|(held, even)| even.saturating_sub(*held)).sum::<usize>();
     }
-    dropped + forced.max(lack)
+    dropped + forced.max(deficit)
 }
 
 /// A sentence that explains why the node cannot be removed. `None` if it can be, or does not exist.
@@ -270,12 +270,12 @@ fn unique(group: &Group) -> Vec<NodeId> {
 }
 
 /// A node. The planner refers to nodes by their position in id order.
-struct Place {
+struct NodeEntry {
     id: NodeId,
     standing: Standing,
     zone: usize,
     /// Its index among the open nodes of its zone.
-    seat: usize,
+    index_in_zone: usize,
 }
 
 struct Zone {
@@ -285,7 +285,7 @@ struct Zone {
 
 struct Map {
     factor: usize,
-    places: Vec<Place>,
+    places: Vec<NodeEntry>,
     /// The zones that have a node that is not leaving.
     zones: Vec<Zone>,
     /// Nodes that aren't leaving.
@@ -340,14 +340,14 @@ impl Map {
         let mut places = Vec::with_capacity(nodes.len());
         for (at, node) in nodes.iter().enumerate() {
             let zone = names.get(node.zone.as_str()).copied().unwrap_or(usize::MAX);
-            let mut seat = 0;
+            let mut index_in_zone = 0;
             if node.standing == Standing::Open
                 && let Some(zone) = zones.get_mut(zone)
             {
-                seat = zone.open.len();
+                index_in_zone = zone.open.len();
                 zone.open.push(at);
             }
-            places.push(Place { id: node.id, standing: node.standing, zone, seat });
+            places.push(NodeEntry { id: node.id, standing: node.standing, zone, index_in_zone });
         }
         let factor = cluster.replication_factor.max(1);
         let staying = places.iter().filter(|place| place.standing != Standing::Leaving).count();
@@ -387,7 +387,7 @@ impl Map {
     }
 
     /// How many replicas of a group the zone can hold, given the group's replicas on `closed` nodes.
-    fn room(&self, zone: usize, closed: &[usize]) -> usize {
+    fn capacity(&self, zone: usize, closed: &[usize]) -> usize {
         self.zones.get(zone).map_or(0, |zone| zone.open.len()) + self.in_zone(closed, zone)
     }
 
@@ -397,15 +397,15 @@ impl Map {
             return wanted;
         }
         let places = |level: usize| -> usize {
-            (0..self.zones.len()).map(|zone| self.room(zone, closed).min(level)).sum()
+            (0..self.zones.len()).map(|zone| self.capacity(zone, closed).min(level)).sum()
         };
         (0..wanted).find(|level| places(*level) >= wanted).unwrap_or(wanted)
     }
 
     /// Fewest and most replicas of the group in the zone.
     fn limits(&self, need: &Need, zone: usize) -> (usize, usize) {
-        let room = self.room(zone, &need.closed);
-        (room.min(need.level.saturating_sub(1)), room.min(need.level))
+        let capacity = self.capacity(zone, &need.closed);
+        (capacity.min(need.level.saturating_sub(1)), capacity.min(need.level))
     }
 
     fn needs<'a>(&self, cluster: &'a Cluster) -> Vec<Need<'a>> {
@@ -451,7 +451,7 @@ impl Map {
             _ => self.level(wanted, &need.closed),
         };
         if self.zones.len() > 1 && !need.keep.is_empty() {
-            self.thin_closed(&mut need);
+            self.trim_closed(&mut need);
         }
         need
     }
@@ -479,7 +479,7 @@ impl Map {
     }
 
     /// Where a zone holds too many, replicas on closed nodes leave first.
-    fn thin_closed(&self, need: &mut Need) {
+    fn trim_closed(&self, need: &mut Need) {
         for (zone, held) in self.by_zone(&need.closed) {
             let all = held + self.in_zone(&need.open, zone);
             for _ in 0..all.saturating_sub(self.limits(need, zone).1).min(held) {
@@ -524,9 +524,9 @@ impl Map {
             .collect();
         order.sort_unstable();
 
-        let bins: Vec<usize> = (0..self.zones.len()).filter(|zone| self.room(*zone, &[]) > 0).collect();
+        let bins: Vec<usize> = (0..self.zones.len()).filter(|zone| self.capacity(*zone, &[]) > 0).collect();
         let mut base = vec![0; bins.len()];
-        let mut seats: Vec<Vec<(usize, usize)>> = vec![Vec::new(); needs.len()];
+        let mut zone_counts: Vec<Vec<(usize, usize)>> = vec![Vec::new(); needs.len()];
         let mut choices = Vec::new();
         for (_, _, at) in order {
             let Some(need) = needs.get(at) else { continue };
@@ -545,8 +545,8 @@ impl Map {
                     if let Some(base) = base.get_mut(bin) {
                         *base += low - kept;
                     }
-                    if let Some(seats) = seats.get_mut(at) {
-                        seats.push((*zone, low - kept));
+                    if let Some(zone_counts) = zone_counts.get_mut(at) {
+                        zone_counts.push((*zone, low - kept));
                     }
                 }
                 if high <= low {
@@ -559,101 +559,101 @@ impl Map {
                 choices.push(choice);
             }
         }
-        let spans = bins.iter().map(|zone| self.room(*zone, &[]));
-        let mut field = Field::new(spans.zip(base), true, false);
+        let spans = bins.iter().map(|zone| self.capacity(*zone, &[]));
+        let mut solver = Solver::new(spans.zip(base), true, false);
         for choice in &choices {
-            let item = field.item(choice.spare, 0.0);
-            choice.barred.iter().for_each(|bin| field.bar(item, *bin));
-            choice.held.iter().for_each(|bin| field.start(item, *bin));
+            let item = solver.item(choice.spare, 0.0);
+            choice.barred.iter().for_each(|bin| solver.bar(item, *bin));
+            choice.held.iter().for_each(|bin| solver.start(item, *bin));
         }
-        field.level();
-        field.settle();
+        solver.set_targets();
+        solver.solve();
         for (item, choice) in choices.iter().enumerate() {
-            let Some(seats) = seats.get_mut(choice.need) else { continue };
-            for zone in field.bins_of(item).filter_map(|bin| bins.get(bin)) {
-                match seats.iter_mut().find(|(of, _)| of == zone) {
+            let Some(zone_counts) = zone_counts.get_mut(choice.need) else { continue };
+            for zone in solver.bins_of(item).filter_map(|bin| bins.get(bin)) {
+                match zone_counts.iter_mut().find(|(of, _)| of == zone) {
                     Some((_, count)) => *count += 1,
-                    None => seats.push((*zone, 1)),
+                    None => zone_counts.push((*zone, 1)),
                 }
             }
         }
-        seats
+        zone_counts
     }
 
     /// Open nodes for each group, spread over those of each zone.
-    fn over_nodes(&self, needs: &[Need], seats: &[Vec<(usize, usize)>]) -> Vec<Vec<usize>> {
+    fn over_nodes(&self, needs: &[Need], zone_counts: &[Vec<(usize, usize)>]) -> Vec<Vec<usize>> {
         let mut order: Vec<usize> = (0..needs.len()).collect();
         order.sort_by_key(|at| needs.get(*at).map(|need| (need.group.bytes, need.group.id)));
         let mut zones: Vec<Vec<(usize, usize)>> = vec![Vec::new(); self.zones.len()];
         for at in order {
-            let (Some(need), Some(seats)) = (needs.get(at), seats.get(at)) else { continue };
-            for (zone, wanted) in seats {
+            let (Some(need), Some(zone_counts)) = (needs.get(at), zone_counts.get(at)) else { continue };
+            for (zone, wanted) in zone_counts {
                 if let Some(zone) = zones.get_mut(*zone) {
                     zone.push((at, *wanted));
                 }
             }
             for (zone, _) in self.by_zone(&need.open) {
-                if seats.iter().all(|(of, _)| *of != zone)
+                if zone_counts.iter().all(|(of, _)| *of != zone)
                     && let Some(zone) = zones.get_mut(zone)
                 {
                     zone.push((at, 0));
                 }
             }
         }
-        let mut homes: Vec<Vec<usize>> = vec![Vec::new(); needs.len()];
+        let mut targets: Vec<Vec<usize>> = vec![Vec::new(); needs.len()];
         for (at, (zone, groups)) in self.zones.iter().zip(zones).enumerate() {
-            let mut field = Field::new(zone.open.iter().map(|_| (1, 0)), true, false);
+            let mut solver = Solver::new(zone.open.iter().map(|_| (1, 0)), true, false);
             for (group, wanted) in &groups {
-                let item = field.item(*wanted, 0.0);
+                let item = solver.item(*wanted, 0.0);
                 for node in needs.get(*group).map_or(&[][..], |need| &need.open) {
                     if let Some(place) = self.places.get(*node).filter(|place| place.zone == at) {
-                        field.start(item, place.seat);
+                        solver.start(item, place.index_in_zone);
                     }
                 }
             }
-            field.level_all();
-            field.settle();
+            solver.set_equal_targets();
+            solver.solve();
             for (item, (group, _)) in groups.iter().enumerate() {
-                if let Some(homes) = homes.get_mut(*group) {
-                    homes.extend(field.bins_of(item).filter_map(|bin| zone.open.get(bin)));
+                if let Some(targets) = targets.get_mut(*group) {
+                    targets.extend(solver.bins_of(item).filter_map(|bin| zone.open.get(bin)));
                 }
             }
         }
-        homes
+        targets
     }
 
     /// The open nodes that finally hold each group.
-    fn homes(&self, needs: &[Need]) -> Vec<Vec<usize>> {
-        let homes = self.over_nodes(needs, &self.over_zones(needs));
-        self.cheapest(needs, homes)
+    fn targets(&self, needs: &[Need]) -> Vec<Vec<usize>> {
+        let targets = self.over_nodes(needs, &self.over_zones(needs));
+        self.cheapest(needs, targets)
     }
 
-    /// Improves `homes` to the cheapest placement with the same number of nodes per group.
-    fn cheapest(&self, needs: &[Need], homes: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
+    /// Improves `targets` to the cheapest placement with the same number of nodes per group.
+    fn cheapest(&self, needs: &[Need], targets: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
         // Renumber the open nodes and their zones consecutively.
         let open: Vec<usize> = self.zones.iter().flat_map(|zone| &zone.open).copied().collect();
-        let zones: Vec<usize> = (0..self.zones.len()).filter(|zone| self.room(*zone, &[]) > 0).collect();
+        let zones: Vec<usize> = (0..self.zones.len()).filter(|zone| self.capacity(*zone, &[]) > 0).collect();
         let number = |at: &usize| open.iter().position(|node| node == at);
         let number_zone = |at: &usize| zones.binary_search(&self.zone_of(*at)).ok();
         let zone_of: Vec<usize> = open.iter().filter_map(number_zone).collect();
-        let placed = needs.iter().zip(&homes).map(|(need, homes)| Placed {
+        let placed = needs.iter().zip(&targets).map(|(need, targets)| Placed {
             size: need.group.bytes,
             start: need.open.iter().filter_map(number).collect(),
-            here: homes.iter().filter_map(number).collect(),
+            here: targets.iter().filter_map(number).collect(),
             kept: need.keep.iter().filter_map(number_zone).collect(),
         });
         let mut placed: Vec<Placed> = placed.collect();
-        thrift::cheapen(&mut placed, &zone_of);
+        min_cost::minimize(&mut placed, &zone_of);
         let node = |number: usize| open.get(number).copied();
         placed.into_iter().map(|group| group.here.into_iter().filter_map(node).collect()).collect()
     }
 
     /// Pairs one group's source and target nodes into moves, within a zone if possible, and gives each an
     /// urgency.
-    fn pair(&self, need: &Need, homes: &[usize], moves: &mut Vec<(u8, Move)>) {
-        let moved = need.open.iter().filter(|at| !homes.contains(at)).filter_map(|at| self.id(*at));
+    fn pair(&self, need: &Need, targets: &[usize], moves: &mut Vec<(u8, Move)>) {
+        let moved = need.open.iter().filter(|at| !targets.contains(at)).filter_map(|at| self.id(*at));
         let mut from: Vec<NodeId> = need.leave.iter().copied().chain(moved).collect();
-        let mut to: Vec<usize> = homes.iter().copied().filter(|at| !need.open.contains(at)).collect();
+        let mut to: Vec<usize> = targets.iter().copied().filter(|at| !need.open.contains(at)).collect();
         to.sort_unstable();
         let mut push = |urgency: u8, from: Option<NodeId>, to: Option<usize>| {
             let to = to.and_then(|at| self.id(at));
@@ -706,17 +706,17 @@ impl Map {
             }
         }
         led.sort_by(|one, two| two.3.total_cmp(&one.3).then(one.0.cmp(&two.0)));
-        let mut field = Field::new(open.iter().map(|_| (1, 0)), false, true);
+        let mut solver = Solver::new(open.iter().map(|_| (1, 0)), false, true);
         for (_, leader, can, load) in &led {
-            let item = field.item(1, *load);
-            can.iter().for_each(|bin| field.allow(item, *bin));
+            let item = solver.item(1, *load);
+            can.iter().for_each(|bin| solver.allow(item, *bin));
             let leads = open.binary_search(leader).ok().filter(|bin| can.contains(bin));
-            leads.into_iter().for_each(|bin| field.start(item, bin));
+            leads.into_iter().for_each(|bin| solver.start(item, bin));
         }
-        field.level();
-        field.settle();
+        solver.set_targets();
+        solver.solve();
         for (item, (group, leader, _, _)) in led.iter().enumerate() {
-            let to = field.bins_of(item).next().and_then(|bin| open.get(bin));
+            let to = solver.bins_of(item).next().and_then(|bin| open.get(bin));
             if let Some(to) = to.filter(|to| *to != leader) {
                 transfers.push(Transfer { group: *group, from: *leader, to: *to });
             }

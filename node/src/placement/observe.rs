@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::event_log::EventLog;
 use super::plan::Outlook;
-use room::Room;
+use disk_space::DiskSpace;
 
-mod room;
+mod disk_space;
 
 /// A node's health as the meta leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct Observed {
     /// The node that last said it leads each shard, and when.
     led: BTreeMap<u32, (NodeId, Instant)>,
     /// For each shard and node, since when the node has reported that it is not the leader.
-    denied: BTreeMap<u32, BTreeMap<NodeId, Instant>>,
+    not_leader_since: BTreeMap<u32, BTreeMap<NodeId, Instant>>,
     /// The last sign of life of nodes that have not reported in this term. It comes from the previous leader,
     /// or is when the node first appeared in the map.
     seen: BTreeMap<NodeId, Instant>,
@@ -70,7 +70,7 @@ pub struct Observed {
     now: Instant,
     suspect_after: Duration,
     down_after: Duration,
-    room: Room,
+    disk_space: DiskSpace,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), String>,
     /// The totals of the running operations. `None` until the first plan of this term.
@@ -87,7 +87,7 @@ impl Observed {
             term: 0,
             by_shard: BTreeMap::new(),
             led: BTreeMap::new(),
-            denied: BTreeMap::new(),
+            not_leader_since: BTreeMap::new(),
             seen: BTreeMap::new(),
             following: false,
             silences: Vec::new(),
@@ -95,7 +95,7 @@ impl Observed {
             now,
             suspect_after,
             down_after,
-            room: Room::default(),
+            disk_space: DiskSpace::default(),
             waits: BTreeMap::new(),
             outlook: None,
             events: EventLog::default(),
@@ -105,7 +105,7 @@ impl Observed {
     /// Sets the free disk space below which nodes refuse new data.
     #[must_use]
     pub fn with_disk_free_bytes_min(mut self, bytes: u64) -> Self {
-        self.room.free_bytes_min = bytes;
+        self.disk_space.free_bytes_min = bytes;
         self
     }
 
@@ -157,11 +157,11 @@ impl Observed {
         self.reports.clear();
         self.by_shard.clear();
         self.led.clear();
-        self.denied.clear();
+        self.not_leader_since.clear();
         self.waits.clear();
         self.outlook = None;
         self.silences.clear();
-        self.room.forget();
+        self.disk_space.forget();
     }
 
     /// Starts a term of leadership. Nodes that were silent stay silent, and the last signs of life that
@@ -171,7 +171,7 @@ impl Observed {
         let silent: Vec<_> = silent.map(|node| (node, self.heard(node))).collect();
         self.seen.retain(|node, _| !self.reports.contains_key(node));
         self.seen.extend(silent);
-        self.listen(now);
+        self.start_collecting(now);
     }
 
     /// Restarts after this process was paused and could receive no reports. Only nodes that were already
@@ -180,10 +180,10 @@ impl Observed {
         let known = self.seen.keys().chain(self.reports.keys()).copied();
         let silent = known.filter(|node| self.health(*node) != Health::Up);
         self.seen = silent.map(|node| (node, self.heard(node))).collect();
-        self.listen(now);
+        self.start_collecting(now);
     }
 
-    fn listen(&mut self, now: Instant) {
+    fn start_collecting(&mut self, now: Instant) {
         self.forget();
         self.following = false;
         self.since = now;
@@ -191,7 +191,7 @@ impl Observed {
     }
 
     /// Advances the clock, and detects whether this process was paused.
-    fn pass(&mut self) {
+    fn advance_clock(&mut self) {
         let now = Instant::now();
         if now.saturating_duration_since(self.now) >= self.suspect_after {
             self.resume(now);
@@ -201,7 +201,7 @@ impl Observed {
 
     /// Advances the clock and updates the health of the nodes in `map`.
     pub fn tick(&mut self, map: &wire::ClusterMap) {
-        self.pass();
+        self.advance_clock();
         let present: BTreeSet<NodeId> = map.nodes.iter().map(|info| NodeId(info.id)).collect();
         self.seen.retain(|id, _| present.contains(id));
         self.reports.retain(|id, _| present.contains(id));
@@ -210,7 +210,7 @@ impl Observed {
         }
         let up = self.reports.iter().filter(|(node, _)| self.health(**node) == Health::Up);
         let up: Vec<&wire::NodeReport> = up.map(|(_, (_, report))| report).collect();
-        self.room.look(self.now, &up);
+        self.disk_space.update(self.now, &up);
         // Computed once per tick, because every reply to a report includes them.
         let members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let silent = members.map(|info| NodeId(info.id)).filter(|node| self.health(*node) != Health::Up);
@@ -219,7 +219,7 @@ impl Observed {
 
     /// Records a node's report.
     pub fn report(&mut self, report: wire::NodeReport) {
-        self.pass();
+        self.advance_clock();
         for silence in &report.silences {
             // A report in this term overrides what other nodes were told about its sender.
             let node = NodeId(silence.node);
@@ -230,10 +230,10 @@ impl Observed {
                 *seen = heard.min(*seen);
             }
         }
-        self.take(self.now, report);
+        self.store_report(self.now, report);
     }
 
-    fn take(&mut self, heard: Instant, report: wire::NodeReport) {
+    fn store_report(&mut self, heard: Instant, report: wire::NodeReport) {
         let node = NodeId(report.node);
         if let Some((_, old)) = self.reports.get(&node) {
             for replica in old.replicas.iter().filter(|replica| !replica.meta) {
@@ -244,17 +244,17 @@ impl Observed {
         }
         for (place, replica) in report.replicas.iter().enumerate().filter(|(_, replica)| !replica.meta) {
             self.by_shard.entry(replica.shard).or_default().insert(node, place);
-            let denied = self.denied.entry(replica.shard).or_default();
+            let not_leader_since = self.not_leader_since.entry(replica.shard).or_default();
             if replica.leader {
                 self.led.insert(replica.shard, (node, heard));
-                denied.remove(&node);
+                not_leader_since.remove(&node);
             } else {
-                denied.entry(node).or_insert(heard);
+                not_leader_since.entry(node).or_insert(heard);
             }
         }
         for replica in self.reports.get(&node).iter().flat_map(|(_, old)| &old.replicas) {
             let held = self.by_shard.get(&replica.shard).is_some_and(|nodes| nodes.contains_key(&node));
-            if !held && let Some(nodes) = self.denied.get_mut(&replica.shard) {
+            if !held && let Some(nodes) = self.not_leader_since.get_mut(&replica.shard) {
                 nodes.remove(&node);
             }
         }
@@ -293,7 +293,7 @@ impl Observed {
     #[cfg(test)]
     pub fn lose(&mut self, node: NodeId) {
         let long_ago = self.now.checked_sub(self.down_after).unwrap_or(self.now);
-        self.take(long_ago, wire::NodeReport { node: node.get(), ..Default::default() });
+        self.store_report(long_ago, wire::NodeReport { node: node.get(), ..Default::default() });
     }
 
     pub fn latest(&self, node: NodeId) -> Option<&wire::NodeReport> {
@@ -350,25 +350,25 @@ impl Observed {
 
     /// Whether the node has room on its disk for more replicas.
     pub fn has_room(&self, node: NodeId) -> bool {
-        self.room.is_for_more(node)
+        self.disk_space.has_room(node)
     }
 
     /// Whether the node refuses new data because its disk is full.
     pub fn is_full(&self, node: NodeId) -> bool {
-        self.latest(node).is_some_and(|report| self.room.is_full(report))
+        self.latest(node).is_some_and(|report| self.disk_space.is_full(report))
     }
 
     /// Whether the node's disk has been full for `down-after`. Replicas on their way to it should then go
     /// elsewhere.
     pub fn stays_full(&self, node: NodeId) -> bool {
-        let since = self.room.full_since(node).filter(|_| self.is_full(node));
+        let since = self.disk_space.full_since(node).filter(|_| self.is_full(node));
         since.is_some_and(|since| self.now.saturating_duration_since(since) >= self.down_after)
     }
 
     /// Whether the node's disk was full and has not had room for more replicas since, so it may soon be full
     /// again.
     pub fn was_full(&self, node: NodeId) -> bool {
-        self.room.full_since(node).is_some()
+        self.disk_space.full_since(node).is_some()
     }
 
     /// Whether the node has reported that it is shutting down.
@@ -418,10 +418,10 @@ impl Observed {
     /// denied leading it for that long, and none has claimed to. The time is measured between a node's
     /// reports, so late reports prove nothing.
     pub fn is_leaderless(&self, shard: ShardId) -> bool {
-        let denied = self.denied.get(&shard.get());
-        let said = |node: NodeId| {
+        let not_leader_since = self.not_leader_since.get(&shard.get());
+        let has_long_followed = |node: NodeId| {
             let (last, _) = self.reports.get(&node)?;
-            let first = denied?.get(&node)?;
+            let first = not_leader_since?.get(&node)?;
             Some(last.saturating_duration_since(*first) >= self.suspect_after)
         };
         // The last leader may have handed over and stopped before its successor reports.
@@ -432,7 +432,7 @@ impl Observed {
             && self
                 .replicas(shard)
                 .filter(|(node, _)| self.health(*node) == Health::Up)
-                .all(|(node, _)| said(node) == Some(true))
+                .all(|(node, _)| has_long_followed(node) == Some(true))
             && self.listens_for() >= self.suspect_after
     }
 

@@ -14,9 +14,9 @@ use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::catalog::reshard::is_reshard;
 use super::observe::{Health, Observed};
 
+mod full_disks;
 mod members;
 mod outlook;
-mod relief;
 mod steps;
 
 pub use outlook::{Outlook, listed, total};
@@ -69,7 +69,7 @@ pub struct Allowed {
 }
 
 /// The operation to which moves belong: its kind, and the node for a drain.
-type Belongs = (OperationKind, u64);
+type Owner = (OperationKind, u64);
 
 /// Returns the next steps, and the operations' totals if a plan was made.
 pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (Vec<Step>, Option<Outlook>) {
@@ -80,9 +80,9 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     let known = all_up(map, observed);
     // Plans with and without the nodes that lack disk space differ, and would keep cancelling each other's
     // moves.
-    let roomy = full_members(map, observed).is_empty();
-    let anew = look && known && roomy && is_shorter_anew(catalog, observed, &missing.moves);
-    let mut moves = steps::moves(catalog, map, observed, anew, allowed.moves_max);
+    let all_have_space = full_members(map, observed).is_empty();
+    let replan = look && known && all_have_space && replanning_saves_moves(catalog, observed, &missing.moves);
+    let mut moves = steps::moves(catalog, map, observed, replan, allowed.moves_max);
     if !allowed.judge {
         moves.retain(|step| !matches!(step, Step::Move { act: Act::TakeBack, .. }));
     }
@@ -90,8 +90,8 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
         moves.iter().any(|step| matches!(step, Step::Move { act, .. } if which(act)))
     };
     // Moves that are about to be cancelled are replanned afterwards.
-    let taking_back = acts(|act| matches!(act, Act::TakeBack));
-    let (mut steps, outlook) = if look && !taking_back {
+    let cancelling = acts(|act| matches!(act, Act::TakeBack));
+    let (mut steps, outlook) = if look && !cancelling {
         let outlook =
             if known { Outlook::new(catalog, map, observed, &missing) } else { outlook(catalog, observed) };
         (start(catalog, map, observed, missing.moves, allowed, known), Some(outlook))
@@ -106,26 +106,26 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     {
         steps.extend(ended(catalog, map, outlook));
     }
-    let relief = if allowed.judge { relief::transfers(map, observed) } else { Vec::new() };
-    if allowed.leaders && !starting && relief.is_empty() {
+    let handovers = if allowed.judge { full_disks::transfers(map, observed) } else { Vec::new() };
+    if allowed.leaders && !starting && handovers.is_empty() {
         steps.extend(leaders(map, observed));
     }
     if allowed.judge {
         steps.extend(steps::misaligned(catalog, map, observed));
     }
     // These go first, because running moves send requests to the same leaders on every tick.
-    steps.splice(..0, relief);
+    steps.splice(..0, handovers);
     (steps, outlook)
 }
 
 /// The operation that a move belongs to. A paused drain claims no moves, so its node can be repaired like any
 /// other.
-fn belongs(
+fn owner_of(
     step: &wire::Move,
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
     observed: &Observed,
-) -> Belongs {
+) -> Owner {
     let drain = (OperationKind::Drain, step.from);
     match map.nodes.iter().find(|node| node.id == step.from) {
         Some(node) if node.state() == NodeState::Draining && !is_paused(catalog, drain) => drain,
@@ -136,9 +136,9 @@ fn belongs(
     }
 }
 
-fn is_paused(catalog: &wire::Catalog, belongs: Belongs) -> bool {
+fn is_paused(catalog: &wire::Catalog, owner: Owner) -> bool {
     catalog.operations.iter().any(|operation| {
-        operation.state() == OperationState::Paused && (operation.kind(), operation.node) == belongs
+        operation.state() == OperationState::Paused && (operation.kind(), operation.node) == owner
     })
 }
 
@@ -151,14 +151,14 @@ fn start(
     allowed: Allowed,
     known: bool,
 ) -> Vec<Step> {
-    let mut wanted: BTreeMap<Belongs, Vec<wire::Move>> = BTreeMap::new();
+    let mut wanted: BTreeMap<Owner, Vec<wire::Move>> = BTreeMap::new();
     let mut seen: BTreeSet<u32> = moving_groups(catalog).into_iter().map(GroupId::get).collect();
     for step in missing {
-        let belongs = belongs(&step, catalog, map, observed);
+        let owner = owner_of(&step, catalog, map, observed);
         // A paused operation gets its missing moves when it resumes. A group has one move at a time, the most
         // urgent first.
-        if !is_paused(catalog, belongs) && seen.insert(step.group) {
-            wanted.entry(belongs).or_default().push(step);
+        if !is_paused(catalog, owner) && seen.insert(step.group) {
+            wanted.entry(owner).or_default().push(step);
         }
     }
     let asked = catalog.operations.iter().any(|operation| {
@@ -167,7 +167,7 @@ fn start(
     if !known || (!asked && (!allowed.rebalance || catalog.balance_held)) {
         wanted.remove(&(OperationKind::Rebalance, 0));
     }
-    let start = |((kind, node), moves): (Belongs, _)| {
+    let start = |((kind, node), moves): (Owner, _)| {
         Step::Start(wire::StartOperation { kind: kind.into(), node, moves, ..Default::default() })
     };
     wanted.into_iter().map(start).collect()
@@ -210,7 +210,7 @@ struct Missing {
     /// The most urgent first.
     moves: Vec<wire::Move>,
     /// Moves that must wait until nodes have disk space.
-    held_up: Vec<wire::Move>,
+    blocked: Vec<wire::Move>,
 }
 
 fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> Missing {
@@ -232,7 +232,7 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
         step: MoveStep::Pending.into(),
         learner: 0,
     };
-    let (plan, held_up) = within_room(&mut cluster, observed);
+    let (plan, blocked) = within_room(&mut cluster, observed);
     let shards = plan.moves.into_iter().map(of_shard);
     // Skip groups that are being moved, because the move may remove the lost replica anyway.
     let moving = moving_groups(catalog);
@@ -240,15 +240,15 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
     let of_catalog = members::moves(map, &cluster, unfinished(catalog).get(&GroupId::META.get()));
     Missing {
         moves: lost.chain(of_catalog).chain(shards).collect(),
-        held_up: held_up.into_iter().map(of_shard).collect(),
+        blocked: blocked.into_iter().map(of_shard).collect(),
     }
 }
 
 /// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
 /// moves that are blocked for lack of space. Leaves such nodes closed in `cluster`.
 pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan, Vec<balance::Move>) {
-    let wished = balance::plan(cluster);
-    let mut plan = wished.clone();
+    let unconstrained = balance::plan(cluster);
+    let mut plan = unconstrained.clone();
     // Close only the nodes that would receive a replica, because closed nodes do not give any up either.
     loop {
         let to: BTreeSet<NodeId> = plan.moves.iter().filter_map(|step| step.to).collect();
@@ -260,8 +260,8 @@ pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan
     close_full(cluster, observed, |_| true);
     let short: BTreeSet<GroupId> = plan.short.iter().copied().collect();
     let no_room = |step: &balance::Move| step.to.is_some_and(|to| !observed.has_room(to));
-    let held_up = wished.moves.into_iter().filter(|step| no_room(step) && short.contains(&step.group));
-    (plan, held_up.collect())
+    let blocked = unconstrained.moves.into_iter().filter(|step| no_room(step) && short.contains(&step.group));
+    (plan, blocked.collect())
 }
 
 /// Closes the nodes among `these` that lack disk space. Returns whether there were any.
@@ -302,13 +302,13 @@ fn cluster_with(
     let groups = map.shards.iter().map(|info| {
         let shard = ShardId(info.id);
         let leader = observed.leader(shard);
-        let report = furthest(shard, observed);
+        let report = best_report(shard, observed);
         let group = GroupId::from(shard);
         balance::Group {
             id: group,
             bytes: report.map_or(0, |report| report.bytes),
             load: report.map_or(0.0, |report| report.reads_per_second + report.writes_per_second),
-            replicas: settled(info, moving.get(&group.get())),
+            replicas: final_nodes(info, moving.get(&group.get())),
             leader,
         }
     });
@@ -326,7 +326,7 @@ fn cluster_with(
 }
 
 /// The leader's report on the shard or, without a leader, that of the most advanced replica.
-fn furthest(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport> {
+fn best_report(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport> {
     let leader = observed.leader(shard);
     let reports = observed.replicas(shard);
     let last = reports.max_by_key(|(node, report)| (Some(*node) == leader, report.applied_index));
@@ -334,7 +334,7 @@ fn furthest(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport>
 }
 
 pub(super) fn bytes_of(shard: ShardId, observed: &Observed) -> u64 {
-    furthest(shard, observed).map_or(0, |report| report.bytes)
+    best_report(shard, observed).map_or(0, |report| report.bytes)
 }
 
 fn standing(node: &wire::NodeInfo, observed: &Observed, silent: Silent) -> Standing {
@@ -356,7 +356,7 @@ fn unfinished(catalog: &wire::Catalog) -> BTreeMap<u32, &wire::Move> {
 }
 
 /// Where a group's replicas will be once its move is made.
-fn settled(info: &wire::ShardInfo, step: Option<&&wire::Move>) -> Vec<NodeId> {
+fn final_nodes(info: &wire::ShardInfo, step: Option<&&wire::Move>) -> Vec<NodeId> {
     let undoing = step.is_some_and(|step| step.step() == MoveStep::Undoing);
     let stays = |replica: &&wire::ReplicaInfo| match replica.role() {
         ReplicaRole::Learner => !undoing,
@@ -379,22 +379,22 @@ fn relocates(step: &wire::Move) -> bool {
 
 /// Whether replanning the moves that have not started would leave fewer moves, because better targets have
 /// appeared. Nothing is replanned while an operation is paused.
-fn is_shorter_anew(catalog: &wire::Catalog, observed: &Observed, missing: &[wire::Move]) -> bool {
+fn replanning_saves_moves(catalog: &wire::Catalog, observed: &Observed, missing: &[wire::Move]) -> bool {
     let waits = |step: &wire::Move| step.step() == MoveStep::Pending && relocates(step);
     let waiting = unfinished(catalog).values().filter(|step| waits(step)).count();
     let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
     if waiting == 0 || !open.all(|operation| operation.state() == OperationState::Running) {
         return false;
     }
-    let mut anew = catalog.clone();
+    let mut replan = catalog.clone();
     for step in
-        anew.operations.iter_mut().flat_map(|operation| &mut operation.moves).filter(|step| waits(step))
+        replan.operations.iter_mut().flat_map(|operation| &mut operation.moves).filter(|step| waits(step))
     {
         step.step = MoveStep::Dropped.into();
     }
     let of_shards =
         |moves: &[wire::Move]| moves.iter().filter(|step| step.group != GroupId::META.get()).count();
-    of_shards(&all_missing(&anew, observed, Silent::Closed).moves) < waiting + of_shards(missing)
+    of_shards(&all_missing(&replan, observed, Silent::Closed).moves) < waiting + of_shards(missing)
 }
 
 /// Operations whose moves have all ended and that have nothing else to wait for.

@@ -87,7 +87,7 @@ pub fn status(
         node: some(operation.node),
         started_ms: operation.started_ms,
         ended_ms: some(operation.ended_ms),
-        waits: why_it_waits(catalog, operation, observed),
+        waits: wait_reason(catalog, operation, observed),
         moves: with_moves.then(|| moves.collect()),
     };
     if let (OperationKind::Index, Some(map)) = (operation.kind(), &catalog.map) {
@@ -99,7 +99,7 @@ pub fn status(
 }
 
 /// Why the operation is making no progress, if it is not.
-fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
+fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
     if !is_open(operation) {
         return Some(operation.reason.clone()).filter(|reason| !reason.is_empty());
     }
@@ -144,12 +144,12 @@ fn why_it_waits(catalog: &wire::Catalog, operation: &wire::Operation, observed: 
         });
     }
     // The operation is progressing as long as one of its moves is not waiting.
-    let whys: Option<Vec<String>> = unfinished
+    let reasons: Option<Vec<String>> = unfinished
         .map(|(position, step)| {
             waiting(observed, operation, position, step).filter(|why| !why.starts_with(CATCHING_UP))
         })
         .collect();
-    whys.and_then(|whys| whys.into_iter().next())
+    reasons.and_then(|reasons| reasons.into_iter().next())
 }
 
 /// Why a move is waiting. If its node is silent, that is reported instead of the replica's lag, which cannot
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_move_to_a_silent_node_waits_for_that_whatever_it_lacks() {
+    async fn a_move_to_a_silent_node_reports_the_silence_and_not_its_lag() {
         let mut observed = Observed::new(Duration::from_secs(3), Duration::from_secs(60));
         let step =
             wire::Move { group: 2, from: 1, to: 4, step: MoveStep::Copying.into(), ..Default::default() };

@@ -93,13 +93,13 @@ pub fn due<'a>(
     };
     let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
     // A recently merged shard is not split again either.
-    let rests = |info: &wire::ShardInfo| {
+    let is_cooling_down = |info: &wire::ShardInfo| {
         recent().any(|operation| {
             operation.sources.contains(&info.id)
                 || (operation.sources.len() > 1 && operation.targets.contains(&info.id))
         })
     };
-    let candidates = || map.shards.iter().filter(|info| !rests(info) && !skipped(info.id));
+    let candidates = || map.shards.iter().filter(|info| !is_cooling_down(info) && !skipped(info.id));
     let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
     if let Some(largest) =
         candidates().max_by_key(|info| bytes(info)).filter(|info| bytes(info) > split_bytes)

@@ -15,8 +15,8 @@ use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
-use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
+use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::placement::observe::Health;
 use crate::state::reshard::source::is_in_journal;
@@ -204,22 +204,14 @@ impl Driver<'_> {
         let (bytes, next) = (page.encoded_len(), page.next.clone());
         if next != stream.cursor {
             if defect::has(Defect::InstallOldPage) {
-                self.deliver_late(stream.target, &page);
+                let (node, late) =
+                    (Arc::clone(self.node), planted::late_page(self.reshard.id, stream.target, page.clone()));
+                self.node.tasks.spawn(async move { call(&node, late.await).await });
             }
             stream.cursor =
                 self.propose(stream.target, Task::Copy(page)).await?.page.unwrap_or_default().next;
         }
         Ok((bytes, (reply.caught_up && stream.cursor == next).then_some(reply)))
-    }
-
-    /// Repeats a page after some later ones, as a slow network could.
-    fn deliver_late(&self, target: u32, page: &wire::CopyPage) {
-        let task = wire::ReshardTask { id: self.reshard.id, task: Some(Task::Copy(page.clone())) };
-        let node = Arc::clone(self.node);
-        self.node.tasks.spawn(async move {
-            sleep(RETRY).await;
-            drop(call(&node, request(target, Call::Propose(task))).await);
-        });
     }
 
     async fn propose_to(&self, shards: &[wire::ShardInfo], task: Task) -> Result<Vec<wire::ReshardReply>> {

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::fault::defect::{self, Defect};
+use crate::fault::planted;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::state::{self, reshard::Phase};
@@ -134,13 +135,10 @@ impl<'a> Forward<'a> {
     async fn read(&self, read: wire::Read) -> Result<wire::ReadReply, Fault> {
         if defect::has(Defect::ServeReleased) {
             let (space, now_ms) = (self.replica.group.state.space(), self.replica.machine.header().time_ms);
-            let item = |key| wire::ReadItem {
-                document: state::read(&space.space, key, now_ms).ok().flatten(),
-                cache_hit: false,
-            };
-            // As slow as a router that has yet to hear of the successors.
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            return Ok(wire::ReadReply { items: read.keys.iter().map(item).collect() });
+            return Ok(planted::stale_read(&read, |key| {
+                state::read(&space.space, key, now_ms).ok().flatten()
+            })
+            .await);
         }
         let request = |keys| Op::Read(wire::Read { keys, freshness: None });
         let items = |answer| if let Answer::Read(reply) = answer { Ok(reply.items) } else { Err(mismatch()) };

@@ -30,16 +30,16 @@ use crate::raft::ReadError;
 use crate::shard::{Clock, Shard, ShardReadError};
 use crate::transactions::unreadable;
 
+mod read_batch;
 mod relay;
 mod reshard;
 #[cfg(test)]
 mod tests;
-mod together;
 mod track;
 mod write;
 
+use read_batch::{Detached, ReadBatch};
 use relay::Relay;
-use together::{Left, Together};
 use track::Tracked;
 pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
@@ -96,8 +96,8 @@ impl wire::data_server::Data for DataService {
 fn packed(receiver: mpsc::Receiver<wire::DataReply>) -> impl Stream<Item = Vec<wire::DataReply>> {
     futures::stream::unfold(
         (receiver, None),
-        |(mut receiver, held): (mpsc::Receiver<wire::DataReply>, _)| async move {
-            let first = match held {
+        |(mut receiver, leftover): (mpsc::Receiver<wire::DataReply>, _)| async move {
+            let first = match leftover {
                 Some(reply) => reply,
                 None => {
                     let first = receiver.recv().await?;
@@ -127,7 +127,7 @@ async fn receive(
     replies: mpsc::Sender<wire::DataReply>,
 ) {
     let messages = Arc::new(Semaphore::new(MESSAGES_MAX));
-    let carried = Arc::new(reorder::Stream::default());
+    let reordering = Arc::new(reorder::Stream::default());
     loop {
         let message = tokio::select! {
             message = requests.message() => message,
@@ -135,20 +135,20 @@ async fn receive(
         };
         let Ok(Some(message)) = message else { return };
         // I8: a caller that does not take its answers is not read any further. The semaphore is never closed.
-        let Ok(place) = Arc::clone(&messages).acquire_owned().await else { return };
-        let (batch_node, replies, carried) = (Arc::clone(&node), replies.clone(), Arc::clone(&carried));
+        let Ok(message_permit) = Arc::clone(&messages).acquire_owned().await else { return };
+        let (batch_node, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));
         let relay = Arc::clone(&relay);
         let tracked = Tracked::new(&node, &message.requests);
         // One task for a message, not for a request: what came together is answered together.
         node.tasks.spawn(async move {
-            answer_all(&batch_node, &relay, message.requests, &replies, &carried, tracked).await;
-            drop(place);
+            answer_all(&batch_node, &relay, message.requests, &replies, &reordering, tracked).await;
+            drop(message_permit);
         });
     }
 }
 
 /// An answer, and the request's place, which it has until the answer is queued.
-type Answered<'a> = (wire::DataReply, Option<SemaphorePermit<'a>>);
+type Completed<'a> = (wire::DataReply, Option<SemaphorePermit<'a>>);
 
 /// Answers the requests of one message, each when it is ready.
 async fn answer_all(
@@ -156,29 +156,33 @@ async fn answer_all(
     relay: &Relay,
     requests: Vec<wire::DataRequest>,
     replies: &mpsc::Sender<wire::DataReply>,
-    carried: &reorder::Stream,
+    reordering: &reorder::Stream,
     mut tracked: Tracked,
 ) {
-    let mut together = Together::new(node);
-    let mut alone = FuturesUnordered::new();
-    let in_order = carried.in_order();
+    let mut batch = ReadBatch::new(node);
+    let mut unbatched = FuturesUnordered::new();
+    let in_order = reordering.in_order();
     for request in requests {
         // What overtakes others is not answered together with them.
-        let alone_it_is = if in_order { together.take(request) } else { Some(request) };
-        if let Some(request) = alone_it_is {
-            alone.push(carry(node, relay, Coming::New(request), carried));
+        let separate = if in_order { batch.take(request) } else { Some(request) };
+        if let Some(request) = separate {
+            unbatched.push(serve_unbatched(node, relay, Work::New(request), reordering));
         }
     }
     loop {
-        let (mut ready, mut left) = (Vec::new(), Vec::new());
+        let (mut ready, mut detached) = (Vec::new(), Vec::new());
         std::future::poll_fn(|cx| {
             // First, so that many reads keep no write waiting.
-            take_ready(&mut alone, cx, &mut ready);
-            together.poll(cx, &mut ready, &mut left);
-            let full = ready.len() + left.len() >= READY_MAX;
-            alone.extend(left.drain(..).map(|left| carry(node, relay, Coming::Left(left), carried)));
-            take_ready(&mut alone, cx, &mut ready);
-            if !ready.is_empty() || (together.is_empty() && alone.is_empty()) {
+            take_ready(&mut unbatched, cx, &mut ready);
+            batch.poll(cx, &mut ready, &mut detached);
+            let full = ready.len() + detached.len() >= READY_MAX;
+            unbatched.extend(
+                detached
+                    .drain(..)
+                    .map(|detached| serve_unbatched(node, relay, Work::Detached(detached), reordering)),
+            );
+            take_ready(&mut unbatched, cx, &mut ready);
+            if !ready.is_empty() || (batch.is_empty() && unbatched.is_empty()) {
                 return Poll::Ready(());
             }
             if full {
@@ -193,9 +197,9 @@ async fn answer_all(
         tracked.answered(ready.iter().map(|(reply, _)| reply));
         let full = ready.len() >= READY_MAX;
         // When the caller went away: what is left still runs, its writes were accepted.
-        if let Ok(room) = replies.reserve_many(ready.len()).await {
-            for (room, (reply, _permit)) in room.zip(ready) {
-                room.send(reply);
+        if let Ok(slots) = replies.reserve_many(ready.len()).await {
+            for (slot, (reply, _permit)) in slots.zip(ready) {
+                slot.send(reply);
             }
         }
         if full {
@@ -207,35 +211,35 @@ async fn answer_all(
 
 /// Adds to `ready` what those that run alone have come to, until it is full.
 fn take_ready<'a>(
-    alone: &mut FuturesUnordered<impl Future<Output = Answered<'a>>>,
+    unbatched: &mut FuturesUnordered<impl Future<Output = Completed<'a>>>,
     cx: &mut Context<'_>,
-    ready: &mut Vec<Answered<'a>>,
+    ready: &mut Vec<Completed<'a>>,
 ) {
     while ready.len() < READY_MAX
-        && let Poll::Ready(Some(answered)) = alone.poll_next_unpin(cx)
+        && let Poll::Ready(Some(answered)) = unbatched.poll_next_unpin(cx)
     {
         ready.push(answered);
     }
 }
 
 /// What is answered by itself.
-enum Coming<'a> {
+enum Work<'a> {
     New(wire::DataRequest),
-    Left(Left<'a>),
+    Detached(Detached<'a>),
 }
 
 /// Serves or relays one request, honouring the test-only reordering.
-async fn carry<'a>(
+async fn serve_unbatched<'a>(
     node: &'a Arc<Node>,
     relay: &Relay,
-    coming: Coming<'a>,
-    carried: &reorder::Stream,
-) -> Answered<'a> {
-    let request = match coming {
-        Coming::New(request) => request,
-        Coming::Left(left) => return Box::pin(left.answer(node)).await,
+    work: Work<'a>,
+    reordering: &reorder::Stream,
+) -> Completed<'a> {
+    let request = match work {
+        Work::New(request) => request,
+        Work::Detached(detached) => return Box::pin(detached.answer(node)).await,
     };
-    carried.comes().await;
+    reordering.delay_request().await;
     let permit = node.requests.try_acquire().ok();
     let call = request.call;
     // Their coordinators have a place already. Nodes full of coordinators would otherwise refuse each other for ever.
@@ -249,7 +253,7 @@ async fn carry<'a>(
     } else {
         serve(node, request).await.into_reply(node, call)
     };
-    carried.leaves().await;
+    reordering.delay_reply().await;
     (reply, permit)
 }
 
@@ -300,7 +304,7 @@ fn deadline(request: &wire::DataRequest, arrived: Instant) -> Instant {
 }
 
 /// The replica that may answer the request, and its shard's epoch here.
-fn admitted(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(Shard, u64), Box<Served>> {
+fn admit(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(Shard, u64), Box<Served>> {
     let id = ShardId(request.shard);
     let info = map.shard(id);
     let epoch = info.map_or(0, |info| info.epoch);
@@ -390,7 +394,7 @@ async fn serve_here(
     arrived: Instant,
     deadline: Instant,
 ) -> Served {
-    let (shard, epoch) = match admitted(node, map, &request) {
+    let (shard, epoch) = match admit(node, map, &request) {
         Ok(admitted) => admitted,
         Err(refused) => return *refused,
     };
@@ -445,18 +449,18 @@ fn unknown_collection() -> Fault {
     Fault::new(FaultCode::UnknownCollection, "there is no such collection")
 }
 
-fn late() -> Fault {
+fn timed_out() -> Fault {
     Fault::new(FaultCode::DeadlineExceeded, "the deadline passed")
 }
 
 /// A read changes nothing, whatever happened to it.
-fn read_late() -> Fault {
-    late().with_outcome(wire::Outcome::NotApplied)
+fn read_timed_out() -> Fault {
+    timed_out().with_outcome(wire::Outcome::NotApplied)
 }
 
 /// What a read comes to before its deadline.
-async fn in_time<T>(deadline: Instant, reading: impl Future<Output = T>) -> Result<T, Fault> {
-    tokio::time::timeout_at(deadline, reading).await.map_err(|_| read_late())
+async fn with_deadline<T>(deadline: Instant, reading: impl Future<Output = T>) -> Result<T, Fault> {
+    tokio::time::timeout_at(deadline, reading).await.map_err(|_| read_timed_out())
 }
 
 fn read_fault(error: ReadError) -> Fault {
@@ -475,21 +479,21 @@ async fn barrier(
     let not_fresh = |detail: String| Fault::new(FaultCode::NotFresh, detail);
     let freshness = freshness.unwrap_or_default();
     if freshness.max_stale_ms.is_none() && freshness.min_index.is_none() {
-        in_time(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
+        with_deadline(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
         return Ok(Clock::Leader);
     }
-    let patience = deadline.min(Instant::now() + CATCH_UP_MAX);
+    let wait_until = deadline.min(Instant::now() + CATCH_UP_MAX);
     if let Some(index) = freshness.min_index.filter(|_| !defect::has(Defect::ForgetSession)) {
-        let waiting = tokio::time::timeout_at(patience, shard.group.wait_applied(index)).await;
+        let waiting = tokio::time::timeout_at(wait_until, shard.group.wait_applied(index)).await;
         waiting
             .map_err(|_| not_fresh(format!("this replica has not applied entry {index} yet")))?
             .map_err(read_fault)?;
     }
     if let Some(stale) = freshness.max_stale_ms.filter(|_| !defect::has(Defect::ForgetStaleness)) {
         let stale = Duration::from_millis(u64::from(stale));
-        let proving = Box::pin(shard.group.fresh_within(stale, patience));
-        let proving = tokio::time::timeout_at(patience, proving).await;
-        proving
+        let confirming = Box::pin(shard.group.fresh_within(stale, wait_until));
+        let confirming = tokio::time::timeout_at(wait_until, confirming).await;
+        confirming
             .map_err(|_| not_fresh("timed out confirming freshness with the leader".to_owned()))?
             .map_err(read_fault)?;
     }
@@ -519,14 +523,14 @@ fn read_time(shard: &Shard) -> u64 {
 async fn serve_read(shard: &Shard, read: wire::Read, deadline: Instant) -> Result<(Answer, u64), Fault> {
     let clock = barrier(shard, read.freshness, deadline).await?;
     let reading = shard.read(&read.keys, read_time(shard), clock);
-    let (items, index) = in_time(deadline, reading).await?.map_err(read_failed)?;
+    let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
     Ok((Answer::Read(wire::ReadReply { items }), index))
 }
 
 async fn serve_scan(shard: &Shard, scan: wire::Scan, deadline: Instant) -> Result<(Answer, u64), Fault> {
     let clock = barrier(shard, scan.freshness, deadline).await?;
     let scanning = shard.scan(scan, read_time(shard), clock);
-    let (items, more, index) = in_time(deadline, scanning).await?.map_err(read_failed)?;
+    let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::Scan(wire::ScanReply { items, more }), index))
 }
 
@@ -537,6 +541,6 @@ async fn serve_index_scan(
 ) -> Result<(Answer, u64), Fault> {
     let clock = barrier(shard, scan.freshness, deadline).await?;
     let scanning = shard.index_scan(&scan, read_time(shard), clock);
-    let (reply, index) = in_time(deadline, scanning).await?.map_err(read_failed)?;
+    let (reply, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))
 }

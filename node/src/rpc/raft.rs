@@ -99,18 +99,18 @@ async fn receive(
     mut frames: Streaming<wire::RaftFrames>,
     replies: mpsc::Sender<wire::RaftFrame>,
 ) {
-    let carried = Arc::new(reorder::Stream::default());
+    let reordering = Arc::new(reorder::Stream::default());
     loop {
         let message = tokio::select! {
             message = frames.message() => message,
             () = node.stop.cancelled() => return,
         };
         let Ok(Some(message)) = message else { return };
-        let (serving, replies, carried) = (Arc::clone(&node), replies.clone(), Arc::clone(&carried));
+        let (serving, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));
         node.tasks.spawn(async move {
             let frames = message.frames.into_iter();
             let mut pending: FuturesUnordered<_> =
-                frames.map(|frame| carry(&serving, frame, &carried)).collect();
+                frames.map(|frame| answer_reordered(&serving, frame, &reordering)).collect();
             while let Some(reply) = pending.next().await {
                 // The peer went away; Raft asks again on the next stream.
                 let _ = replies.send(reply).await;
@@ -119,19 +119,23 @@ async fn receive(
     }
 }
 
-/// Comes to a frame's answer, each in the order in which they are let go.
-async fn carry(node: &Arc<Node>, frame: wire::RaftFrame, carried: &Arc<reorder::Stream>) -> wire::RaftFrame {
-    carried.comes().await;
-    if reorder::twice() {
-        let (node, again, carried) = (Arc::clone(node), frame.clone(), Arc::clone(carried));
+/// [`answer`], with the delays and duplicates that a test has asked for.
+async fn answer_reordered(
+    node: &Arc<Node>,
+    frame: wire::RaftFrame,
+    reordering: &Arc<reorder::Stream>,
+) -> wire::RaftFrame {
+    reordering.delay_request().await;
+    if reorder::duplicates() {
+        let (node, again, reordering) = (Arc::clone(node), frame.clone(), Arc::clone(reordering));
         node.tasks.clone().spawn(async move {
-            carried.comes().await;
-            // Its answer is to a call that has one.
+            reordering.delay_request().await;
+            // Only the first reply is sent.
             answer(&node, again).await
         });
     }
     let reply = answer(node, frame).await;
-    carried.leaves().await;
+    reordering.delay_reply().await;
     reply
 }
 

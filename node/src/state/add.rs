@@ -9,8 +9,8 @@ use super::record::Record;
 use super::status;
 
 /// The document after `add`, or the refusal that names the field.
-pub(super) fn document(standing: &Record, add: &wire::Add, op: &wire::Op) -> Result<Merged, wire::OpReply> {
-    let mut document = Merged { body: standing.body.clone(), flags: standing.flags };
+pub(super) fn document(live: &Record, add: &wire::Add, op: &wire::Op) -> Result<Merged, wire::OpReply> {
+    let mut document = Merged { body: live.body.clone(), flags: live.flags };
     for (position, field) in (0..).zip(&add.fields) {
         let refuse = |why| wire::OpReply { field: position, ..status(why) };
         let sum = sum(&document.body, field).map_err(refuse)?;

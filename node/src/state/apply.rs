@@ -15,11 +15,12 @@ use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
 use super::reshard::Phase;
-use super::sessions::{Seen, Sessions};
+use super::sessions::{Lookup, Sessions};
 use super::subscriptions::Queues;
 use super::txn::{self, Event, Table};
 use super::{Header, View, keys};
 use crate::fault::defect::{self, Defect};
+use crate::fault::planted;
 use crate::store::{Batch, StoreError};
 
 /// A batch in the making: any number of log entries, in log order.
@@ -154,15 +155,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut earlier = Vec::new();
         if let Some(session) = &command.session {
             match self.sessions.look_up(&mut self.overlay, &mut self.header, session)? {
-                Seen::Never => {}
-                Seen::Answered(mut reply) => {
+                Lookup::New => {}
+                Lookup::Duplicate(mut reply) => {
                     reply.units.iter_mut().for_each(|unit| unit.replayed = true);
                     if !reply.units.iter().any(wire::UnitReply::is_blocked) {
                         return Ok(reply);
                     }
                     earlier = reply.units;
                 }
-                Seen::Forgotten => {
+                Lookup::Stale => {
                     return Ok(wire::CommandReply { stale_duplicate: true, ..Default::default() });
                 }
             }
@@ -218,7 +219,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let touched =
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
         let memory = Memory {
-            sessions: sessions.settled(),
+            sessions: sessions.into_cache(),
             tables: loaded.then_some((indexes, transactions, queues, rules)),
         };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
@@ -253,13 +254,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn apply_unit(&mut self, number: usize, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         let Some(idempotency) = &unit.idempotency else { return self.attempt(unit) };
-        if let Some(kept) = self.recall(idempotency, txn::operation_count(unit))? {
+        if let Some(kept) = self.stored_outcome(idempotency, txn::operation_count(unit))? {
             return Ok(kept);
         }
         let mut reply = self.attempt(unit)?;
         if !reply.is_blocked() {
             reply.note = idempotency.note.clone();
-            self.remember(number, unit, idempotency, &reply)?;
+            self.store_outcome(number, unit, idempotency, &reply)?;
             self.record_idempotency(unit)?;
         }
         Ok(reply)
@@ -290,13 +291,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn end_unit(&mut self, before: Header, keep: bool) {
-        if !keep && defect::has(Defect::TellAborted) {
-            return self.roll_back_but_record(before);
+        if keep {
+            return self.overlay.end_unit(true);
         }
-        self.overlay.end_unit(keep);
-        if !keep {
-            self.header = before;
-        }
+        let leaked = planted::leaked_records(|| self.changes_after(before.changes_last, usize::MAX));
+        self.overlay.end_unit(false);
+        self.header = before;
+        leaked.iter().for_each(|record| self.store_change(record));
     }
 
     /// A replay must not tell a later coordinator that its own attempt committed, so step replies are not stored.

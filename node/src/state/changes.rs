@@ -24,11 +24,11 @@ use super::{Header, View, damaged, keys};
 use crate::fault::defect::{self, Defect};
 use crate::store::{KeyRange, StoreError};
 
-/// A document before and after a change. `held` may have expired.
+/// A document before and after a change. `old` may have expired.
 pub(super) struct Change<'a> {
     pub kind: ChangeKind,
     pub key: &'a [u8],
-    pub held: Option<&'a Record>,
+    pub old: Option<&'a Record>,
     pub new: Option<&'a Record>,
 }
 
@@ -87,8 +87,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if self.rules.is_empty() {
             return;
         }
-        let &Change { kind, key, held, new } = change;
-        let is_document = new.or(held).is_some_and(|record| record.flags & CLAIM == 0);
+        let &Change { kind, key, old, new } = change;
+        let is_document = new.or(old).is_some_and(|record| record.flags & CLAIM == 0);
         let images = keys::parse_collection(key).and_then(|collection| self.rules.images(collection));
         let Some(images) = images.filter(|_| is_document) else { return };
         let Some(wire::DocumentKey { collection, id, sort }) = keys::parse_key(key) else { return };
@@ -108,9 +108,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             flags: new.map_or(0, |new| new.flags),
             expires_ms: new.and_then(|new| new.expires_ms),
             after: new.map(|new| new.body.clone()),
-            before_version: held.map_or(0, |held| held.version),
-            before_flags: held.map_or(0, |held| held.flags),
-            before: held.map(|held| held.body.clone()),
+            before_version: old.map_or(0, |old| old.version),
+            before_flags: old.map_or(0, |old| old.flags),
+            before: old.map(|old| old.body.clone()),
             unit: self.header.position(self.entry, self.position),
             transaction: self.transaction,
             ..Default::default()
@@ -167,19 +167,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    fn store_change(&mut self, record: &ChangeRecord) {
+    pub(super) fn store_change(&mut self, record: &ChangeRecord) {
         let (key, value) = (key_of(record), record.encode_to_vec());
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));
         self.header.changes_last = self.header.changes_last.max(record.position);
         self.overlay.put(key, value.into());
-    }
-
-    /// The planted defect that keeps the records of a unit that is rolled back.
-    pub(super) fn roll_back_but_record(&mut self, before: Header) {
-        let records = self.changes_after(before.changes_last, usize::MAX).unwrap_or_default();
-        self.overlay.end_unit(false);
-        self.header = before;
-        records.iter().for_each(|record| self.store_change(record));
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The answer to a unit of `ops` operations whose key was used before; `None` when the key is new.
-    pub(super) fn recall(
+    pub(super) fn stored_outcome(
         &self,
         idempotency: &wire::Idempotency,
         ops: usize,
@@ -92,7 +92,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Keeps the first outcome of a key, for the `number`th unit of this entry.
-    pub(super) fn remember(
+    pub(super) fn store_outcome(
         &mut self,
         number: usize,
         unit: &wire::Unit,
@@ -139,8 +139,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // With the same stamp, an earlier restore below format 3 may have left the record without its incarnations.
         let rank = |record: &KeyRecord| (record.stamp_ms, record.incarnations != 0);
         match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
-            Some(held) if rank(&held) >= rank(&record) => return Ok(()),
-            Some(held) => drop(self.forget(held.age(), key.clone())?),
+            Some(old) if rank(&old) >= rank(&record) => return Ok(()),
+            Some(old) => drop(self.remove_key(old.age(), key.clone())?),
             None => {}
         }
         self.store_key(key, &record)
@@ -155,7 +155,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Drops and returns the record that the entry `age` of the age index points to.
-    fn forget(&mut self, age: Bytes, key: Bytes) -> Result<KeyRecord, StoreError> {
+    fn remove_key(&mut self, age: Bytes, key: Bytes) -> Result<KeyRecord, StoreError> {
         let value = self.overlay.get(&key)?.unwrap_or_default();
         let record = KeyRecord::read(value.clone())?;
         self.count_key(&record, record_bytes(&age, &key, &value), false)?;

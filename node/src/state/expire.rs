@@ -86,12 +86,12 @@ pub fn sweep_due<V: View + ?Sized>(
             .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
         Ok(view.get(&key)?.map_or(0, |record| record.len()))
     });
-    let expired = at_once(expired, limits.expire_max)?;
-    let collection = first_held(view, deleted)?;
+    let expired = sweep_size(expired, limits.expire_max)?;
+    let collection = first_with_documents(view, deleted)?;
     let left = match collection {
         Some(id) => {
             let documents = view.scan(keys::prefixed(&keys::collection(id)), false);
-            at_once(documents.map(|entry| Ok(entry?.1.len())), limits.expire_max)?
+            sweep_size(documents.map(|entry| Ok(entry?.1.len())), limits.expire_max)?
         }
         None => None,
     };
@@ -104,28 +104,28 @@ pub fn sweep_due<V: View + ?Sized>(
     let due = limits.keys.plan(view, header, now_ms, &mut sweep)?
         || expired.is_some()
         || collection.is_some()
-        || has_silent_session(view, sweep.sessions_before_ms)?;
+        || has_idle_session(view, sweep.sessions_before_ms)?;
     Ok(due.then_some(sweep))
 }
 
 /// How many documents one sweep may remove where those of these sizes come first; `None` when there are none.
-fn at_once(
+fn sweep_size(
     sizes: impl Iterator<Item = Result<usize, StoreError>>,
-    most: u32,
+    limit: u32,
 ) -> Result<Option<u32>, StoreError> {
     let (mut any, mut bytes) = (None, 0);
-    for (count, size) in (1..=most).zip(sizes) {
+    for (count, size) in (1..=limit).zip(sizes) {
         bytes += size?;
         if bytes >= SWEPT_BYTES_MAX {
             return Ok(Some(count));
         }
-        any = Some(most);
+        any = Some(limit);
     }
     Ok(any)
 }
 
 /// The first of the collections `ids` that has documents here.
-fn first_held<V: View + ?Sized>(view: &V, ids: &[Range<u32>]) -> Result<Option<u32>, StoreError> {
+fn first_with_documents<V: View + ?Sized>(view: &V, ids: &[Range<u32>]) -> Result<Option<u32>, StoreError> {
     for ids in ids {
         let bound = |id| keys::collection(id).freeze();
         let range = (Bound::Included(bound(ids.start)), Bound::Excluded(bound(ids.end)));
@@ -146,23 +146,23 @@ fn collection_of(key: &[u8]) -> Result<u32, StoreError> {
 /// [`StoreError`] of the engine, or `Damaged` when a key cannot be read.
 pub fn collections_held<V: View + ?Sized>(view: &V) -> Result<Vec<u32>, StoreError> {
     let (mut from, to) = keys::prefixed(&[keys::DOCUMENT]);
-    let mut held = Vec::new();
+    let mut found = Vec::new();
     while let Some(entry) = view.scan((from, to.clone()), false).next() {
         let id = collection_of(&entry?.0)?;
-        held.push(id);
+        found.push(id);
         from = match keys::after_prefix(&keys::collection(id)) {
             Bound::Excluded(next) => Bound::Included(next),
             Bound::Included(_) | Bound::Unbounded => break,
         };
     }
-    Ok(held)
+    Ok(found)
 }
 
 pub(super) fn before(now_ms: u64, retention: Duration) -> u64 {
     now_ms.saturating_sub(u64::try_from(retention.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn has_silent_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool, StoreError> {
+fn has_idle_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool, StoreError> {
     for entry in view.scan(keys::prefixed(&[keys::SESSION]), false) {
         if decode_session(entry?.1)?.last_ms < before_ms {
             return Ok(true);
@@ -182,22 +182,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn sweep_documents(&mut self, expire_max: u32) -> Result<(), StoreError> {
-        let most = usize::try_from(expire_max).unwrap_or(usize::MAX);
+        let limit = usize::try_from(expire_max).unwrap_or(usize::MAX);
         let range = keys::numbered_until(keys::EXPIRY, self.header.time_ms);
-        for entry in self.overlay.first(range, most, |entry, _| Ok(entry))? {
+        for entry in self.overlay.first(range, limit, |entry, _| Ok(entry))? {
             let (expires_ms, key) = keys::parse_expiry(&entry)
                 .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
             if self.transactions.conflicts(&key, true) || self.defer_expiry(expires_ms, &key) {
                 continue;
             }
-            let held = self.stored(&key)?;
+            let old = self.stored(&key)?;
             // Writes keep the index exact; an entry that points elsewhere nevertheless must not take a live document along.
-            if let Some(held) = held.filter(|held| held.expires_ms == Some(expires_ms)) {
+            if let Some(old) = old.filter(|old| old.expires_ms == Some(expires_ms)) {
                 let change =
-                    Change { kind: wire::ChangeKind::Expired, key: &key, held: Some(&held), new: None };
+                    Change { kind: wire::ChangeKind::Expired, key: &key, old: Some(&old), new: None };
                 self.record_change(self.position, &change);
                 self.position += 1;
-                self.replace(key, Some(&held), None)?;
+                self.replace(key, Some(&old), None)?;
                 self.swept.documents += 1;
             } else {
                 self.overlay.remove(entry);
@@ -207,16 +207,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Documents of a deleted collection, some at a time. Their index rows go when the indexes are dropped.
-    fn sweep_collection(&mut self, collection: u32, most: u32) -> Result<(), StoreError> {
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
+    fn sweep_collection(&mut self, collection: u32, limit: u32) -> Result<(), StoreError> {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         // Only what their removal takes is kept of them: together they may be larger than memory.
-        let outline = |key: Bytes, record: Bytes| {
-            let held = Record::decode(&record)?;
-            Ok((key, held.body.len(), Record { body: Bytes::new(), ..held }))
+        let without_body = |key: Bytes, record: Bytes| {
+            let old = Record::decode(&record)?;
+            Ok((key, old.body.len(), Record { body: Bytes::new(), ..old }))
         };
         let range = keys::prefixed(&keys::collection(collection));
-        for (key, body_bytes, held) in self.overlay.first(range, most, outline)? {
-            self.remove(key, &held, body_bytes);
+        for (key, body_bytes, old) in self.overlay.first(range, limit, without_body)? {
+            self.remove(key, &old, body_bytes);
             self.swept.documents += 1;
         }
         Ok(())

@@ -75,11 +75,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn install_document(&mut self, copy: &wire::CopyRecord) -> Result<(), StoreError> {
         let key = keys::document_key(copy.collection, &copy.id, copy.sort.as_deref());
-        let held = self.stored(&key)?;
-        if held.as_ref().is_none_or(|held| held.version < copy.version) {
+        let old = self.stored(&key)?;
+        if old.as_ref().is_none_or(|old| old.version < copy.version) {
             let &wire::CopyRecord { flags, version, expires_ms, .. } = copy;
             let new = (!copy.removed).then(|| Record { flags, version, expires_ms, body: copy.body.clone() });
-            self.replace(key, held.as_ref(), new.as_ref())?;
+            self.replace(key, old.as_ref(), new.as_ref())?;
         }
         Ok(())
     }

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_patch_does_not_name_stays_byte_for_byte() {
+    fn unpatched_members_keep_their_bytes() {
         let target =
             r#"{ "n":1.000000000000000000001e2 , "\u0061b":{"x":-0,"y" :[ 1, 2 ]},"s":"}]\\\",{","t":0.10}"#;
         let patch = r#"{"ab":{"x":123456789012345678901234567890},"new":[ null ]}"#;

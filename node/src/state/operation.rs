@@ -34,56 +34,56 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(status(OpStatus::Unspecified));
         };
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
-        let held = self.stored(&key)?;
-        let standing = held.as_ref().filter(|record| record.is_visible(self.header.time_ms));
+        let old = self.stored(&key)?;
+        let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
         let needs_document = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Delete(_));
-        if (standing.is_some() || !needs_document)
+        if (live.is_some() || !needs_document)
             && let Some(refusal) =
-                op.precondition.as_ref().and_then(|precondition| refusal(precondition, standing))
+                op.precondition.as_ref().and_then(|precondition| refusal(precondition, live))
         {
             return Ok(refusal);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
-        let patched = |standing: &Record, merged: merge::Merged| {
-            let expires_ms = deadline.or(standing.expires_ms);
+        let patched = |live: &Record, merged: merge::Merged| {
+            let expires_ms = deadline.or(live.expires_ms);
             (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
         };
-        let result = match (action, standing) {
+        let result = match (action, live) {
             (Action::Put(put), _) if put.document.len() > limits::DOCUMENT_BYTES_MAX => {
                 Err(status(OpStatus::TooLarge))
             }
             (Action::Put(put), _) => Ok((
-                if standing.is_some() { OpStatus::Replaced } else { OpStatus::Created },
+                if live.is_some() { OpStatus::Replaced } else { OpStatus::Created },
                 Some(Record { flags: put.flags, version, expires_ms: deadline, body: put.document.clone() }),
             )),
-            (Action::Merge(merge), Some(standing)) => {
-                merge::document(&standing.body, &merge.patch, &op.id, op.sort.as_deref())
-                    .map(|merged| patched(standing, merged))
+            (Action::Merge(merge), Some(live)) => {
+                merge::document(&live.body, &merge.patch, &op.id, op.sort.as_deref())
+                    .map(|merged| patched(live, merged))
                     .map_err(|refused| status(refused.into()))
             }
-            (Action::Add(add), Some(standing)) => {
-                add::document(standing, add, op).map(|merged| patched(standing, merged))
+            (Action::Add(add), Some(live)) => {
+                add::document(live, add, op).map(|merged| patched(live, merged))
             }
             (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
             (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
-            (Action::Reindex(index), Some(standing)) => return self.reindex(*index, &key, standing),
+            (Action::Reindex(index), Some(live)) => return self.reindex(*index, &key, live),
             (Action::Check(check), Some(found))
                 if (1..=check.return_bytes_max as usize).contains(&found.body.len()) =>
             {
                 let (document, flags) = (found.body.clone(), found.flags);
-                return Ok(wire::OpReply { document, flags, ..success(OpStatus::Checked, standing) });
+                return Ok(wire::OpReply { document, flags, ..success(OpStatus::Checked, live) });
             }
-            (Action::Check(_) | Action::Reindex(_), _) => return Ok(success(OpStatus::Checked, standing)),
+            (Action::Check(_) | Action::Reindex(_), _) => return Ok(success(OpStatus::Checked, live)),
         };
         match result {
             Ok((done, record)) => {
                 if let Some(kind) = kind_of(done) {
                     self.record_change(
                         slot,
-                        &Change { kind, key: &key, held: held.as_ref(), new: record.as_ref() },
+                        &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() },
                     );
                 }
-                let violation = self.replace(key, held.as_ref(), record.as_ref())?;
+                let violation = self.replace(key, old.as_ref(), record.as_ref())?;
                 Ok(violation.unwrap_or_else(|| success(done, record.as_ref())))
             }
             Err(refusal) => Ok(refusal),
@@ -100,20 +100,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn replace(
         &mut self,
         key: Bytes,
-        held: Option<&Record>,
+        old: Option<&Record>,
         new: Option<&Record>,
     ) -> Result<Option<wire::OpReply>, StoreError> {
-        let violation = if self.indexes.is_empty() { None } else { self.update_indexes(&key, held, new)? };
-        match (held, new) {
-            (_, Some(new)) => self.write(key, held, new),
-            (Some(held), None) => self.remove(key, held, held.body.len()),
+        let violation = if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new)? };
+        match (old, new) {
+            (_, Some(new)) => self.write(key, old, new),
+            (Some(old), None) => self.remove(key, old, old.body.len()),
             (None, None) => {}
         }
         Ok(violation)
     }
 
-    fn write(&mut self, key: Bytes, held: Option<&Record>, record: &Record) {
-        let expired_at = held.and_then(|held| held.expires_ms);
+    fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) {
+        let expired_at = old.and_then(|old| old.expires_ms);
         if expired_at != record.expires_ms {
             if let Some(expires_ms) = expired_at {
                 self.overlay.remove(keys::expiry(expires_ms, &key));
@@ -122,26 +122,26 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.overlay.put(keys::expiry(expires_ms, &key), Bytes::new());
             }
         }
-        if let Some(held) = held {
-            self.uncount(&key, held, held.body.len());
+        if let Some(old) = old {
+            self.uncount(&key, old, old.body.len());
         }
         self.header.documents += u64::from(record.flags & CLAIM == 0);
         self.header.document_bytes += document_bytes(&key, record.body.len());
         self.overlay.put(key, record.encode());
     }
 
-    /// Removes a document but not its index rows. `held` need not have its body.
-    pub(super) fn remove(&mut self, key: Bytes, held: &Record, body_bytes: usize) {
-        if let Some(expires_ms) = held.expires_ms {
+    /// Removes a document but not its index rows. `old` need not have its body.
+    pub(super) fn remove(&mut self, key: Bytes, old: &Record, body_bytes: usize) {
+        if let Some(expires_ms) = old.expires_ms {
             self.overlay.remove(keys::expiry(expires_ms, &key));
         }
-        self.uncount(&key, held, body_bytes);
+        self.uncount(&key, old, body_bytes);
         self.overlay.remove(key);
     }
 
     /// Saturating: a header that was damaged on disk must not panic (I10).
-    fn uncount(&mut self, key: &[u8], held: &Record, body_bytes: usize) {
-        self.header.documents = self.header.documents.saturating_sub(u64::from(held.flags & CLAIM == 0));
+    fn uncount(&mut self, key: &[u8], old: &Record, body_bytes: usize) {
+        self.header.documents = self.header.documents.saturating_sub(u64::from(old.flags & CLAIM == 0));
         self.header.document_bytes =
             self.header.document_bytes.saturating_sub(document_bytes(key, body_bytes));
     }
@@ -158,12 +158,12 @@ fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
 }
 
 /// Why the precondition does not hold for what stands; `None` when it holds.
-fn refusal(precondition: &wire::Precondition, standing: Option<&Record>) -> Option<wire::OpReply> {
-    let version = standing.map(|record| record.version);
+fn refusal(precondition: &wire::Precondition, live: Option<&Record>) -> Option<wire::OpReply> {
+    let version = live.map(|record| record.version);
     let among = |versions: &[u64]| version.is_some_and(|version| versions.contains(&version));
-    let failed = if precondition.if_absent && standing.is_some() {
+    let failed = if precondition.if_absent && live.is_some() {
         OpStatus::Exists
-    } else if (precondition.if_present && standing.is_none())
+    } else if (precondition.if_present && live.is_none())
         || (!precondition.if_match.is_empty() && !among(&precondition.if_match))
         || among(&precondition.if_none_match)
     {

@@ -71,11 +71,11 @@ fn merged_bytes<V: View + ?Sized>(
         Some(Action::Add(add)) => add.fields.len() * ADD_FIELD_BYTES,
         Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => return Ok(0),
     };
-    let held = match documents.get(&key) {
-        Some(&held) => held,
+    let old_bytes = match documents.get(&key) {
+        Some(&old_bytes) => old_bytes,
         None => view.get(&key)?.map_or(0, |record| record.len()),
     };
-    let merged = (held + growth).min(limits::DOCUMENT_BYTES_MAX);
+    let merged = (old_bytes + growth).min(limits::DOCUMENT_BYTES_MAX);
     documents.insert(key, merged);
     Ok(merged)
 }

@@ -17,15 +17,15 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
     pub view: &'v V,
     changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Earlier states of keys that the current unit changed, oldest first.
-    journal: Vec<(Bytes, Change)>,
-    journalling: bool,
+    undo_log: Vec<(Bytes, Change)>,
+    in_unit: bool,
     /// While it is set, collects the keys that change, also those whose change is taken back.
     pub changed: Option<Vec<Bytes>>,
 }
 
 impl<'v, V: View + ?Sized> Overlay<'v, V> {
     pub fn new(view: &'v V) -> Self {
-        Self { view, changes: BTreeMap::new(), journal: Vec::new(), journalling: false, changed: None }
+        Self { view, changes: BTreeMap::new(), undo_log: Vec::new(), in_unit: false, changed: None }
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -48,25 +48,25 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         if let Some(changed) = &mut self.changed {
             changed.push(key.clone());
         }
-        if self.journalling {
-            self.journal.push((key, before));
+        if self.in_unit {
+            self.undo_log.push((key, before));
         }
     }
 
     /// From here on changes can be taken back.
     pub fn begin_unit(&mut self) {
-        self.journal.clear();
-        self.journalling = true;
+        self.undo_log.clear();
+        self.in_unit = true;
     }
 
     /// Ends the unit: its changes stay, or all of them are taken back.
     pub fn end_unit(&mut self, keep: bool) {
-        self.journalling = false;
+        self.in_unit = false;
         if keep {
-            self.journal.clear();
+            self.undo_log.clear();
             return;
         }
-        for (key, before) in self.journal.drain(..).rev() {
+        for (key, before) in self.undo_log.drain(..).rev() {
             match before {
                 Some(change) => self.changes.insert(key, change),
                 None => self.changes.remove(&key),

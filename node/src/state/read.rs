@@ -67,9 +67,9 @@ pub fn page<V: View + ?Sized>(view: &V, scan: &wire::Scan, now_ms: u64) -> Resul
     let mut bytes = 0_u64;
     for entry in view.scan(range, scan.reverse) {
         let (key, record) = entry?;
-        let held = Record::decode(&record)?;
-        if !held.is_visible(now_ms) {
-            page.newest_deadline = page.newest_deadline.max(held.expires_ms.unwrap_or(0));
+        let decoded = Record::decode(&record)?;
+        if !decoded.is_visible(now_ms) {
+            page.newest_deadline = page.newest_deadline.max(decoded.expires_ms.unwrap_or(0));
             continue;
         }
         if page.items.len() == limit || (!page.items.is_empty() && bytes > bytes_max) {
@@ -96,10 +96,10 @@ pub fn scan_range(scan: &wire::Scan) -> KeyRange {
         None => keys::hash_range(scan.collection, scan.hashes.unwrap_or(wire::HashRange::ALL)),
         Some(id) => {
             let bound = |sort: &String| keys::document_key(scan.collection, id, Some(sort));
-            let (first, behind) = keys::prefixed(&keys::partition(scan.collection, id, 0));
+            let (first, last) = keys::prefixed(&keys::partition(scan.collection, id, 0));
             (
                 scan.start.as_ref().map_or(first, |start| Bound::Included(bound(start))),
-                scan.end.as_ref().map_or(behind, |end| Bound::Excluded(bound(end))),
+                scan.end.as_ref().map_or(last, |end| Bound::Excluded(bound(end))),
             )
         }
     };

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_what_it_always_was() {
+    fn the_record_format_is_stable() {
         let record =
             Record { flags: 1, version: 0x0102, expires_ms: Some(3), body: Bytes::from_static(b"{}") };
         assert_eq!(&record.encode()[..], b"\x01\x81\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x03{}");

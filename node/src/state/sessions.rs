@@ -19,17 +19,17 @@ const PAGE_SEQUENCES: u64 = 64;
 /// An outcome larger than this (a merged document, in practice) lies beside its page.
 const INLINE_BYTES_MAX: usize = 256;
 /// Sessions that stay in memory between batches (I8).
-const SESSIONS_KEPT: usize = 8;
+const CACHED_SESSIONS_MAX: usize = 8;
 /// Pages of each that do: 32 kB at most, and mostly one.
-const PAGES_KEPT: usize = 2;
+const CACHED_PAGES_MAX: usize = 2;
 
 /// What is known of a command's sequence.
 #[derive(Debug, PartialEq)]
-pub(super) enum Seen {
-    Never,
-    Answered(wire::CommandReply),
+pub(super) enum Lookup {
+    New,
+    Duplicate(wire::CommandReply),
     /// At or below the watermark: applied or given up long ago.
-    Forgotten,
+    Stale,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -60,7 +60,7 @@ struct Outcome {
     #[prost(bytes = "vec", tag = "2")]
     reply: Vec<u8>,
     #[prost(bool, tag = "3")]
-    apart: bool,
+    external: bool,
 }
 
 /// Sessions of one view, decoded: those that the batch under way has touched, and some that earlier ones did.
@@ -83,7 +83,7 @@ struct LoadedPage {
     /// The same, encoded.
     encoded: Vec<u8>,
     /// The view has an earlier one.
-    changed: bool,
+    dirty: bool,
 }
 
 /// What the shard has recorded for a command; `None` if it never applied any of it.
@@ -95,12 +95,12 @@ pub fn recorded_reply<V: View + ?Sized>(
     session: &wire::Session,
 ) -> Result<Option<wire::CommandReply>, StoreError> {
     Ok(match Sessions::default().look_up(&mut Overlay::new(view), &mut Header::default(), session)? {
-        Seen::Never => None,
-        Seen::Answered(mut reply) => {
+        Lookup::New => None,
+        Lookup::Duplicate(mut reply) => {
             reply.units.iter_mut().for_each(|unit| unit.replayed = true);
             Some(reply)
         }
-        Seen::Forgotten => Some(wire::CommandReply { stale_duplicate: true, ..Default::default() }),
+        Lookup::Stale => Some(wire::CommandReply { stale_duplicate: true, ..Default::default() }),
     })
 }
 
@@ -111,22 +111,22 @@ impl Sessions {
         overlay: &mut Overlay<'_, V>,
         header: &mut Header,
         session: &wire::Session,
-    ) -> Result<Seen, StoreError> {
+    ) -> Result<Lookup, StoreError> {
         let loaded = self.load(overlay, header, session.id)?;
         if session.sequence <= loaded.record.watermark {
-            return Ok(Seen::Forgotten);
+            return Ok(Lookup::Stale);
         }
         let page = page_of(session.sequence);
         if loaded.record.pages.binary_search(&page).is_err() {
-            return Ok(Seen::Never);
+            return Ok(Lookup::New);
         }
         let outcomes = &loaded.page(overlay, session.id, page)?.page.outcomes;
         if outcomes.last().is_none_or(|last| last.sequence < session.sequence) {
-            return Ok(Seen::Never);
+            return Ok(Lookup::New);
         }
         let found = outcomes.binary_search_by_key(&session.sequence, |outcome| outcome.sequence);
-        let Some(outcome) = found.ok().and_then(|place| outcomes.get(place)) else { return Ok(Seen::Never) };
-        let reply = if outcome.apart {
+        let Some(outcome) = found.ok().and_then(|at| outcomes.get(at)) else { return Ok(Lookup::New) };
+        let reply = if outcome.external {
             overlay
                 .get(&keys::session_reply(session.id, session.sequence))?
                 .ok_or_else(|| damaged("session outcome", &"not found"))?
@@ -134,7 +134,7 @@ impl Sessions {
             Bytes::copy_from_slice(&outcome.reply)
         };
         wire::CommandReply::decode(reply)
-            .map(Seen::Answered)
+            .map(Lookup::Duplicate)
             .map_err(|error| damaged("session outcome", &error))
     }
 
@@ -162,25 +162,25 @@ impl Sessions {
     /// Puts what the batch touched into `overlay`.
     pub(super) fn write_back<V: View + ?Sized>(&mut self, overlay: &mut Overlay<'_, V>) {
         for (id, loaded) in self.loaded.iter_mut().filter(|(_, loaded)| loaded.touched) {
-            for (page, loaded) in loaded.pages.iter_mut().filter(|(_, loaded)| loaded.changed) {
+            for (page, loaded) in loaded.pages.iter_mut().filter(|(_, loaded)| loaded.dirty) {
                 overlay.put(keys::session_page(*id, *page), Bytes::copy_from_slice(&loaded.encoded));
-                loaded.changed = false;
+                loaded.dirty = false;
             }
             overlay.put(keys::session(*id), loaded.record.encode_to_vec().into());
         }
     }
 
     /// What the next batch on the same view begins with, once this one's changes are in it.
-    pub(super) fn settled(mut self) -> Self {
-        if self.loaded.len() > SESSIONS_KEPT {
+    pub(super) fn into_cache(mut self) -> Self {
+        if self.loaded.len() > CACHED_SESSIONS_MAX {
             self.loaded.retain(|_, loaded| loaded.touched);
         }
-        while self.loaded.len() > SESSIONS_KEPT {
+        while self.loaded.len() > CACHED_SESSIONS_MAX {
             self.loaded.pop_first();
         }
         for loaded in self.loaded.values_mut() {
             loaded.touched = false;
-            while loaded.pages.len() > PAGES_KEPT {
+            while loaded.pages.len() > CACHED_PAGES_MAX {
                 loaded.pages.pop_first();
             }
         }
@@ -244,7 +244,7 @@ impl Loaded {
                     .ok_or_else(|| damaged("session page", &"not found"))?;
                 let encoded = bytes.to_vec();
                 let page = Page::decode(bytes).map_err(|error| damaged("session page", &error))?;
-                Ok(entry.insert(LoadedPage { page, encoded, changed: false }))
+                Ok(entry.insert(LoadedPage { page, encoded, dirty: false }))
             }
         }
     }
@@ -256,19 +256,19 @@ impl Loaded {
         reply: Vec<u8>,
     ) -> Result<(), StoreError> {
         let page = page_of(session.sequence);
-        if let Err(place) = self.record.pages.binary_search(&page) {
-            self.record.pages.insert(place, page);
+        if let Err(at) = self.record.pages.binary_search(&page) {
+            self.record.pages.insert(at, page);
             self.pages.insert(page, LoadedPage::default());
         }
-        let mut outcome = Outcome { sequence: session.sequence, reply, apart: false };
+        let mut outcome = Outcome { sequence: session.sequence, reply, external: false };
         if outcome.reply.len() > INLINE_BYTES_MAX {
-            outcome.apart = true;
+            outcome.external = true;
             let reply = std::mem::take(&mut outcome.reply);
             overlay.put(keys::session_reply(session.id, session.sequence), reply.into());
         }
-        let apart = outcome.apart;
+        let external = outcome.external;
         let replaced = self.page(overlay, session.id, page)?.add(outcome);
-        if !apart && replaced.is_some_and(|replaced| replaced.apart) {
+        if !external && replaced.is_some_and(|replaced| replaced.external) {
             overlay.remove(keys::session_reply(session.id, session.sequence));
         }
         Ok(())
@@ -280,14 +280,14 @@ impl Loaded {
         id: u64,
         page: u64,
     ) -> Result<(), StoreError> {
-        let apart: Vec<u64> = self
+        let external: Vec<u64> = self
             .page(overlay, id, page)?
             .page
             .outcomes
             .iter()
-            .filter_map(|outcome| outcome.apart.then_some(outcome.sequence))
+            .filter_map(|outcome| outcome.external.then_some(outcome.sequence))
             .collect();
-        for sequence in apart {
+        for sequence in external {
             overlay.remove(keys::session_reply(id, sequence));
         }
         self.pages.remove(&page);
@@ -308,14 +308,14 @@ impl LoadedPage {
             self.encoded.extend(last.encode_to_vec());
             outcomes.extend(last.outcomes);
         } else {
-            let place = outcomes.partition_point(|earlier| earlier.sequence < outcome.sequence);
-            match outcomes.get_mut(place).filter(|earlier| earlier.sequence == outcome.sequence) {
+            let at = outcomes.partition_point(|earlier| earlier.sequence < outcome.sequence);
+            match outcomes.get_mut(at).filter(|earlier| earlier.sequence == outcome.sequence) {
                 Some(earlier) => replaced = Some(std::mem::replace(earlier, outcome)),
-                None => outcomes.insert(place, outcome),
+                None => outcomes.insert(at, outcome),
             }
             self.encoded = self.page.encode_to_vec();
         }
-        self.changed = true;
+        self.dirty = true;
         replaced
     }
 }

@@ -106,9 +106,9 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         }
     }
     if let Some(ttl_ms) = op.ttl_ms.filter(|_| op.expires_ms.is_none()) {
-        let most = limits::TTL_MAX.as_millis();
-        if ttl_ms == 0 || u128::from(ttl_ms) > most {
-            return Err(format!("the TTL must be 1 to {most} ms, not {ttl_ms}"));
+        let max = limits::TTL_MAX.as_millis();
+        if ttl_ms == 0 || u128::from(ttl_ms) > max {
+            return Err(format!("the TTL must be 1 to {max} ms, not {ttl_ms}"));
         }
     }
     match &op.action {
@@ -133,6 +133,6 @@ fn not_empty(what: &str, text: &str) -> Result<(), String> {
     if text.is_empty() { Err(format!("the {what} is empty")) } else { Ok(()) }
 }
 
-fn at_most(what: &str, bytes: usize, most: usize) -> Result<(), String> {
-    if bytes > most { Err(format!("{what}: {bytes} bytes; the limit is {most}")) } else { Ok(()) }
+fn at_most(what: &str, bytes: usize, max: usize) -> Result<(), String> {
+    if bytes > max { Err(format!("{what}: {bytes} bytes; the limit is {max}")) } else { Ok(()) }
 }

@@ -27,7 +27,7 @@ use borough_proto::ReplicaId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use self::layers::{Layers, Share, weight};
+use self::layers::{Budget, Layers, weight};
 use self::merged::Merged;
 use super::slots::Slots;
 use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range};
@@ -36,19 +36,19 @@ use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_
 #[derive(Debug)]
 pub struct BufferedEngine {
     inner: Arc<dyn Engine>,
-    share: Arc<Share>,
+    budget: Arc<Budget>,
     slots: Slots<BufferedSpace>,
 }
 
 impl BufferedEngine {
     /// Wraps `inner` with buffers that hold about `bytes_max` of keys and values across all spaces.
     pub fn new(inner: Arc<dyn Engine>, bytes_max: u64) -> Self {
-        Self { inner, share: Arc::new(Share::new(bytes_max)), slots: Slots::default() }
+        Self { inner, budget: Arc::new(Budget::new(bytes_max)), slots: Slots::default() }
     }
 
     /// What all buffers hold, in bytes.
     pub fn held_bytes(&self) -> u64 {
-        self.share.held()
+        self.budget.held()
     }
 }
 
@@ -59,11 +59,11 @@ impl Engine for BufferedEngine {
             return Ok(space);
         }
         let inner = self.inner.open_space(id)?;
-        self.share.opened();
+        self.budget.opened();
         let space = Arc::new(BufferedSpace {
             id,
             inner,
-            share: Arc::clone(&self.share),
+            budget: Arc::clone(&self.budget),
             layers: RwLock::new(Layers::new(self.inner.takes_long_batches())),
             writing: Mutex::new(()),
         });
@@ -108,7 +108,7 @@ impl Engine for BufferedEngine {
 struct BufferedSpace {
     id: SpaceId,
     inner: Arc<dyn Space>,
-    share: Arc<Share>,
+    budget: Arc<Budget>,
     layers: RwLock<Layers>,
     /// Held while a layer is written, so that layers reach the engine in order. Lock it before `layers`.
     writing: Mutex<()>,
@@ -119,10 +119,10 @@ impl BufferedSpace {
     fn close(&self) {
         // An engine may accept a batch after the space was removed, and it would reappear when the space is
         // recreated.
-        let _written = self.writing.lock();
-        let forgotten = self.layers.write().close();
-        self.share.release(forgotten.bytes());
-        self.share.closed();
+        let _writing = self.writing.lock();
+        let discarded = self.layers.write().close();
+        self.budget.release(discarded.bytes());
+        self.budget.closed();
     }
 
     fn error(&self, operation: &'static str, detail: String) -> StoreError {
@@ -137,27 +137,27 @@ impl BufferedSpace {
 
     /// Writes layers until `bytes` more fit the space's and the node's limits (I8). Returns whether they fit.
     fn make_room(&self, bytes: u64) -> Result<bool, StoreError> {
-        if !self.share.is_full(bytes) {
-            if self.layers.read().have_room(bytes, self.share.space_bytes_max()) {
+        if !self.budget.is_full(bytes) {
+            if self.layers.read().has_room(bytes, self.budget.space_bytes_max()) {
                 return Ok(true);
             }
             let through = self.layers.read().newest_sealed();
-            self.write_through(through)?;
-            if !self.share.is_full(bytes) {
+            self.write_up_to(through)?;
+            if !self.budget.is_full(bytes) {
                 return Ok(true);
             }
         }
         // Other spaces have used up the node's limit, perhaps only just now. Write out this whole buffer,
         // because a batch may bypass it only when it is empty (I4).
         let through = self.layers.write().seal();
-        self.write_through(through)?;
-        Ok(!self.share.is_full(bytes))
+        self.write_up_to(through)?;
+        Ok(!self.budget.is_full(bytes))
     }
 
     /// Writes a batch directly to the engine. The buffer must be empty.
-    fn pass(&self, batch: Batch) -> Result<(), StoreError> {
-        let _one = self.writing.lock();
-        self.layers.read().usable().map_err(|detail| self.error("apply", detail))?;
+    fn write_unbuffered(&self, batch: Batch) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        self.layers.read().check_writable().map_err(|detail| self.error("apply", detail))?;
         let applied = self.inner.apply(batch);
         if let Err(error) = &applied {
             self.layers.write().fail(error);
@@ -166,7 +166,7 @@ impl BufferedSpace {
     }
 
     /// Writes the layers up to number `through`, oldest first. Returns how many it wrote.
-    fn write_through(&self, through: u64) -> Result<u64, StoreError> {
+    fn write_up_to(&self, through: u64) -> Result<u64, StoreError> {
         let mut written = 0;
         while self.write_oldest(through)? {
             written += 1;
@@ -176,11 +176,11 @@ impl BufferedSpace {
 
     /// Writes the oldest sealed layer if its number is at most `through`. Returns whether there was one.
     fn write_oldest(&self, through: u64) -> Result<bool, StoreError> {
-        let _one = self.writing.lock();
+        let _writing = self.writing.lock();
         let oldest = {
             let layers = self.layers.read();
             // A dropped space passes this check, and has no layers.
-            layers.whole().map_err(|detail| self.error("drain", detail))?;
+            layers.check_not_failed().map_err(|detail| self.error("drain", detail))?;
             layers.oldest_sealed(through)
         };
         let Some(oldest) = oldest else { return Ok(false) };
@@ -189,8 +189,8 @@ impl BufferedSpace {
             return Err(error);
         }
         // Drop the layer only now: a reader that misses a key here must find it in the engine.
-        let written = self.layers.write().forget_oldest();
-        self.share.release(oldest.bytes());
+        let written = self.layers.write().pop_oldest();
+        self.budget.release(oldest.bytes());
         drop((written, oldest));
         Ok(true)
     }
@@ -220,20 +220,20 @@ impl Space for BufferedSpace {
         let bytes = weight(&batch);
         // Make room first, so that a batch that fails here has had no effect.
         if !self.make_room(bytes)? {
-            return self.pass(batch);
+            return self.write_unbuffered(batch);
         }
-        let space_bytes_max = self.share.space_bytes_max();
+        let space_bytes_max = self.budget.space_bytes_max();
         let mut layers = self.layers.write();
-        layers.usable().map_err(|detail| self.error("apply", detail))?;
+        layers.check_writable().map_err(|detail| self.error("apply", detail))?;
         let before = layers.bytes();
         layers.add(batch, bytes, space_bytes_max);
-        self.share.changed(before, layers.bytes());
+        self.budget.changed(before, layers.bytes());
         Ok(())
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         let through = self.layers.write().seal();
-        self.write_through(through)?;
+        self.write_up_to(through)?;
         self.inner.flush()
     }
 
@@ -243,6 +243,6 @@ impl Space for BufferedSpace {
 
     fn drain(&self) -> Result<u64, StoreError> {
         let through = self.layers.read().newest_sealed();
-        self.write_through(through)
+        self.write_up_to(through)
     }
 }

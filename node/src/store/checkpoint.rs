@@ -66,7 +66,7 @@ impl Checkpoint {
     }
 
     /// Syncs everything that was handed to the operating system, which includes `number`.
-    pub(super) fn reach(&mut self, number: u64) -> Result<(), StoreError> {
+    pub(super) fn sync(&mut self, number: u64) -> Result<(), StoreError> {
         self.data.sync_data().map_err(failed("sync", &self.data_path))?;
         self.sync_blobs()?;
         // No sync is needed: the file may lag behind the durable data, but must never be ahead of it.

@@ -17,11 +17,11 @@ pub fn is_panic_contained() -> bool {
 
 /// Runs `work`, returning the panic message if it panics. The caller must not reuse state that `work` left
 /// half-changed.
-pub(super) fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     let outer = CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
     CONTAINED.set(outer);
-    result.map_err(|payload| said(payload.as_ref()))
+    result.map_err(|payload| panic_message(payload.as_ref()))
 }
 
 /// Whether an engine's I/O error indicates corruption. Truncated or missing files do; a full or failing disk
@@ -31,7 +31,7 @@ pub(super) fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), UnexpectedEof | NotFound | InvalidData)
 }
 
-fn said(payload: &(dyn Any + Send)) -> String {
+fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload
         .downcast_ref::<String>()
         .map(String::as_str)
@@ -45,8 +45,8 @@ mod tests {
 
     #[test]
     fn panic_becomes_its_message() {
-        assert_eq!(contain(|| 1), Ok(1));
+        assert_eq!(catch_panic(|| 1), Ok(1));
         let number = 7;
-        assert_eq!(contain(|| panic!("bad {number}")), Err::<(), _>("engine panicked: bad 7".to_owned()));
+        assert_eq!(catch_panic(|| panic!("bad {number}")), Err::<(), _>("engine panicked: bad 7".to_owned()));
     }
 }

@@ -25,7 +25,7 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
-use super::damage::{contain, is_damage};
+use super::damage::{catch_panic, is_damage};
 use super::files::{allocated_bytes, create_dir, empty_trash, failed, remove_dir, sync_dir};
 use super::slots::Slots;
 use super::value::{self, WHOLE};
@@ -46,11 +46,11 @@ const REMOVALS_PER_BATCH: usize = 1_000;
 const PREFIX_BYTES: usize = 16;
 /// Removed spaces are reclaimed once at least one in this many entries is a tombstone. Each tombstone hides
 /// at least one more entry.
-const LITTER_ONE_OF: u64 = 4;
+const TOMBSTONES_ONE_OF: u64 = 4;
 /// A database up to this size is compacted if it has any tombstones.
-const SHORT_BYTES: u64 = 64 << 20;
+const SMALL_DATABASE_BYTES: u64 = 64 << 20;
 /// How often to check whether the memtables have been flushed.
-const WRITTEN_OUT_POLL: Duration = Duration::from_millis(5);
+const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 /// Directory of the database.
 const DATABASE: &str = "db";
@@ -102,7 +102,7 @@ impl FjallEngine {
             }
             let mut store = self.store.write();
             if store.is_none() {
-                unsynced::write_again(&self.parent)?;
+                unsynced::rewrite_if_marked(&self.parent)?;
                 *store = Some(Arc::new(Store::open(&self.parent.join(DATABASE), self.cache_bytes)?));
             }
         }
@@ -110,7 +110,7 @@ impl FjallEngine {
 
     fn open_new(&self, id: SpaceId) -> Result<FjallSpace, StoreError> {
         let store = self.store()?;
-        if !store.knows(id)? {
+        if !store.is_registered(id)? {
             // A precaution: there is nothing to clear unless fjall lost an earlier removal.
             store.clear(id)?;
             store.register(id, LIVE)?;
@@ -121,7 +121,7 @@ impl FjallEngine {
 
     fn remove(&self, id: SpaceId) -> Result<(), StoreError> {
         match &*self.store.read() {
-            Some(store) if store.knows(id)? => store.remove(id)?,
+            Some(store) if store.is_registered(id)? => store.remove(id)?,
             _ => return Ok(()),
         }
         self.remove_if_empty()
@@ -149,7 +149,7 @@ impl Engine for FjallEngine {
         if let Some(space) = slot.open() {
             return Ok(space);
         }
-        let space = Arc::new(unsynced::noted(&self.parent, self.open_new(id))?);
+        let space = Arc::new(unsynced::mark_on_failure(&self.parent, self.open_new(id))?);
         slot.set(Arc::clone(&space));
         Ok(space)
     }
@@ -165,7 +165,7 @@ impl Engine for FjallEngine {
         if let Some(space) = slot.take() {
             space.close();
         }
-        unsynced::noted(&self.parent, self.remove(id))
+        unsynced::mark_on_failure(&self.parent, self.remove(id))
     }
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
@@ -174,19 +174,19 @@ impl Engine for FjallEngine {
 
     fn reclaim(&self) -> Result<(), StoreError> {
         let store = match &*self.store.read() {
-            Some(store) if store.littered.load(Ordering::Relaxed) => Arc::clone(store),
+            Some(store) if store.has_garbage.load(Ordering::Relaxed) => Arc::clone(store),
             Some(_) | None => return Ok(()),
         };
         let reclaimed = store.reclaim();
         drop(store);
-        unsynced::noted(&self.parent, reclaimed.and_then(|()| self.remove_if_empty()))
+        unsynced::mark_on_failure(&self.parent, reclaimed.and_then(|()| self.remove_if_empty()))
     }
 
     fn check(&self) -> Result<(), StoreError> {
         // If another thread is creating or removing the database, that thread sees any failure.
         let Some(store) = self.store.try_read() else { return Ok(()) };
         let Some(store) = &*store else { return Ok(()) };
-        unsynced::noted(&self.parent, store.run("check", || Ok(store.check()?)))
+        unsynced::mark_on_failure(&self.parent, store.run("check", || Ok(store.check()?)))
     }
 
     fn takes_long_batches(&self) -> bool {
@@ -200,12 +200,12 @@ struct Store {
     data: Keyspace,
     registry: Keyspace,
     /// Whether removed spaces may have left data to reclaim.
-    littered: AtomicBool,
+    has_garbage: AtomicBool,
 }
 
 impl Store {
     fn open(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
-        if is_begun(dir).map_err(failed("examine", dir))? {
+        if is_partly_created(dir).map_err(failed("examine", dir))? {
             fs::remove_dir_all(dir).map_err(failed("remove", dir))?;
         }
         create_dir(dir)?;
@@ -226,11 +226,11 @@ impl Store {
             };
             let data = database.keyspace("data", options)?;
             let registry = database.keyspace("spaces", KeyspaceCreateOptions::default)?;
-            Ok(Self { dir: dir.to_owned(), database, data, registry, littered: AtomicBool::new(true) })
+            Ok(Self { dir: dir.to_owned(), database, data, registry, has_garbage: AtomicBool::new(true) })
         };
         let store = match run("open", &"any", dir, open) {
             Err(StoreError::Damaged { .. })
-                if journal::cut(dir).map_err(failed("truncate the journal in", dir))? =>
+                if journal::truncate_torn_tail(dir).map_err(failed("truncate the journal in", dir))? =>
             {
                 run("open", &"any", dir, open)?
             }
@@ -275,7 +275,7 @@ impl Store {
         })
     }
 
-    fn knows(&self, id: SpaceId) -> Result<bool, StoreError> {
+    fn is_registered(&self, id: SpaceId) -> Result<bool, StoreError> {
         self.run("find space", || Ok(self.registry.contains_key(prefix(id))?))
     }
 
@@ -294,7 +294,7 @@ impl Store {
         self.run("drop", || {
             self.registry.remove(prefix(id))?;
             self.database.persist(PersistMode::SyncAll)?;
-            self.littered.store(true, Ordering::Relaxed);
+            self.has_garbage.store(true, Ordering::Relaxed);
             Ok(())
         })
     }
@@ -319,7 +319,7 @@ impl Store {
                 // Drop tables only after the tombstones are in the journal, or replaying it would bring their
                 // keys back. The dropped tables may hold tombstones that hid keys in other tables, so scan
                 // again afterwards.
-                let (low, high) = (prefix(id), following(id));
+                let (low, high) = (prefix(id), next_prefix(id));
                 let high = high.map_or(Bound::Unbounded, Bound::Excluded);
                 self.data.tree.drop_range((Bound::Included(low), high)).map_err(fjall::Error::from)?;
             }
@@ -335,17 +335,19 @@ impl Store {
                 // Try again when there is room.
                 return Ok(());
             }
-            self.littered.store(false, Ordering::Relaxed);
+            self.has_garbage.store(false, Ordering::Relaxed);
             // Tombstones free nothing by themselves. Flush them so that compaction sees them.
             self.data.rotate_memtable()?;
             while self.data.sealed_memtable_count() > 0 {
                 // fjall does not signal the end of a flush, and a failed flush never ends.
                 self.check()?;
-                std::thread::sleep(WRITTEN_OUT_POLL);
+                std::thread::sleep(FLUSH_POLL);
             }
             let (bytes, removals) = (tree.disk_space(), tree.tombstone_count());
             let entries = u64::try_from(tree.approximate_len()).unwrap_or(u64::MAX);
-            if removals == 0 || (bytes > SHORT_BYTES && removals.saturating_mul(LITTER_ONE_OF) < entries) {
+            if removals == 0
+                || (bytes > SMALL_DATABASE_BYTES && removals.saturating_mul(TOMBSTONES_ONE_OF) < entries)
+            {
                 return Ok(());
             }
             self.data.major_compact()?;
@@ -359,7 +361,7 @@ impl Store {
 
 /// Whether a crash left a partly created database in `dir`, which fjall would refuse to open. It has a
 /// journal but no version file, and therefore no keyspaces.
-fn is_begun(dir: &Path) -> io::Result<bool> {
+fn is_partly_created(dir: &Path) -> io::Result<bool> {
     let is_versioned = fs::metadata(dir.join("version")).is_ok_and(|version| version.len() > 0);
     if is_versioned || !dir.join("0.jnl").exists() {
         return Ok(false);
@@ -419,7 +421,7 @@ impl FjallSpace {
             Bound::Included(key) => Bound::Included(self.key(key)),
             Bound::Excluded(key) => Bound::Excluded(self.key(key)),
             Bound::Unbounded => {
-                following(self.id).map_or(Bound::Unbounded, |next| Bound::Excluded(next.to_vec()))
+                next_prefix(self.id).map_or(Bound::Unbounded, |next| Bound::Excluded(next.to_vec()))
             }
         };
         (low, high)
@@ -458,12 +460,12 @@ impl Space for FjallSpace {
             Ok(changes.commit()?)
         });
         // fjall's background failures also surface here.
-        unsynced::noted_in(&self.dir, applied)
+        unsynced::mark_parent_on_failure(&self.dir, applied)
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         let flushed = self.run("flush", |store| Ok(store.database.persist(PersistMode::SyncAll)?));
-        unsynced::noted_in(&self.dir, flushed)
+        unsynced::mark_parent_on_failure(&self.dir, flushed)
     }
 }
 
@@ -504,7 +506,7 @@ fn prefix(id: SpaceId) -> [u8; PREFIX_BYTES] {
 }
 
 /// The exclusive upper bound of the space's keys. `None` for the highest possible space id.
-fn following(id: SpaceId) -> Option<[u8; PREFIX_BYTES]> {
+fn next_prefix(id: SpaceId) -> Option<[u8; PREFIX_BYTES]> {
     u128::from_be_bytes(prefix(id)).checked_add(1).map(u128::to_be_bytes)
 }
 
@@ -538,7 +540,7 @@ fn run<T>(
     work: impl FnOnce() -> Result<T, Fault>,
 ) -> Result<T, StoreError> {
     let damaged = |detail| StoreError::Damaged { space: space.to_string(), detail };
-    match contain(work) {
+    match catch_panic(work) {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(Fault::Fjall(
             fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source)),

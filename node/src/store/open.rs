@@ -24,11 +24,11 @@ pub fn open_engine(
     spaces_expected: usize,
 ) -> Result<Arc<dyn Engine>, StoreError> {
     create_dir(dir)?;
-    unsynced::write_again(dir)?;
+    unsynced::rewrite_if_marked(dir)?;
     match claim(kind, dir) {
         // The directory is not ours and was not touched, so leave no marker in it.
         Err(error @ StoreError::Engine { .. }) => return Err(error),
-        claimed => unsynced::noted(dir, claimed)?,
+        claimed => unsynced::mark_on_failure(dir, claimed)?,
     }
     let open = || -> Result<Arc<dyn Engine>, StoreError> {
         Ok(match kind {
@@ -36,7 +36,7 @@ pub fn open_engine(
             EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes)?),
         })
     };
-    unsynced::noted(dir, open())
+    unsynced::mark_on_failure(dir, open())
 }
 
 /// Whether no engine was ever opened in `dir`.

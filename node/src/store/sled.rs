@@ -35,9 +35,9 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sled::{Db, IVec, Mode, Tree};
 
 use self::eviction::Eviction;
-use self::parts::{BATCH_WEIGHT_MAX, Op, Unsettled};
+use self::parts::{BATCH_WEIGHT_MAX, Op, Throttle};
 use super::checkpoint::Checkpoint;
-use super::damage::{contain, is_damage};
+use super::damage::{catch_panic, is_damage};
 use super::files::{
     allocated_bytes, create_dir, empty_trash, failed, list_spaces, remove_dir, sync_dir, sync_file_if_any,
 };
@@ -49,8 +49,8 @@ use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_
 const CHUNK_BYTES: usize = 6 << 10;
 const CACHE_BYTES_PER_SPACE_MIN: u64 = 1 << 20;
 /// How long to wait for a closed database's lock, which sled's background threads release.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
-const HALFWAY: &str =
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const PARTIAL_BATCH: &str =
     "a large batch was only partly written; it will be completed when the space is reopened";
 
 /// The first byte of each key in the tree gives the record's type.
@@ -58,7 +58,7 @@ const VALUE: u8 = 0;
 const CHUNK: u8 = 1;
 const CHECKPOINT: u8 = 2;
 const STAGED: u8 = 3;
-const STAGED_WHOLE: u8 = 4;
+const STAGED_COMMIT: u8 = 4;
 
 /// sled databases side by side in a directory.
 #[derive(Debug)]
@@ -97,9 +97,9 @@ impl Engine for SledEngine {
             return Ok(space);
         }
         let dir = self.dir.join(id.to_string());
-        let opened = unsynced::write_part_again(&dir)
+        let opened = unsynced::rewrite_subdirectory_if_marked(&dir)
             .and_then(|()| SledSpace::open(id, dir, self.cache_bytes_of(id.replica)));
-        let space = Arc::new(unsynced::noted(&self.dir, opened)?);
+        let space = Arc::new(unsynced::mark_on_failure(&self.dir, opened)?);
         slot.set(Arc::clone(&space));
         Ok(space)
     }
@@ -142,7 +142,7 @@ struct SledSpace {
     /// Whether any value may be chunked. Until one is, writes need not read the values that they replace.
     chunked: AtomicBool,
     writes: AtomicU64,
-    applying: Mutex<Unsettled>,
+    applying: Mutex<Throttle>,
     /// Write-locked while a large batch is applied in parts. The value is true if that failed partway.
     in_parts: RwLock<bool>,
     checkpoint: Mutex<Checkpoint>,
@@ -160,7 +160,7 @@ enum Fault {
     Sled(sled::Error),
     Damaged(String),
     /// A large batch failed partway.
-    Halfway,
+    PartialBatch,
 }
 
 impl From<sled::Error> for Fault {
@@ -211,7 +211,7 @@ impl SledSpace {
         }
     }
 
-    fn on_open<T>(
+    fn with_open<T>(
         &self,
         operation: &'static str,
         work: impl FnOnce(&Open) -> Result<T, Fault>,
@@ -230,13 +230,14 @@ impl SledSpace {
         if self.damaged.load(Ordering::Relaxed) {
             return Err(self.damaged_error("the engine panicked earlier".to_owned()));
         }
-        match contain(work) {
+        match catch_panic(work) {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(Fault::Damaged(detail))) => Err(self.damaged_error(detail)),
-            Ok(Err(Fault::Sled(error))) => {
-                unsynced::noted_in(&self.dir, Err(convert(operation, self.id, &self.dir, error)))
-            }
-            Ok(Err(Fault::Halfway)) => Err(self.engine_error(operation, HALFWAY.to_owned())),
+            Ok(Err(Fault::Sled(error))) => unsynced::mark_parent_on_failure(
+                &self.dir,
+                Err(convert(operation, self.id, &self.dir, error)),
+            ),
+            Ok(Err(Fault::PartialBatch)) => Err(self.engine_error(operation, PARTIAL_BATCH.to_owned())),
             Err(panicked) => {
                 self.damaged.store(true, Ordering::Relaxed);
                 Err(self.damaged_error(format!("{operation}: {panicked}")))
@@ -254,8 +255,8 @@ impl SledSpace {
 
     /// Returns a guard that excludes large batches, which are applied in parts.
     fn between_batches(&self) -> Result<RwLockReadGuard<'_, bool>, Fault> {
-        let halfway = self.in_parts.read();
-        if *halfway { Err(Fault::Halfway) } else { Ok(halfway) }
+        let partial = self.in_parts.read();
+        if *partial { Err(Fault::PartialBatch) } else { Ok(partial) }
     }
 
     /// Translates `batch` into operations on the tree.
@@ -314,8 +315,8 @@ impl SledSpace {
 
 impl Space for SledSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.on_open("get", |Open { db, eviction }| {
-            let _whole = self.between_batches()?;
+        self.with_open("get", |Open { db, eviction }| {
+            let _guard = self.between_batches()?;
             let Some(stored) = db.get(tagged(VALUE, key))? else { return Ok(None) };
             let value = load(db, key, stored)?;
             let bytes = value.as_ref().map_or(0, Bytes::len);
@@ -340,7 +341,7 @@ impl Space for SledSpace {
                 Bound::Unbounded => Bound::Excluded(vec![VALUE + 1]),
             },
         );
-        match self.on_open("scan", |open| Ok((open.clone(), open.db.range(bounds)))) {
+        match self.with_open("scan", |open| Ok((open.clone(), open.db.range(bounds)))) {
             Ok((open, found)) => Box::new(SledScan { space: self, open, found, reverse, ended: false }),
             Err(e) => Box::new(std::iter::once(Err(e))),
         }
@@ -351,40 +352,40 @@ impl Space for SledSpace {
             .changes
             .iter()
             .any(|(_, value)| value.as_ref().is_some_and(|value| value.len() > CHUNK_BYTES));
-        let mut unsettled = self.applying.lock();
+        let mut throttle = self.applying.lock();
         if any_large {
             self.chunked.store(true, Ordering::Relaxed);
         }
         let chunked = self.chunked.load(Ordering::Relaxed);
-        self.on_open("apply", |Open { db, eviction }| {
+        self.with_open("apply", |Open { db, eviction }| {
             drop(self.between_batches()?);
             eviction.begin(db, || data_bytes(&self.dir))?;
             let ops = self.operations(db, &batch, chunked)?;
             let weight = parts::weight(&ops);
             eviction.accessed(ops.len(), weight)?;
             if weight <= BATCH_WEIGHT_MAX {
-                return Ok(unsettled.write(db, ops)?);
+                return Ok(throttle.write(db, ops)?);
             }
-            parts::stage(db, &mut unsettled, &ops)?;
-            let mut halfway = self.in_parts.write();
-            *halfway = true;
-            unsettled.write_in_parts(db, ops)?;
-            *halfway = false;
-            drop(halfway);
-            parts::forget(db, &mut unsettled)
+            parts::stage(db, &mut throttle, &ops)?;
+            let mut partial = self.in_parts.write();
+            *partial = true;
+            throttle.write_in_parts(db, ops)?;
+            *partial = false;
+            drop(partial);
+            parts::unstage(db, &mut throttle)
         })
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         let mut checkpoint = self.checkpoint.lock();
         let number = checkpoint.next_number();
-        let flushed = self.on_open("flush", |Open { db, .. }| {
+        let flushed = self.with_open("flush", |Open { db, .. }| {
             let payload = number.to_le_bytes();
             db.insert([CHECKPOINT], value::encode(WHOLE, &[CHECKPOINT], &payload))?;
             db.flush()?;
             Ok(())
         });
-        unsynced::noted_in(&self.dir, flushed.and_then(|()| checkpoint.reach(number)))
+        unsynced::mark_parent_on_failure(&self.dir, flushed.and_then(|()| checkpoint.sync(number)))
     }
 }
 
@@ -400,7 +401,7 @@ struct SledScan<'a> {
 impl SledScan<'_> {
     fn step(&mut self) -> Result<Option<(Bytes, Bytes)>, Fault> {
         loop {
-            let _whole = self.space.between_batches()?;
+            let _guard = self.space.between_batches()?;
             let next = if self.reverse { self.found.next_back() } else { self.found.next() };
             let Some(next) = next else { return Ok(None) };
             let (stored_key, stored) = next?;
@@ -409,7 +410,7 @@ impl SledScan<'_> {
             };
             // A large value may have been removed since its manifest was read. A live scan may skip it.
             if let Some(value) = load(&self.open.db, key, stored)? {
-                self.open.eviction.passed(value.len())?;
+                self.open.eviction.scanned(value.len())?;
                 return Ok(Some((Bytes::copy_from_slice(key), value)));
             }
         }
@@ -424,7 +425,7 @@ impl Iterator for SledScan<'_> {
             return None;
         }
         let space = self.space;
-        let item = space.on_open("scan", |_| self.step()).transpose();
+        let item = space.with_open("scan", |_| self.step()).transpose();
         self.ended = !matches!(item, Some(Ok(_)));
         item
     }
@@ -438,7 +439,7 @@ fn load(tree: &Tree, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Faul
             (CHUNKED, payload) => Manifest::from_payload(payload)?,
             (other, _) => return Err(Fault::Damaged(format!("value format {other} is unknown"))),
         };
-        if let Some(value) = gather(tree, key, &manifest)? {
+        if let Some(value) = read_chunks(tree, key, &manifest)? {
             return Ok(Some(value));
         }
         // Chunks and manifest change in one batch, so an unchanged manifest means that the chunks are
@@ -454,7 +455,7 @@ fn load(tree: &Tree, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Faul
 }
 
 /// Reads and joins the chunks. Returns `None` unless they match the manifest.
-fn gather(tree: &Tree, key: &[u8], manifest: &Manifest) -> Result<Option<Bytes>, Fault> {
+fn read_chunks(tree: &Tree, key: &[u8], manifest: &Manifest) -> Result<Option<Bytes>, Fault> {
     let chunks = manifest.chunks(CHUNK_BYTES);
     let mut value = Vec::new();
     for chunk in 0..chunks {
@@ -484,17 +485,17 @@ fn chunk_key(key: &[u8], chunk: u32) -> Vec<u8> {
 /// Returns the database, whether it holds chunks, and the number of its last checkpoint.
 fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u64), StoreError> {
     let damaged = |detail| StoreError::Damaged { space: id.to_string(), detail };
-    let give_up = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        let opened = contain(|| -> Result<_, Fault> {
+        let opened = catch_panic(|| -> Result<_, Fault> {
             let db = sled::Config::new()
                 .path(dir)
-                .cache_capacity(eviction.kept())
+                .cache_capacity(eviction.capacity())
                 .mode(Mode::HighThroughput)
                 .flush_every_ms(None)
                 .open()?;
             eviction.begin(&db, || data_bytes(dir))?;
-            parts::finish(&db)?;
+            parts::recover(&db)?;
             // Reading both ends walks the tree's edges, which detects some corruption early.
             db.first()?;
             db.last()?;
@@ -509,14 +510,14 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
         });
         match opened {
             Ok(Ok(opened)) => return Ok(opened),
-            Ok(Err(Fault::Sled(sled::Error::Io(e)))) if is_locked(&e) && Instant::now() < give_up => {
+            Ok(Err(Fault::Sled(sled::Error::Io(e)))) if is_locked(&e) && Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(10));
             }
             // Our settings never change, so a mismatch means that sled's configuration file is corrupt.
             Ok(Err(Fault::Sled(sled::Error::Unsupported(detail)))) => return Err(damaged(detail)),
             Ok(Err(Fault::Sled(error))) => return Err(convert("open", id, dir, error)),
             Ok(Err(Fault::Damaged(detail))) | Err(detail) => return Err(damaged(detail)),
-            Ok(Err(Fault::Halfway)) => return Err(damaged(HALFWAY.to_owned())),
+            Ok(Err(Fault::PartialBatch)) => return Err(damaged(PARTIAL_BATCH.to_owned())),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::SpaceId;
 #[derive(Debug)]
 pub(super) struct Slots<S> {
     inner: Mutex<Inner<S>>,
-    left: Condvar,
+    released: Condvar,
 }
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ struct Inner<S> {
 impl<S> Default for Slots<S> {
     fn default() -> Self {
         let inner = Inner { open: HashMap::new(), busy: HashSet::new() };
-        Self { inner: Mutex::new(inner), left: Condvar::new() }
+        Self { inner: Mutex::new(inner), released: Condvar::new() }
     }
 }
 
@@ -31,7 +31,7 @@ impl<S> Slots<S> {
     pub(super) fn enter(&self, id: SpaceId) -> Slot<'_, S> {
         let mut inner = self.inner.lock();
         while !inner.busy.insert(id) {
-            self.left.wait(&mut inner);
+            self.released.wait(&mut inner);
         }
         Slot { slots: self, id }
     }
@@ -60,6 +60,6 @@ impl<S> Slot<'_, S> {
 impl<S> Drop for Slot<'_, S> {
     fn drop(&mut self) {
         self.slots.inner.lock().busy.remove(&self.id);
-        self.slots.left.notify_all();
+        self.slots.released.notify_all();
     }
 }

@@ -122,7 +122,7 @@ impl Space for VersionedSpace {
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         if self.shared.active.load(Ordering::Acquire) > 0 {
-            self.shared.note_before(&batch)?;
+            self.shared.save_old_values(&batch)?;
         }
         self.shared.space.apply(batch)
     }
@@ -141,7 +141,7 @@ impl Space for VersionedSpace {
 }
 
 impl Shared {
-    fn note_before(&self, batch: &Batch) -> Result<(), StoreError> {
+    fn save_old_values(&self, batch: &Batch) -> Result<(), StoreError> {
         let scans = self.scans.lock();
         for (key, _) in &batch.changes {
             let mut before = None;
@@ -153,7 +153,7 @@ impl Shared {
                     Some(value) => value,
                     none => none.insert(self.space.get(key)?),
                 };
-                overlay.lock().note(key, value);
+                overlay.lock().save(key, value);
             }
         }
         Ok(())
@@ -168,7 +168,7 @@ impl Overlay {
             && !self.taken.contains(key)
     }
 
-    fn note(&mut self, key: &Bytes, value: &Option<Bytes>) {
+    fn save(&mut self, key: &Bytes, value: &Option<Bytes>) {
         if !self.wants(key) {
             return;
         }
@@ -250,7 +250,7 @@ impl PointInTime {
         while !self.ended {
             let low = self.position.clone().map_or(Bound::Unbounded, Bound::Excluded);
             let (live, high) = self.read_live(low.clone(), max_bytes)?;
-            let chunk = self.as_it_was(live, (low, high.clone()), max_bytes)?;
+            let chunk = self.with_old_values(live, (low, high.clone()), max_bytes)?;
             match (chunk.cut, high) {
                 (true, _) => self.position = chunk.items.last().map(|(key, _)| key.clone()),
                 (false, Bound::Included(last) | Bound::Excluded(last)) => self.position = Some(last),
@@ -297,7 +297,7 @@ impl PointInTime {
         if overlay.acknowledged.as_ref().is_some_and(|until| key <= until.as_ref())
             || overlay.taken.contains(key)
         {
-            return Err(forgotten("get"));
+            return Err(no_longer_available("get"));
         }
         Ok(overlay.before.get(key).cloned().unwrap_or(live))
     }
@@ -311,7 +311,7 @@ impl PointInTime {
         overlay.check()?;
         // `None` sorts before every key.
         if after_key < overlay.acknowledged {
-            return Err(forgotten("resume"));
+            return Err(no_longer_available("resume"));
         }
         drop(overlay);
         self.position = after_key;
@@ -347,16 +347,16 @@ impl PointInTime {
     }
 
     /// Replaces the items in `live` with the overlay's old values for `range`.
-    fn as_it_was(&self, live: Items, range: KeyRange, max_bytes: usize) -> Result<Chunk, StoreError> {
+    fn with_old_values(&self, live: Items, range: KeyRange, max_bytes: usize) -> Result<Chunk, StoreError> {
         let overlay = self.overlay.lock();
         overlay.check()?;
         let mut chunk = Chunk { items: Vec::with_capacity(live.len()), bytes: 0, cut: false };
         let mut before = overlay.before.range(range).peekable();
         for (key, value) in live {
-            while let Some((earlier, old)) = before.next_if(|(noted, _)| **noted < key) {
+            while let Some((earlier, old)) = before.next_if(|(saved, _)| **saved < key) {
                 chunk.push(earlier.clone(), old.clone(), max_bytes);
             }
-            match before.next_if(|(noted, _)| **noted == key) {
+            match before.next_if(|(saved, _)| **saved == key) {
                 Some((_, old)) => chunk.push(key, old.clone(), max_bytes),
                 None if overlay.taken.contains(&key) => {}
                 None => chunk.push(key, Some(value), max_bytes),
@@ -388,7 +388,7 @@ impl Chunk {
     }
 }
 
-fn forgotten(operation: &'static str) -> StoreError {
+fn no_longer_available(operation: &'static str) -> StoreError {
     StoreError::Engine {
         operation,
         space: "point-in-time scan".to_owned(),

@@ -503,7 +503,7 @@ fn scan_meets_every_untouched_key_while_others_change(fixture: Fixture) {
 
 /// Files shrink and grow during writes, which can deadlock sled's threads.
 #[test]
-fn writers_that_outrun_the_disk_are_held_up_and_not_stopped() {
+fn writers_that_outrun_the_disk_are_throttled_without_deadlock() {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
     const WRITERS: u64 = 6;
     const ROUNDS: usize = 2_000;
@@ -533,7 +533,7 @@ fn writers_that_outrun_the_disk_are_held_up_and_not_stopped() {
 }
 
 #[test]
-fn a_directory_without_a_right_engine_marker_is_refused() {
+fn a_directory_without_a_valid_engine_marker_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(EngineKind::Sled, dir.path()).unwrap());
     let refused = |found: &[u8], kind| {
@@ -592,7 +592,7 @@ fn directory_of_another_engine_is_refused() {
 }
 
 #[test]
-fn fjall_begins_again_after_a_crash_in_its_beginning() {
+fn fjall_recovers_from_a_crash_during_creation() {
     let dir = tempfile::tempdir().unwrap();
     let begin = |left: &[&str]| {
         for name in left {

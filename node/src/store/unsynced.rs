@@ -22,16 +22,16 @@ use super::files::{failed, sync_dir};
 pub(super) const MARKER: &str = "UNSYNCED";
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// [`noted`] for `part`, a subdirectory of the engine's directory.
-pub(super) fn noted_in<T>(part: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
+/// [`mark_on_failure`] for `part`, a subdirectory of the engine's directory.
+pub(super) fn mark_parent_on_failure<T>(part: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
     match part.parent() {
-        Some(engine) => noted(engine, result),
+        Some(engine) => mark_on_failure(engine, result),
         None => result,
     }
 }
 
 /// Creates the marker in `engine` if `result` is a failed write or sync.
-pub(super) fn noted<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
+pub(super) fn mark_on_failure<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
     if let Err(StoreError::Io { .. } | StoreError::Engine { .. }) = &result
         && let Err(error) = File::create(engine.join(MARKER))
     {
@@ -45,7 +45,7 @@ pub(super) fn noted<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T
 ///
 /// # Errors
 /// [`StoreError::Io`] when a file cannot be read, written or synced; the marker stays.
-pub(super) fn write_again(engine: &Path) -> Result<(), StoreError> {
+pub(super) fn rewrite_if_marked(engine: &Path) -> Result<(), StoreError> {
     let marker = engine.join(MARKER);
     if !marker.exists() {
         return Ok(());
@@ -56,8 +56,8 @@ pub(super) fn write_again(engine: &Path) -> Result<(), StoreError> {
     sync_dir(engine)
 }
 
-/// [`write_again`] for one subdirectory that is not open. The marker stays for the others.
-pub(super) fn write_part_again(part: &Path) -> Result<(), StoreError> {
+/// [`rewrite_if_marked`] for one subdirectory that is not open. The marker stays for the others.
+pub(super) fn rewrite_subdirectory_if_marked(part: &Path) -> Result<(), StoreError> {
     match part.parent() {
         Some(engine) if engine.join(MARKER).exists() && part.exists() => rewrite_below(part),
         _ => Ok(()),
@@ -82,7 +82,7 @@ fn rewrite(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut end = 0;
-    while let Some(data) = data_behind(&file, end)? {
+    while let Some(data) = next_data_range(&file, end)? {
         let mut offset = data.start;
         while offset < data.end {
             let left = usize::try_from(data.end - offset).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
@@ -99,7 +99,7 @@ fn rewrite(path: &Path) -> io::Result<()> {
 /// The next range of data at or after `offset`. Holes are skipped, because writing them would take space on a
 /// disk that may be full.
 #[cfg(target_os = "linux")]
-fn data_behind(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
+fn next_data_range(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
     use nix::errno::Errno;
     use nix::unistd::{Whence, lseek};
     let seek = |offset: u64, whence| {
@@ -114,7 +114,7 @@ fn data_behind(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn data_behind(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
+fn next_data_range(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
     Ok(Some(offset..file.metadata()?.len()).filter(|data| !data.is_empty()))
 }
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_written_again_once_and_hold_the_same() {
+    fn files_are_rewritten_once_and_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let files = [
             ("ENGINE", 5),
@@ -157,13 +157,13 @@ mod tests {
             }
         };
         make_old();
-        assert!(noted(dir.path(), Ok(())).is_ok());
+        assert!(mark_on_failure(dir.path(), Ok(())).is_ok());
         let damage = StoreError::Damaged { space: "any".to_owned(), detail: String::new() };
-        assert!(noted::<()>(dir.path(), Err(damage)).is_err());
-        write_again(dir.path()).unwrap();
+        assert!(mark_on_failure::<()>(dir.path(), Err(damage)).is_err());
+        rewrite_if_marked(dir.path()).unwrap();
         assert!(files.iter().all(|(name, _)| changed(name) == old), "nothing has failed");
-        assert!(noted(dir.path(), failure()).is_err());
-        write_again(dir.path()).unwrap();
+        assert!(mark_on_failure(dir.path(), failure()).is_err());
+        rewrite_if_marked(dir.path()).unwrap();
         for (name, bytes) in files {
             assert_eq!(fs::read(dir.path().join(name)).unwrap(), content(name, bytes), "{name}");
             assert_eq!(changed(name) == old, bytes == 0, "{name}");
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(sparse.len(), SPARSE_BYTES);
         assert!(sparse.blocks() * 512 < SPARSE_BYTES / 2, "its holes take no space");
         make_old();
-        write_again(dir.path()).unwrap();
+        rewrite_if_marked(dir.path()).unwrap();
         assert!(files.iter().all(|(name, _)| changed(name) == old), "once");
     }
 }

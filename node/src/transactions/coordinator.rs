@@ -13,7 +13,7 @@ use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::participant::{Wait, acquire, contended, merge_locks, quiet};
+use super::participant::{Wait, acquire, contended, merge_locks, quiescing};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
@@ -26,7 +26,7 @@ use crate::state::txn::{self, locks_of};
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 const COMMIT_WITHIN_MS: u64 = 120_000;
 /// Rounds without progress that follow at once. Learning a value and taking over its claim take that many.
-const PROMPT_ROUNDS: u32 = 3;
+const IMMEDIATE_ROUNDS: u32 = 3;
 /// Later rounds wait for a random time, whose bound doubles up to this.
 const PAUSE_MS_MAX: u64 = 50;
 
@@ -71,9 +71,9 @@ struct Coordinator<'h, H> {
 }
 
 /// Tells participants that inquire to keep waiting, until it is dropped.
-struct Running<H: Host>(H, Vec<Txn>);
+struct RunningGuard<H: Host>(H, Vec<Txn>);
 
-impl<H: Host> Drop for Running<H> {
+impl<H: Host> Drop for RunningGuard<H> {
     fn drop(&mut self) {
         let mut running = self.0.machine().locks.running.lock();
         for txn in &self.1 {
@@ -149,7 +149,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             }
             metrics::counter!("borough_transaction_retries_total").increment(1);
             idle_rounds = if self.done() > before { 0 } else { idle_rounds + 1 };
-            if let Some(pauses) = idle_rounds.checked_sub(PROMPT_ROUNDS) {
+            if let Some(pauses) = idle_rounds.checked_sub(IMMEDIATE_ROUNDS) {
                 let bound_ms = 2_u64.saturating_pow(pauses).min(PAUSE_MS_MAX);
                 let pause = Duration::from_millis(1 + self.host.random() % bound_ms);
                 tokio::time::sleep_until(self.wait.until.min(Instant::now() + pause)).await;
@@ -172,10 +172,10 @@ impl<'h, H: Host> Coordinator<'h, H> {
     async fn round(&mut self) -> Result<(), Fault> {
         self.plan()?;
         let distributed = self.attempts().filter(|attempt| !attempt.prepares.is_empty());
-        let running = Running(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
+        let running = RunningGuard(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
         // The commit would be refused, and its prepares would delay the transactions that the split waits for.
         if !running.1.is_empty() && self.host.machine().is_quiet() {
-            return Err(quiet());
+            return Err(quiescing());
         }
         self.host.machine().locks.running.lock().extend(&running.1);
         let result = self.prepare_and_commit().await;
@@ -186,7 +186,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         result?;
         let blocked = self.attempts().any(|attempt| attempt.blocked);
         self.in_order |= blocked;
-        self.settle_conflicts().await
+        self.check_conflicts().await
     }
 
     /// Plans an attempt for each open unit that does not depend on an earlier one.
@@ -206,7 +206,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             transaction.follow_documents(&map);
             let mut keys = locks_of(&transaction.unit);
             if !keys.keys().any(|key| used.contains_key(key)) {
-                let own = transaction.share(self.host.id());
+                let own = transaction.unit_for(self.host.id());
                 let rehearsed = txn::rehearse(&storage.space, header, machine.indexes.load_full(), &own);
                 let txn = Txn {
                     nonce: self.host.random(),
@@ -313,7 +313,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
     }
 
     /// Tells the participants the outcomes. The caller does not wait for that; readers of the documents do.
-    fn resolve(&self, running: Running<H>) {
+    fn resolve(&self, running: RunningGuard<H>) {
         let resolutions = self.attempts().flat_map(|attempt| {
             let resolution =
                 |(&shard, &entry)| Resolution { txn: attempt.txn, shard, entry, commit: attempt.committed };
@@ -329,7 +329,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
     }
 
     /// Finds out whether the owners of conflicting claims still have their values. No locks are kept meanwhile.
-    async fn settle_conflicts(&mut self) -> Result<(), Fault> {
+    async fn check_conflicts(&mut self) -> Result<(), Fault> {
         let (mut numbers, mut conflicts) = (Vec::new(), Vec::new());
         for (number, transaction) in self.transactions.iter_mut().enumerate() {
             conflicts.extend(transaction.end_attempt());

@@ -76,7 +76,7 @@ impl Leader {
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
         if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
-            return Err(participant::quiet());
+            return Err(participant::quiescing());
         }
         self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
         admit_session(&self.shard, command)?;
@@ -130,7 +130,7 @@ impl Host for Leader {
         command.format = borough_proto::format::stamp(&self.map());
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
-        let proposed = Proposed::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);
+        let proposed = ProposedBytes::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);
         if proposed.is_none() && !urgent {
             return Err(Fault::new(
                 FaultCode::Busy,
@@ -199,12 +199,12 @@ impl Host for Leader {
 }
 
 /// Bytes of proposals not yet answered; given back when dropped (I8).
-struct Proposed<'a> {
+struct ProposedBytes<'a> {
     node: &'a Node,
     bytes: u64,
 }
 
-impl<'a> Proposed<'a> {
+impl<'a> ProposedBytes<'a> {
     fn take(node: &'a Node, bytes: u64) -> Option<Self> {
         let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
         let taken = Self { node, bytes };
@@ -214,7 +214,7 @@ impl<'a> Proposed<'a> {
     }
 }
 
-impl Drop for Proposed<'_> {
+impl Drop for ProposedBytes<'_> {
     fn drop(&mut self) {
         self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }

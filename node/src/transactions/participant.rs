@@ -21,7 +21,7 @@ pub(super) fn contended() -> Fault {
     Fault::new(FaultCode::Contended, "a document is locked by another transaction")
 }
 
-pub(super) fn quiet() -> Fault {
+pub(super) fn quiescing() -> Fault {
     Fault::new(FaultCode::Contended, "the shard is about to be split or merged")
 }
 

@@ -111,7 +111,7 @@ impl Transaction {
     }
 
     /// The operations in `shard` as a plain unit.
-    pub fn share(&self, shard: ShardId) -> wire::Unit {
+    pub fn unit_for(&self, shard: ShardId) -> wire::Unit {
         let ops = self
             .positions(shard)
             .iter()
@@ -191,7 +191,7 @@ impl Transaction {
         for (shard, claims) in claims {
             attempt.prepares.insert(
                 shard,
-                wire::Unit { step: step(Kind::Prepare(self.home.get()), claims), ..self.share(shard) },
+                wire::Unit { step: step(Kind::Prepare(self.home.get()), claims), ..self.unit_for(shard) },
             );
         }
         attempt

@@ -9,8 +9,8 @@ use borough_proto::wire::{self, Fault, Txn, step::Kind};
 use futures::future::join_all;
 
 use super::{Host, background_deadline};
-use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
+use crate::fault::{crash, planted};
 use crate::state::UNITS_MAX;
 use crate::state::txn::{Decision, Prepared, in_state, state_of, step_unit};
 
@@ -36,10 +36,7 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
     if defect::has(Defect::ForgetDecisionEarly) {
         host.machine().locks.finished.lock().extend(&finished);
     }
-    if defect::has(Defect::CutWithOpenDecision) {
-        // Widens the race, as a slow network could.
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    }
+    planted::delay_resolves().await;
     let calls = by_shard.into_iter().map(|(shard, units)| async move {
         let result = send_in_batches(host, shard, &units).await;
         crash::reached("one-resolved");

@@ -61,8 +61,8 @@ impl Cleaner {
     /// Picks a victim if there are too many segments and this rotation's copy budget is not used up.
     pub fn choose(&mut self, ledger: &Ledger, segment_bytes: u64) {
         let allowed = SLACK + 2 * ledger.live_bytes() / segment_bytes;
-        let share = self.moved_bytes <= segment_bytes / 4;
-        if self.victim.is_none() && share && ledger.needed() as u64 > allowed {
+        let within_budget = self.moved_bytes <= segment_bytes / 4;
+        if self.victim.is_none() && within_budget && ledger.needed() as u64 > allowed {
             let sequence = ledger.oldest();
             self.victim = Some(Victim { sequence, replicas: ledger.replicas_in(sequence), cursor: 0 });
         }
@@ -115,10 +115,10 @@ impl Cleaner {
 /// `bytes_max`. Also returns the index to continue from, if any remain.
 fn live_in(group: &Group, sequence: u64, from: u64, bytes_max: u64) -> (Vec<(u64, Loc)>, Option<u64>) {
     let view = group.view.lock();
-    let start = from.max(view.placed.first);
-    let skipped = usize::try_from(start - view.placed.first).unwrap_or(usize::MAX);
+    let start = from.max(view.durable.first);
+    let skipped = usize::try_from(start - view.durable.first).unwrap_or(usize::MAX);
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for (index, loc) in (start..).zip(view.placed.locs.iter().skip(skipped)) {
+    for (index, loc) in (start..).zip(view.durable.locs.iter().skip(skipped)) {
         if loc.segment != sequence {
             continue;
         }

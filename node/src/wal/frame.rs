@@ -129,9 +129,9 @@ pub(super) fn put_frame(
     ];
     let mut rest = header.as_mut_slice();
     for field in fields {
-        let (place, behind) = rest.split_at_mut(field.len());
+        let (place, tail) = rest.split_at_mut(field.len());
         place.copy_from_slice(field);
-        rest = behind;
+        rest = tail;
     }
     out.extend_from_slice(&header);
     out.extend_from_slice(payload);
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_of_another_segment_or_place_is_none() {
+    fn a_header_of_another_segment_or_offset_is_rejected() {
         let (ours, other) = (seed(1, 7), seed(1, 8));
         let mut out = Vec::new();
         begin_batch(&mut out);

@@ -1,7 +1,7 @@
 //! The in-memory index of one replica's log.
 //!
 //! A [`View`] has two sides. Callers see the *submitted* side, which changes as soon as they submit. The
-//! *durable* side ([`Placed`]) is what replaying the flushed frames would produce. Only the writer thread
+//! *durable* side ([`Durable`]) is what replaying the flushed frames would produce. Only the writer thread
 //! changes it, after the flush. Space accounting uses only the durable side, so a segment is never freed
 //! because of a truncation or purge that a crash could undo (I2).
 //!
@@ -56,12 +56,12 @@ struct Cached {
     term: u64,
     payload: Bytes,
     /// The record's number in this replica's submission order. Unlike an index, it is never reused.
-    stamp: u64,
+    serial: u64,
 }
 
 /// The durable side.
 #[derive(Debug, Default)]
-pub(super) struct Placed {
+pub(super) struct Durable {
     pub state: GroupState,
     /// The log index of the first record in `locs`.
     pub first: u64,
@@ -83,26 +83,26 @@ pub(super) struct View {
     terms: VecDeque<(u64, u64)>,
     /// The last records, up to `end`.
     cache: VecDeque<Cached>,
-    stamp: u64,
-    durable_stamp: u64,
+    serial: u64,
+    durable_serial: u64,
     unflushed_bytes: u64,
     /// Frame bytes found at startup plus all appended since. Never decreases.
     appended_bytes: u64,
-    pub placed: Placed,
+    pub durable: Durable,
 }
 
 impl View {
     /// Builds the view after recovery, with both sides equal and an empty cache. `terms` yields each record's
     /// term.
-    pub fn recovered(placed: Placed, terms: impl Iterator<Item = u64>) -> Self {
-        let end = placed.first + placed.locs.len() as u64;
-        let mut view = Self { state: placed.state.clone(), first: placed.first, end, ..Self::default() };
-        for (index, term) in (placed.first..end).zip(terms) {
+    pub fn recovered(durable: Durable, terms: impl Iterator<Item = u64>) -> Self {
+        let end = durable.first + durable.locs.len() as u64;
+        let mut view = Self { state: durable.state.clone(), first: durable.first, end, ..Self::default() };
+        for (index, term) in (durable.first..end).zip(terms) {
             view.push_term(index, term);
         }
-        view.gone = placed.damage.clone().map(Gone::Damaged);
-        view.appended_bytes = placed.bytes;
-        view.placed = placed;
+        view.gone = durable.damage.clone().map(Gone::Damaged);
+        view.appended_bytes = durable.bytes;
+        view.durable = durable;
         view
     }
 
@@ -134,14 +134,14 @@ impl View {
 
     /// Frame bytes not yet purged.
     pub fn live_bytes(&self) -> u64 {
-        self.placed.bytes + self.unflushed_bytes
+        self.durable.bytes + self.unflushed_bytes
     }
 
     /// Frame bytes of the records after `index`.
     pub fn bytes_behind(&self, index: u64) -> u64 {
-        let first = usize::try_from(index.saturating_add(1).saturating_sub(self.placed.first));
-        let placed = self.placed.locs.iter().skip(first.unwrap_or(usize::MAX));
-        placed.map(|loc| u64::from(loc.len)).sum::<u64>() + self.unflushed_bytes
+        let first = usize::try_from(index.saturating_add(1).saturating_sub(self.durable.first));
+        let durable = self.durable.locs.iter().skip(first.unwrap_or(usize::MAX));
+        durable.map(|loc| u64::from(loc.len)).sum::<u64>() + self.unflushed_bytes
     }
 
     /// Frame bytes found at startup plus all appended since. Never decreases.
@@ -152,10 +152,10 @@ impl View {
     /// Whether anything about this replica is, or is about to be, on disk.
     pub fn is_live(&self) -> bool {
         let removed = matches!(self.gone, Some(Gone::Removed));
-        !removed && (!self.is_empty() || self.state != GroupState::default() || self.placed.damage.is_some())
+        !removed && (!self.is_empty() || self.state != GroupState::default() || self.durable.damage.is_some())
     }
 
-    /// Adds records to the submitted side and returns the stamp of the last one.
+    /// Adds records to the submitted side and returns the serial number of the last one.
     ///
     /// # Panics
     /// If the indexes leave a gap, which is a bug.
@@ -173,14 +173,14 @@ impl View {
             }
             self.end = record.index + 1;
             self.push_term(record.index, record.term);
-            self.stamp += 1;
+            self.serial += 1;
             self.cache.push_back(Cached {
                 term: record.term,
                 payload: record.payload.clone(),
-                stamp: self.stamp,
+                serial: self.serial,
             });
         }
-        self.stamp
+        self.serial
     }
 
     pub fn add_unflushed(&mut self, bytes: u64) {
@@ -230,7 +230,7 @@ impl View {
     }
 
     /// Drops all records of a removed or damaged replica.
-    pub fn leave(&mut self, gone: Gone) {
+    pub fn discard(&mut self, gone: Gone) {
         self.gone = Some(gone);
         self.state = GroupState::default();
         self.cache.clear();
@@ -259,7 +259,7 @@ impl View {
         };
         let skip = |from: u64, to: u64| usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX);
         let on_disk = skip(range.start, cached.min(range.end));
-        for loc in self.placed.locs.iter().skip(skip(self.placed.first, range.start)).take(on_disk) {
+        for loc in self.durable.locs.iter().skip(skip(self.durable.first, range.start)).take(on_disk) {
             if !admit(loc.len.into()) {
                 return (locs, records);
             }
@@ -281,10 +281,10 @@ impl View {
         payload.len() as u64 + CACHED_OVERHEAD
     }
 
-    /// Drops records with stamps up to `stamp` from the cache. They are durable, so they can be read again.
-    pub fn evict(&mut self, stamp: u64) {
-        let stamp = stamp.min(self.durable_stamp);
-        while self.cache.front().is_some_and(|cached| cached.stamp <= stamp) {
+    /// Drops records with serial numbers up to `serial` from the cache. They are durable, so they can be read again.
+    pub fn evict(&mut self, serial: u64) {
+        let serial = serial.min(self.durable_serial);
+        while self.cache.front().is_some_and(|cached| cached.serial <= serial) {
             self.cache.pop_front();
         }
         if self.cache.is_empty() {
@@ -292,14 +292,14 @@ impl View {
         }
     }
 
-    /// Marks the records up to `stamp` as durable. `bytes` is the size of the newly flushed frames.
-    pub fn flushed(&mut self, stamp: u64, bytes: u64) {
-        self.durable_stamp = stamp;
+    /// Marks the records up to `serial` as durable. `bytes` is the size of the newly flushed frames.
+    pub fn flushed(&mut self, serial: u64, bytes: u64) {
+        self.durable_serial = serial;
         self.unflushed_bytes = self.unflushed_bytes.saturating_sub(bytes);
     }
 }
 
-impl Placed {
+impl Durable {
     pub fn push(&mut self, replica: ReplicaId, index: u64, loc: Loc) {
         if self.locs.is_empty() {
             self.first = index;

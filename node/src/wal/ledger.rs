@@ -32,7 +32,7 @@ impl Ledger {
     }
 
     /// Notes that the segment is written up to offset `end`.
-    pub fn grown(&mut self, sequence: u64, end: u64) {
+    pub fn extend_to(&mut self, sequence: u64, end: u64) {
         if let Some(entry) = self.entries.get_mut(&sequence) {
             entry.file_bytes = entry.file_bytes.max(end);
         }

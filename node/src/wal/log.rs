@@ -190,7 +190,7 @@ async fn step(shared: Arc<Shared>, writer: Stepped, pause: WriterPause) {
     let mut busy = false;
     loop {
         if !busy {
-            shared.queue.filled().await;
+            shared.queue.wait_for_submission().await;
         }
         tokio::time::sleep(pause()).await;
         let mut slot = writer.lock();
@@ -324,7 +324,7 @@ impl Wal {
         let handle = GroupLog { inner: Arc::clone(&self.inner), group };
         handle.submit_if(true, done, |view| {
             let removed = matches!(view.gone, Some(Gone::Removed));
-            view.leave(Gone::Removed);
+            view.discard(Gone::Removed);
             if removed { Change::Nothing } else { Change::Remove }
         });
     }
@@ -393,9 +393,9 @@ impl GroupLog {
     pub fn append(&self, records: Vec<Record>, done: Done) {
         let replica = self.group.replica;
         self.submit(done, |view| {
-            let stamp = view.append(replica, &records);
+            let serial = view.append(replica, &records);
             view.add_unflushed(records.iter().map(|record| frame_bytes(record.payload.len())).sum());
-            Change::Append { records, stamp }
+            Change::Append { records, serial }
         });
     }
 
@@ -528,11 +528,11 @@ impl GroupLog {
     }
 
     /// Applies the change to the view and queues it, so that both see changes in the same order.
-    fn submit_if(&self, even_gone: bool, done: Done, change: impl FnOnce(&mut View) -> Change) {
+    fn submit_if(&self, even_if_gone: bool, done: Done, change: impl FnOnce(&mut View) -> Change) {
         let order = self.group.order.lock();
         let (change, committed) = {
             let mut view = self.group.view.lock();
-            let refusal = view.refusal(self.group.replica).filter(|_| !even_gone);
+            let refusal = view.refusal(self.group.replica).filter(|_| !even_if_gone);
             if let Some(error) = refusal {
                 drop((view, order));
                 return done(Err(error));

@@ -28,10 +28,10 @@ const BYTES_MAX: u64 = 64 << 20;
 pub(super) enum Change {
     /// Writes nothing, and completes after all earlier submissions.
     Nothing,
-    /// The stamp is that of the last record, see [`super::index`].
+    /// The serial number is that of the last record, see [`super::index`].
     Append {
         records: Vec<Record>,
-        stamp: u64,
+        serial: u64,
     },
     Vote(VoteRecord),
     Generation {
@@ -102,10 +102,10 @@ struct State {
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    work: Condvar,
-    /// Replaces `work` when the writer runs as a task.
+    not_empty: Condvar,
+    /// Replaces `not_empty` when the writer runs as a task.
     wake: Notify,
-    room: Condvar,
+    not_full: Condvar,
 }
 
 impl Queue {
@@ -116,7 +116,7 @@ impl Queue {
             && (state.ops.len() >= OPS_MAX || (state.bytes > 0 && state.bytes + op.bytes > BYTES_MAX))
         {
             state.waiting += 1;
-            self.room.wait(&mut state);
+            self.not_full.wait(&mut state);
             state.waiting -= 1;
         }
         if state.closed {
@@ -127,7 +127,7 @@ impl Queue {
         if state.parked {
             state.parked = false;
             drop(state);
-            self.work.notify_one();
+            self.not_empty.notify_one();
             self.wake.notify_one();
         }
         None
@@ -139,7 +139,7 @@ impl Queue {
         let mut state = self.state.lock();
         while wait && state.ops.is_empty() && !state.closed {
             state.parked = true;
-            self.work.wait(&mut state);
+            self.not_empty.wait(&mut state);
         }
         state.parked = false;
         if out.is_empty() {
@@ -149,13 +149,13 @@ impl Queue {
         }
         state.bytes = 0;
         if state.waiting > 0 {
-            self.room.notify_all();
+            self.not_full.notify_all();
         }
         state.closed
     }
 
     /// Waits until the queue has a submission or is closed.
-    pub async fn filled(&self) {
+    pub async fn wait_for_submission(&self) {
         loop {
             {
                 let mut state = self.state.lock();
@@ -170,11 +170,11 @@ impl Queue {
     }
 
     /// Waits up to `time` for a submission. Returns whether the queue is still empty.
-    pub fn rests(&self, time: Duration) -> bool {
+    pub fn stays_empty(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         if state.ops.is_empty() && !state.closed {
             state.parked = true;
-            self.work.wait_for(&mut state, time);
+            self.not_empty.wait_for(&mut state, time);
             state.parked = false;
         }
         state.ops.is_empty()
@@ -191,8 +191,8 @@ impl Queue {
     /// Refuses further submissions; what is queued can still be taken.
     pub fn close(&self) {
         self.state.lock().closed = true;
-        self.work.notify_all();
+        self.not_empty.notify_all();
         self.wake.notify_one();
-        self.room.notify_all();
+        self.not_full.notify_all();
     }
 }

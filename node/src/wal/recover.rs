@@ -93,7 +93,7 @@ pub(super) fn recover(dir: &Path, options: &Options) -> Result<Recovery, WalErro
     }
     let (groups, damaged) = replay.finish(dir);
     recovered.damaged = damaged;
-    recovered.records = groups.iter().map(|group| group.view.lock().placed.locs.len() as u64).sum();
+    recovered.records = groups.iter().map(|group| group.view.lock().durable.locs.len() as u64).sum();
     let mut spares = spare::adopt(unused, options.segment_bytes);
     if spares.is_empty() {
         spares.push(spare::make_spare(dir, options.segment_bytes, log.next_sequence, Blocks::Written)?);
@@ -162,9 +162,9 @@ fn find_tail(segment: &Segment, header: &SegmentHeader) -> Result<Tail, WalError
             None => "bad batch header",
             Some(batch) if !batches.load(&batch)? => "the batch extends past the end of the file",
             Some(batch) => {
-                let whole = batches.frames(&batch).all(|frame| frame.is_ok_and(|frame| frame.good));
+                let whole = batches.frames(&batch).all(|frame| frame.is_ok_and(|frame| frame.checksum_ok));
                 // A bad frame before a valid batch is corruption. Replay finds out whose it is.
-                if whole || batches.has_batch_behind(batches.end_of(&batch))? {
+                if whole || batches.has_batch_after(batches.end_of(&batch))? {
                     // A seal is not flushed, and the batch before it may not be durable either.
                     if batch.frames > 0 {
                         tail.last_batch = at;
@@ -185,10 +185,10 @@ fn find_tail(segment: &Segment, header: &SegmentHeader) -> Result<Tail, WalError
             return Err(WalError::Damaged(Damage::new(&segment.path, at, detail)));
         }
         // The first batch was durable before the segment was renamed into place.
-        if at == HEADER as u64 || batches.has_batch_behind(search)? {
+        if at == HEADER as u64 || batches.has_batch_after(search)? {
             return Err(WalError::Damaged(Damage::new(&segment.path, at, fault)));
         }
-        tail.torn = batch.is_some() || batches.begun_at(at, header.salt)?;
+        tail.torn = batch.is_some() || batches.has_partial_write_at(at, header.salt)?;
         return Ok(tail);
     }
 }
@@ -260,7 +260,7 @@ impl<'a> Batches<'a> {
 
     /// Whether a write of a batch started at `at`: there is a header that is not left over from an earlier
     /// use of the file.
-    fn begun_at(&self, at: u64, salt: u64) -> Result<bool, WalError> {
+    fn has_partial_write_at(&self, at: u64, salt: u64) -> Result<bool, WalError> {
         let Some(raw) = self.raw_header_at(at)?.filter(|raw| frame::looks_like_batch(raw)) else {
             return Ok(false);
         };
@@ -305,13 +305,13 @@ impl<'a> Batches<'a> {
         let payload = bytes.get(FRAME_HEADER..)?.get(..header.len as usize)?;
         let len = u32::try_from(FRAME_HEADER + payload.len()).ok()?;
         let loc = Loc { segment: self.segment.sequence, offset: u32::try_from(offset).ok()?, len };
-        let good = frame::crc(0, payload) == header.payload_crc;
-        Some(Frame { header, payload, loc, good })
+        let checksum_ok = frame::crc(0, payload) == header.payload_crc;
+        Some(Frame { header, payload, loc, checksum_ok })
     }
 
     /// Whether there is a valid batch header at or after `from`, which proves that everything before it was
     /// durable.
-    fn has_batch_behind(&self, from: u64) -> Result<bool, WalError> {
+    fn has_batch_after(&self, from: u64) -> Result<bool, WalError> {
         let mut chunk = vec![0; SEARCH_BYTES];
         let mut at = from;
         while at + BATCH_HEADER as u64 <= self.bytes {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::codec::{self, GenerationRecord, StateRecord};
 use super::frame::{FrameHeader, Kind};
-use super::index::{Group, Loc, Placed, View};
+use super::index::{Durable, Group, Loc, View};
 use super::record::{GroupState, VoteRecord};
 use super::segment::{HEADER, segment_path};
 use super::{Damage, ReplicaId};
@@ -19,7 +19,7 @@ struct Found {
     term: u64,
     loc: Loc,
     /// Its payload matches its checksum.
-    good: bool,
+    checksum_ok: bool,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub(super) struct Frame<'a> {
     pub payload: &'a [u8],
     pub loc: Loc,
     /// The payload matches its checksum.
-    pub good: bool,
+    pub checksum_ok: bool,
 }
 
 #[derive(Debug, Default)]
@@ -92,10 +92,10 @@ impl Replay {
     pub fn finish(self, dir: &Path) -> (Vec<Group>, Vec<Damage>) {
         let (mut groups, mut damages) = (Vec::new(), Vec::new());
         for (replica, found) in self.replicas {
-            let (placed, terms) = found.finish(dir, replica);
-            damages.extend(placed.damage.clone());
-            if placed.is_live() {
-                groups.push(Group::new(replica, View::recovered(placed, terms.into_iter())));
+            let (durable, terms) = found.finish(dir, replica);
+            damages.extend(durable.damage.clone());
+            if durable.is_live() {
+                groups.push(Group::new(replica, View::recovered(durable, terms.into_iter())));
             }
         }
         damages.sort_by_key(|damage| damage.replica);
@@ -121,13 +121,13 @@ impl Replica {
                     return Err(format!("record {index} follows {}", self.end));
                 }
                 self.end = index.checked_add(1).ok_or("record index overflows")?;
-                self.records.insert(index, Found { term, loc: frame.loc, good: frame.good });
+                self.records.insert(index, Found { term, loc: frame.loc, checksum_ok: frame.checksum_ok });
             }
             Kind::Moved => {
                 if !(self.first..self.end).contains(&index) {
                     return Err(format!("moved record {index} is not among {}..{}", self.first, self.end));
                 }
-                self.records.insert(index, Found { term, loc: frame.loc, good: frame.good });
+                self.records.insert(index, Found { term, loc: frame.loc, checksum_ok: frame.checksum_ok });
             }
             Kind::Committed => self.state.committed = Some((term, index)),
             Kind::Truncate => {
@@ -181,19 +181,19 @@ impl Replica {
     }
 
     /// Returns the durable side and the records' terms. A damaged replica keeps only its damage report.
-    fn finish(self, dir: &Path, replica: ReplicaId) -> (Placed, Vec<u64>) {
+    fn finish(self, dir: &Path, replica: ReplicaId) -> (Durable, Vec<u64>) {
         let damage = self.find_damage(dir);
         if let Some(damage) = damage {
             // The recorded path may be relative to another working directory.
             let path = damage.path.file_name().map_or_else(|| damage.path.clone(), |name| dir.join(name));
             let damage = Damage { path, ..damage }.of(replica);
-            return (Placed { damage: Some(damage), ..Placed::default() }, Vec::new());
+            return (Durable { damage: Some(damage), ..Durable::default() }, Vec::new());
         }
-        let mut placed = Placed { state: self.state, first: self.first, ..Placed::default() };
+        let mut durable = Durable { state: self.state, first: self.first, ..Durable::default() };
         for (&index, found) in &self.records {
-            placed.push(replica, index, found.loc);
+            durable.push(replica, index, found.loc);
         }
-        (placed, self.records.values().map(|found| found.term).collect())
+        (durable, self.records.values().map(|found| found.term).collect())
     }
 
     fn find_damage(&self, dir: &Path) -> Option<Damage> {
@@ -201,22 +201,22 @@ impl Replica {
         if let Some(damage) = self.state_fault.as_ref().or(self.damage.as_ref()) {
             return Some(damage.clone());
         }
-        if let Some((index, bad)) = self.records.iter().find(|(_, found)| !found.good) {
+        if let Some((index, bad)) = self.records.iter().find(|(_, found)| !found.checksum_ok) {
             let path = segment_path(dir, bad.loc.segment);
             let detail = format!("record {index} does not match its checksum");
             return Some(Damage::new(&path, bad.loc.offset.into(), detail));
         }
         let missing = (self.first..self.end).zip(self.records.keys()).find(|(index, key)| index != *key);
         let missing = missing.map(|(index, _)| index).or_else(|| {
-            let behind = self.first + self.records.len() as u64;
-            (behind < self.end).then_some(behind)
+            let next = self.first + self.records.len() as u64;
+            (next < self.end).then_some(next)
         });
         missing.map(|index| Damage::new(dir, 0, format!("record {index} is missing from all segments")))
     }
 }
 
 fn decode<T: bincode::Decode<()>>(frame: &Frame<'_>) -> Result<T, String> {
-    if frame.good {
+    if frame.checksum_ok {
         codec::decode(frame.payload)
     } else {
         Err("state does not match its checksum".to_owned())

@@ -49,9 +49,9 @@ impl SegmentHeader {
         let (body, place) = out.split_at_mut(HEADER - 4);
         let mut rest = &mut *body;
         for field in fields {
-            let (here, behind) = rest.split_at_mut(field.len());
+            let (here, tail) = rest.split_at_mut(field.len());
             here.copy_from_slice(field);
-            rest = behind;
+            rest = tail;
         }
         place.copy_from_slice(&crc(0, body).to_le_bytes());
         out

@@ -16,7 +16,7 @@ use super::segment::{Blocks, Segment, create_zeroed};
 /// The most spare files to keep.
 const SPARES_MAX: usize = 3;
 /// If a segment's batches average at least this many bytes, new files are allocated without writing zeros.
-const LONG_BATCH: u64 = 64 << 10;
+const LARGE_BATCH_BYTES: u64 = 64 << 10;
 /// The delay before retrying after a file could not be created.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -46,13 +46,13 @@ pub(super) struct Spares {
     bytes: u64,
     recycled: Vec<Spare>,
     /// If `None`, files are created on demand by the caller's thread.
-    maker: Option<Maker>,
+    allocator: Option<Allocator>,
     requested: bool,
     blocks: Blocks,
 }
 
 /// The channels to and from the allocator thread.
-struct Maker {
+struct Allocator {
     request: Sender<(u64, Blocks)>,
     ready: Receiver<Spare>,
 }
@@ -67,34 +67,37 @@ impl Spares {
         let dir = shared.dir.clone();
         let bytes = shared.options.segment_bytes;
         let (request, requests) = bounded(1);
-        let (give, ready) = bounded(1);
+        let (ready_sender, ready) = bounded(1);
         let thread = {
             let own_dir = dir.clone();
             std::thread::Builder::new()
                 .name("wal-spare".to_owned())
-                .spawn(move || make_spares(&own_dir, bytes, &requests, &give, &stop))
+                .spawn(move || make_spares(&own_dir, bytes, &requests, &ready_sender, &stop))
                 .map_err(WalError::io("start the segment allocator thread for", &dir))?
         };
-        let maker = Some(Maker { request, ready });
-        Ok((Self { dir, bytes, recycled, maker, requested: false, blocks: Blocks::default() }, thread))
+        let allocator = Some(Allocator { request, ready });
+        Ok((Self { dir, bytes, recycled, allocator, requested: false, blocks: Blocks::default() }, thread))
     }
 
     /// Creates a pool without an allocator thread.
     pub fn inline(shared: &Shared, recycled: Vec<Spare>) -> Self {
         let (dir, bytes) = (shared.dir.clone(), shared.options.segment_bytes);
-        Self { dir, bytes, recycled, maker: None, requested: false, blocks: Blocks::default() }
+        Self { dir, bytes, recycled, allocator: None, requested: false, blocks: Blocks::default() }
     }
 
     /// Chooses how to allocate the next files from the average batch size of the segment that was just
     /// filled.
-    pub fn filled(&mut self, bytes: u64, batches: u64) {
-        self.blocks = if bytes / batches.max(1) >= LONG_BATCH { Blocks::Allocated } else { Blocks::Written };
+    pub fn segment_filled(&mut self, bytes: u64, batches: u64) {
+        self.blocks =
+            if bytes / batches.max(1) >= LARGE_BATCH_BYTES { Blocks::Allocated } else { Blocks::Written };
     }
 
     /// Requests a file for the next rotation unless one is available. No other file may use `number`.
-    pub fn order(&mut self, number: u64) {
-        if let Some(maker) = self.maker.as_ref().filter(|_| self.recycled.is_empty() && !self.requested) {
-            self.requested = maker.request.try_send((number, self.blocks)).is_ok();
+    pub fn preallocate(&mut self, number: u64) {
+        if let Some(allocator) =
+            self.allocator.as_ref().filter(|_| self.recycled.is_empty() && !self.requested)
+        {
+            self.requested = allocator.request.try_send((number, self.blocks)).is_ok();
         }
     }
 
@@ -104,10 +107,12 @@ impl Spares {
         if let Some(spare) = self.recycled.pop() {
             return Ok(spare);
         }
-        self.order(number);
-        let Some(maker) = &self.maker else { return make_spare(&self.dir, self.bytes, number, self.blocks) };
+        self.preallocate(number);
+        let Some(allocator) = &self.allocator else {
+            return make_spare(&self.dir, self.bytes, number, self.blocks);
+        };
         loop {
-            match maker.ready.recv_timeout(RETRY) {
+            match allocator.ready.recv_timeout(RETRY) {
                 Ok(spare) => {
                     self.requested = false;
                     return Ok(spare);
@@ -187,7 +192,7 @@ fn make_spares(
     dir: &Path,
     bytes: u64,
     requests: &Receiver<(u64, Blocks)>,
-    give: &Sender<Spare>,
+    ready_sender: &Sender<Spare>,
     stop: &Receiver<()>,
 ) {
     while let Ok((number, blocks)) = requests.recv() {
@@ -202,7 +207,7 @@ fn make_spares(
                 }
             }
         };
-        if give.send(spare).is_err() {
+        if ready_sender.send(spare).is_err() {
             return;
         }
     }
@@ -219,7 +224,7 @@ mod tests {
             dir: dir.path().to_owned(),
             bytes: 32 << 20,
             recycled: Vec::new(),
-            maker: None,
+            allocator: None,
             requested: false,
             blocks: Blocks::default(),
         };
@@ -230,7 +235,7 @@ mod tests {
             (513, Blocks::Written),
             (30_000, Blocks::Written),
         ] {
-            spares.filled(32 << 20, batches);
+            spares.segment_filled(32 << 20, batches);
             assert_eq!(spares.blocks, blocks, "{batches} batches");
         }
     }

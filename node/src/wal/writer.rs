@@ -53,11 +53,11 @@ pub(super) struct Writer {
     /// Locations of the batch's records, in order.
     locs: Vec<Loc>,
     buffer: Vec<u8>,
-    /// The group, last stamp and cache cost of each recent append, oldest first.
+    /// The group, last serial number and cache cost of each recent append, oldest first.
     recent: VecDeque<(Arc<Group>, u64, u64)>,
     recent_bytes: u64,
     /// Whether the last group has been removed.
-    bare: bool,
+    no_groups: bool,
 }
 
 /// How a turn of the writer ended.
@@ -86,7 +86,7 @@ impl Writer {
             ledger.insert(segment);
         }
         for group in shared.groups.lock().values() {
-            for loc in &group.view.lock().placed.locs {
+            for loc in &group.view.lock().durable.locs {
                 ledger.add(loc.segment, group.replica, 1, loc.len.into());
             }
         }
@@ -117,7 +117,7 @@ impl Writer {
             buffer: Vec::new(),
             recent: VecDeque::new(),
             recent_bytes: 0,
-            bare: false,
+            no_groups: false,
         };
         writer.adopt_active();
         writer.free_segments();
@@ -165,11 +165,15 @@ impl Writer {
 
     fn step(&mut self, wait: bool) -> Result<Turn, WalError> {
         if self.backlog.is_empty() {
-            let idle = !self.has_chores();
+            let idle = !self.has_background_work();
             // Under load no seal is needed, because the next batch serves as one.
-            let rests =
-                idle && if wait { self.shared.queue.rests(SEAL_AFTER) } else { self.shared.queue.is_empty() };
-            if rests {
+            let stays_empty = idle
+                && if wait {
+                    self.shared.queue.stays_empty(SEAL_AFTER)
+                } else {
+                    self.shared.queue.is_empty()
+                };
+            if stays_empty {
                 self.seal()?;
             }
             let closed = self.shared.queue.take(&mut self.backlog, idle && wait);
@@ -191,10 +195,10 @@ impl Writer {
             }
         }
         self.commit()?;
-        Ok(if self.backlog.is_empty() && !self.has_chores() { Turn::Idle } else { Turn::Busy })
+        Ok(if self.backlog.is_empty() && !self.has_background_work() { Turn::Idle } else { Turn::Busy })
     }
 
-    fn has_chores(&self) -> bool {
+    fn has_background_work(&self) -> bool {
         self.cleaner.is_busy() || self.ledger.oldest() > self.oldest_durable
     }
 
@@ -265,7 +269,7 @@ impl Writer {
         self.end += self.buffer.len() as u64;
         self.batches += 1;
         self.sealed = false;
-        self.ledger.grown(self.active.sequence, self.end);
+        self.ledger.extend_to(self.active.sequence, self.end);
         if self.buffer.capacity() as u64 > 4 * BATCH_BYTES_MAX {
             self.buffer = Vec::new();
         }
@@ -296,7 +300,7 @@ impl Writer {
     }
 
     fn rotate(&mut self) -> Result<(), WalError> {
-        self.spares.filled(self.end, self.batches);
+        self.spares.segment_filled(self.end, self.batches);
         // Every batch of the old segment is durable already, up to `end`.
         let header = SegmentHeader {
             sequence: self.active.sequence + 1,
@@ -315,9 +319,9 @@ impl Writer {
         self.batches = 0;
         self.sealed = false;
         self.ledger.insert(Arc::clone(&self.active));
-        self.ledger.grown(self.active.sequence, self.end);
+        self.ledger.extend_to(self.active.sequence, self.end);
         self.shared.segments.write().insert(self.active.sequence, Arc::clone(&self.active));
-        self.spares.order(self.active.sequence + 1);
+        self.spares.preallocate(self.active.sequence + 1);
         self.cleaner.rotated();
         self.cleaner.choose(&self.ledger, self.shared.options.segment_bytes);
         self.count_files();
@@ -331,9 +335,9 @@ impl Writer {
             self.spares.recycle(segment, self.ledger.live_bytes());
             self.count_files();
         }
-        if self.bare {
-            self.bare = self.shared.groups.lock().is_empty();
-            if self.bare && self.spares.discard_recycled() {
+        if self.no_groups {
+            self.no_groups = self.shared.groups.lock().is_empty();
+            if self.no_groups && self.spares.discard_recycled() {
                 self.count_files();
             }
         }
@@ -351,7 +355,7 @@ impl Writer {
         let mut locs = std::mem::take(&mut self.locs).into_iter();
         let moved = plan.moves.len() as u64;
         for (moved, to) in plan.moves.into_iter().zip(&mut locs) {
-            let from = moved.group.view.lock().placed.relocate(moved.record.index, to);
+            let from = moved.group.view.lock().durable.relocate(moved.record.index, to);
             if let Some(from) = from {
                 self.ledger.release(moved.group.replica, from);
                 self.ledger.add(to.segment, moved.group.replica, 1, to.len.into());
@@ -374,7 +378,7 @@ impl Writer {
         let mut guard = op.group.view.lock();
         let view: &mut View = &mut guard;
         let ledger = &mut self.ledger;
-        if let Some(damage) = view.placed.damage.clone() {
+        if let Some(damage) = view.durable.damage.clone() {
             // Like replay, ignore everything after the damage except a removal.
             if let Change::Append { records, .. } = &op.change {
                 records.iter().zip(&mut *locs).for_each(drop);
@@ -384,48 +388,48 @@ impl Writer {
             }
         }
         if op.committed.is_some() {
-            view.placed.state.committed = op.committed;
+            view.durable.state.committed = op.committed;
         }
         match op.change {
             Change::Nothing => {}
-            Change::Append { records, stamp } => {
+            Change::Append { records, serial } => {
                 let (mut bytes, mut cost) = (0, 0);
                 for (record, loc) in records.iter().zip(locs) {
-                    view.placed.push(replica, record.index, loc);
+                    view.durable.push(replica, record.index, loc);
                     bytes += u64::from(loc.len);
                     cost += View::cached_cost(&record.payload);
                 }
-                view.flushed(stamp, bytes);
+                view.flushed(serial, bytes);
                 ledger.add(self.active.sequence, replica, records.len() as u64, bytes);
                 drop(guard);
                 self.shared.count(|counters| &counters.records, records.len() as u64);
                 self.recent_bytes += cost;
-                self.recent.push_back((op.group, stamp, cost));
+                self.recent.push_back((op.group, serial, cost));
             }
-            Change::Vote(vote) => view.placed.state.vote = Some(vote),
+            Change::Vote(vote) => view.durable.state.vote = Some(vote),
             Change::Generation { generation, snapshot, purged } => {
-                view.placed.state.generation = generation;
-                view.placed.state.snapshot = snapshot;
+                view.durable.state.generation = generation;
+                view.durable.state.snapshot = snapshot;
                 if let Some(through) = purged {
-                    view.placed.purge(through, |loc| ledger.release(replica, loc));
+                    view.durable.purge(through, |loc| ledger.release(replica, loc));
                 }
             }
             Change::Truncate { first_removed } => {
-                view.placed.truncate(first_removed, |loc| ledger.release(replica, loc));
+                view.durable.truncate(first_removed, |loc| ledger.release(replica, loc));
             }
-            Change::Purge(through) => view.placed.purge(through, |loc| ledger.release(replica, loc)),
+            Change::Purge(through) => view.durable.purge(through, |loc| ledger.release(replica, loc)),
             Change::Remove => {
-                view.placed.clear(|loc| ledger.release(replica, loc));
-                view.placed.damage = None;
+                view.durable.clear(|loc| ledger.release(replica, loc));
+                view.durable.damage = None;
                 drop(guard);
                 let mut groups = self.shared.groups.lock();
                 groups.remove(&replica);
-                self.bare = groups.is_empty();
+                self.no_groups = groups.is_empty();
             }
             Change::Damage(damage) => {
-                view.leave(Gone::Damaged(damage.clone()));
-                view.placed.clear(|loc| ledger.release(replica, loc));
-                view.placed.damage = Some(damage);
+                view.discard(Gone::Damaged(damage.clone()));
+                view.durable.clear(|loc| ledger.release(replica, loc));
+                view.durable.damage = Some(damage);
             }
         }
         Ok(())
@@ -434,8 +438,8 @@ impl Writer {
     /// Keeps the cache within its limit by evicting the oldest records across all groups.
     fn evict(&mut self) {
         while self.recent_bytes > self.shared.options.cache_bytes {
-            let Some((group, stamp, cost)) = self.recent.pop_front() else { break };
-            group.view.lock().evict(stamp);
+            let Some((group, serial, cost)) = self.recent.pop_front() else { break };
+            group.view.lock().evict(serial);
             self.recent_bytes -= cost;
         }
     }
@@ -523,8 +527,8 @@ fn begin_segment(
     let mut frames = 0;
     for group in groups {
         let view = group.view.lock();
-        if view.placed.is_live() {
-            let payload = codec::encode(&view.placed.to_record());
+        if view.durable.is_live() {
+            let payload = codec::encode(&view.durable.to_record());
             drop(view);
             frame::put_frame(&mut buffer, seed, (Kind::State, group.replica, 0, 0), &payload);
             frames += 1;

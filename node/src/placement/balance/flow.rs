@@ -1,7 +1,7 @@
 //! Assigns items to bins so that each item gets its number of distinct bins and all bins carry equal loads.
 //!
 //! It places replicas in zones, replicas on the nodes of one zone, and leaders on nodes. This is a
-//! transportation problem in which each bin that an item did not start in costs one. [`Field::settle`] solves
+//! transportation problem in which each bin that an item did not start in costs one. [`Solver::solve`] solves
 //! it exactly, by shortest augmenting paths with vertex potentials (*prices*), so it reaches the target loads
 //! with the fewest new assignments.
 
@@ -39,9 +39,9 @@ struct Bin {
     span: usize,
     /// Items that are or once were in the bin, in the order they were put in.
     on: Vec<usize>,
-    /// The bin's target is `floor + slot` items, where `slot` is at most `room`.
+    /// The bin's target is `floor + slot` items, where `slot` is at most `slots_max`.
     floor: usize,
-    room: usize,
+    slots_max: usize,
     slot: usize,
     pool: usize,
 }
@@ -61,7 +61,7 @@ impl Bin {
         self.count > self.floor + self.slot
     }
 
-    fn lack(&self) -> usize {
+    fn deficit(&self) -> usize {
         (self.floor + self.slot).saturating_sub(self.count)
     }
 }
@@ -76,7 +76,7 @@ struct Pool {
 
 /// The items and the bins.
 #[derive(Debug, Clone)]
-pub(super) struct Field {
+pub(super) struct Solver {
     items: Vec<Item>,
     bins: Vec<Bin>,
     pools: Vec<Pool>,
@@ -86,11 +86,11 @@ pub(super) struct Field {
     weighted: bool,
 }
 
-impl Field {
+impl Solver {
     /// Each bin is given as (its number of nodes, its fixed load that is not represented by items).
     pub(super) fn new(bins: impl Iterator<Item = (usize, usize)>, anywhere: bool, weighted: bool) -> Self {
         let bins = bins.map(|(span, count)| Bin { span, count, ..Bin::default() }).collect();
-        Field { items: Vec::new(), bins, pools: Vec::new(), anywhere, weighted }
+        Solver { items: Vec::new(), bins, pools: Vec::new(), anywhere, weighted }
     }
 
     /// Adds an item that needs `demand` bins. Items that were added first are moved first.
@@ -170,12 +170,12 @@ impl Field {
 
     /// Sets every bin's target to the same number of items, give or take one. Valid only if every item may go
     /// to every bin.
-    pub(super) fn level_all(&mut self) {
+    pub(super) fn set_equal_targets(&mut self) {
         let total: usize = self.items.iter().map(|item| item.demand).sum();
         let bins = self.bins.len().max(1);
         let mut pool = Pool { want: total % bins, ..Pool::default() };
         for (at, bin) in self.bins.iter_mut().enumerate() {
-            (bin.floor, bin.room, bin.pool) = (total / bins, 1, 0);
+            (bin.floor, bin.slots_max, bin.pool) = (total / bins, 1, 0);
             pool.members.push(at);
         }
         self.pools = vec![pool];
@@ -184,23 +184,23 @@ impl Field {
     /// Sets the most even targets that the items allow, so that no chain of moves can lower a high bin or
     /// raise a low one. Bins that constrain each other form a pool, in which any of them may take the
     /// remainder.
-    pub(super) fn level(&mut self) {
+    pub(super) fn set_targets(&mut self) {
         let mut trial = self.clone();
         trial.meet_demands();
-        let mut settled = vec![false; trial.bins.len()];
+        let mut fixed = vec![false; trial.bins.len()];
         self.pools.clear();
         let mut last = 0;
         loop {
             let highest = trial
                 .bins
                 .iter()
-                .zip(&settled)
+                .zip(&fixed)
                 .enumerate()
-                .filter(|(_, (_, settled))| !**settled)
+                .filter(|(_, (_, fixed))| !**fixed)
                 .max_by_key(|(at, (bin, _))| (bin.top(), Reverse(*at)));
             let Some((from, (bin, _))) = highest else { return };
             let top = bin.top().max(1);
-            match trial.relief(from, &settled) {
+            match trial.find_chain(from, &fixed) {
                 Ok(path) => {
                     for (item, from, to) in path {
                         trial.put(item, from, false);
@@ -221,11 +221,11 @@ impl Field {
                     last = top;
                     for at in closed {
                         let Some(count) = trial.bins.get(at).map(|bin| bin.count) else { continue };
-                        if let Some(settled) = settled.get_mut(at) {
-                            *settled = true;
+                        if let Some(fixed) = fixed.get_mut(at) {
+                            *fixed = true;
                         }
                         if let Some(bin) = self.bins.get_mut(at) {
-                            (bin.floor, bin.room, bin.pool) =
+                            (bin.floor, bin.slots_max, bin.pool) =
                                 ((top - 1) * bin.span, bin.span, self.pools.len());
                             pool.want += count.saturating_sub(bin.floor);
                             pool.members.push(at);
@@ -259,7 +259,7 @@ impl Field {
                     free.min_by_key(|bin| (self.bins.get(*bin).map(Bin::next), *bin))
                 };
                 let Some(bin) = bin else { break };
-                let next = |field: &Field| field.bins.get(bin).map_or(0, Bin::next);
+                let next = |solver: &Solver| solver.bins.get(bin).map_or(0, Bin::next);
                 by_next.remove(&(next(self), bin));
                 self.put(at, bin, more);
                 if self.anywhere {
@@ -271,9 +271,9 @@ impl Field {
 
     /// Finds the shortest chain of moves (item, from, to) that takes one item out of `start` and ends in a
     /// lower bin. If there is none, returns the reachable bins.
-    fn relief(&self, start: usize, settled: &[bool]) -> Result<Vec<(usize, usize, usize)>, Vec<usize>> {
+    fn find_chain(&self, start: usize, fixed: &[bool]) -> Result<Vec<(usize, usize, usize)>, Vec<usize>> {
         let top = self.bins.get(start).map_or(0, Bin::top);
-        let mut seen = settled.to_vec();
+        let mut seen = fixed.to_vec();
         let mut parent: Vec<Option<(usize, usize)>> = vec![None; self.bins.len()];
         let mut reached = vec![start];
         if let Some(seen) = seen.get_mut(start) {
@@ -340,23 +340,23 @@ impl Field {
     }
 
     /// Meets every item's demand and every bin's target with the fewest new assignments.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn solve(&mut self) {
         for bin in &mut self.bins {
-            bin.slot = bin.count.saturating_sub(bin.floor).min(bin.room);
+            bin.slot = bin.count.saturating_sub(bin.floor).min(bin.slots_max);
             if let Some(pool) = self.pools.get_mut(bin.pool) {
                 pool.used += bin.slot;
             }
         }
-        self.drop_direct();
-        let mut walk = Walk::new(self);
+        self.drop_surplus();
+        let mut search = Search::new(self);
         // A price is a lower bound on the new assignments needed to reach a vertex. No path is longer than
         // all the bins.
         for round in 0..self.bins.len() * 2 + 4 {
             let mut done = true;
-            for at in 0..walk.vertices.len() {
-                let Some(vertex) = walk.vertices.get(at).copied() else { continue };
+            for at in 0..search.vertices.len() {
+                let Some(vertex) = search.vertices.get(at).copied() else { continue };
                 while self.has_excess(vertex) {
-                    if !self.augment(&mut walk, at, vertex) {
+                    if !self.augment(&mut search, at, vertex) {
                         done = false;
                         break;
                     }
@@ -365,9 +365,9 @@ impl Field {
             if done {
                 return;
             }
-            walk.raise();
+            search.raise();
             if round == 0 {
-                self.settle_direct();
+                self.assign_greedily();
             }
         }
     }
@@ -382,48 +382,48 @@ impl Field {
         }
     }
 
-    fn has_lack(&self, vertex: Vertex) -> bool {
+    fn has_deficit(&self, vertex: Vertex) -> bool {
         match vertex {
             Vertex::Item(at) => self.items.get(at).is_some_and(|item| item.here > item.demand),
-            Vertex::Bin(at) => self.bins.get(at).is_some_and(|bin| bin.lack() > 0),
+            Vertex::Bin(at) => self.bins.get(at).is_some_and(|bin| bin.deficit() > 0),
             Vertex::Pool(at) => self.pools.get(at).is_some_and(|pool| pool.used < pool.want),
         }
     }
 
     /// Pushes one unit of flow from the vertex to one with a deficit, along edges that are shortest by the
     /// prices.
-    fn augment(&mut self, walk: &mut Walk, source: usize, vertex: Vertex) -> bool {
-        if !walk.begin(source) {
+    fn augment(&mut self, search: &mut Search, source: usize, vertex: Vertex) -> bool {
+        if !search.begin(source) {
             return false;
         }
         let mut next = Some(vertex);
         let mut end = None;
         'search: while let Some(from) = next {
-            let at = walk.index(from);
-            let price = walk.price(at);
+            let at = search.index(from);
+            let price = search.price(at);
             match from {
                 Vertex::Item(item) => {
                     let entries = self.items.get(item).map_or(&[][..], |item| &item.entries);
                     for entry in entries.iter().filter(|e| !e.here && !e.barred) {
                         let to = Vertex::Bin(entry.bin);
-                        if walk.visit(at, to, price + u32::from(!entry.start)) && self.has_lack(to) {
+                        if search.visit(at, to, price + u32::from(!entry.start)) && self.has_deficit(to) {
                             end = Some(to);
                             break 'search;
                         }
                     }
                     if self.anywhere {
-                        let mut unseen = walk.take_unseen(price + 1);
+                        let mut unseen = search.take_unseen(price + 1);
                         unseen.retain(|bin| {
                             if end.is_some() || entries.iter().any(|e| e.bin == *bin) {
                                 return true;
                             }
                             let to = Vertex::Bin(*bin);
-                            if walk.visit(at, to, price + 1) && self.has_lack(to) {
+                            if search.visit(at, to, price + 1) && self.has_deficit(to) {
                                 end = Some(to);
                             }
                             false
                         });
-                        walk.give_unseen(price + 1, unseen);
+                        search.give_unseen(price + 1, unseen);
                         if end.is_some() {
                             break 'search;
                         }
@@ -431,9 +431,9 @@ impl Field {
                 }
                 Vertex::Bin(bin_at) => {
                     let Some(bin) = self.bins.get(bin_at) else { break };
-                    if bin.slot < bin.room {
+                    if bin.slot < bin.slots_max {
                         let to = Vertex::Pool(bin.pool);
-                        if walk.visit(at, to, price) && self.has_lack(to) {
+                        if search.visit(at, to, price) && self.has_deficit(to) {
                             end = Some(to);
                             break 'search;
                         }
@@ -442,7 +442,7 @@ impl Field {
                         let Some(entry) = self.entry(item, bin_at).filter(|e| e.here) else { continue };
                         let to = Vertex::Item(item);
                         let Some(price) = price.checked_sub(u32::from(!entry.start)) else { continue };
-                        if walk.visit(at, to, price) && self.has_lack(to) {
+                        if search.visit(at, to, price) && self.has_deficit(to) {
                             end = Some(to);
                             break 'search;
                         }
@@ -452,7 +452,7 @@ impl Field {
                     for &bin in self.pools.get(pool).map_or(&[][..], |pool| &pool.members) {
                         if self.bins.get(bin).is_some_and(|bin| bin.slot > 0) {
                             let to = Vertex::Bin(bin);
-                            if walk.visit(at, to, price) && self.has_lack(to) {
+                            if search.visit(at, to, price) && self.has_deficit(to) {
                                 end = Some(to);
                                 break 'search;
                             }
@@ -460,13 +460,13 @@ impl Field {
                     }
                 }
             }
-            next = walk.next();
+            next = search.next();
         }
         let Some(mut to) = end else {
-            walk.bury();
+            search.mark_dead();
             return false;
         };
-        while let Some(from) = walk.parent(to) {
+        while let Some(from) = search.parent(to) {
             self.push(from, to);
             to = from;
         }
@@ -497,17 +497,17 @@ impl Field {
 
     /// Greedily makes the assignments that cost one new bin and need no chain of moves, small items first.
     /// The search handles the rest.
-    fn settle_direct(&mut self) {
-        let mut takers = Takers::default();
+    fn assign_greedily(&mut self) {
+        let mut receivers = Receivers::default();
         if self.anywhere {
             for bin in 0..self.bins.len() {
-                takers.update(self, bin);
+                receivers.update(self, bin);
             }
         }
         for item in 0..self.items.len() {
             while self.has_excess(Vertex::Item(item)) {
-                let Some(bin) = takers.pick(self, item) else { break };
-                self.take(&mut takers, item, bin);
+                let Some(bin) = receivers.pick(self, item) else { break };
+                self.take(&mut receivers, item, bin);
             }
         }
         let load: f64 = self.bins.iter().map(|bin| bin.load).sum();
@@ -527,19 +527,19 @@ impl Field {
             }
             while self.has_excess(Vertex::Bin(at)) {
                 let Some(item) = offers.pop() else { break };
-                if let Some(to) = takers.pick(self, item) {
+                if let Some(to) = receivers.pick(self, item) {
                     self.put(item, at, false);
-                    self.take(&mut takers, item, to);
+                    self.take(&mut receivers, item, to);
                 }
             }
         }
         // Within a pool, take from the bin with the smallest item, or from the most loaded bin if weights
         // count.
         let mut queue = BinaryHeap::new();
-        let offer = |field: &Field, offers: &mut Vec<Vec<usize>>, at: usize| {
+        let offer = |solver: &Solver, offers: &mut Vec<Vec<usize>>, at: usize| {
             let item = offers.get_mut(at)?.pop()?;
-            let load = field.bins.get(at).map_or(0, |bin| bin.load.max(0.0).to_bits());
-            Some(Reverse((if field.weighted { u64::MAX - load } else { 0 }, item, at)))
+            let load = solver.bins.get(at).map_or(0, |bin| bin.load.max(0.0).to_bits());
+            Some(Reverse((if solver.weighted { u64::MAX - load } else { 0 }, item, at)))
         };
         for at in 0..self.bins.len() {
             queue.extend(offer(self, &mut offers, at));
@@ -549,17 +549,17 @@ impl Field {
             if bin.over() || bin.slot == 0 || !self.has_excess(Vertex::Pool(bin.pool)) {
                 continue;
             }
-            if let Some(to) = takers.pick(self, item) {
+            if let Some(to) = receivers.pick(self, item) {
                 self.put(item, at, false);
                 self.use_slot(at, false);
-                self.take(&mut takers, item, to);
+                self.take(&mut receivers, item, to);
             }
             queue.extend(offer(self, &mut offers, at));
         }
     }
 
     /// Removes items that have too many bins from overloaded bins. That costs nothing, so it is done first.
-    fn drop_direct(&mut self) {
+    fn drop_surplus(&mut self) {
         for at in 0..self.items.len() {
             while let Some(item) = self.items.get(at)
                 && item.here > item.demand
@@ -582,20 +582,20 @@ impl Field {
 
     fn can_take(&self, bin: usize) -> bool {
         let Some(bin) = self.bins.get(bin) else { return false };
-        bin.lack() > 0
+        bin.deficit() > 0
             || (!bin.over()
-                && bin.slot < bin.room
+                && bin.slot < bin.slots_max
                 && self.pools.get(bin.pool).is_some_and(|pool| pool.used < pool.want))
     }
 
-    fn take(&mut self, takers: &mut Takers, item: usize, bin: usize) {
-        takers.forget(self, bin);
+    fn take(&mut self, receivers: &mut Receivers, item: usize, bin: usize) {
+        receivers.forget(self, bin);
         self.put(item, bin, true);
         if self.has_excess(Vertex::Bin(bin)) {
             self.use_slot(bin, true);
         }
         if self.anywhere {
-            takers.update(self, bin);
+            receivers.update(self, bin);
         }
     }
 }
@@ -603,36 +603,36 @@ impl Field {
 /// The bins that can still take items, largest deficit first. Ties are ordered differently for each deficit,
 /// so that one bin's items are spread over many bins and not always the same two.
 #[derive(Default)]
-struct Takers {
-    bins: BTreeSet<TakerKey>,
+struct Receivers {
+    bins: BTreeSet<ReceiverKey>,
 }
 
-type TakerKey = (Reverse<usize>, u64, usize);
+type ReceiverKey = (Reverse<usize>, u64, usize);
 
-impl Takers {
-    fn key(field: &Field, bin: usize) -> TakerKey {
-        let lack = field.bins.get(bin).map_or(0, Bin::lack);
-        (Reverse(lack), scatter(bin, lack), bin)
+impl Receivers {
+    fn key(solver: &Solver, bin: usize) -> ReceiverKey {
+        let deficit = solver.bins.get(bin).map_or(0, Bin::deficit);
+        (Reverse(deficit), scatter(bin, deficit), bin)
     }
 
-    fn update(&mut self, field: &Field, bin: usize) {
-        if field.can_take(bin) {
-            self.bins.insert(Self::key(field, bin));
+    fn update(&mut self, solver: &Solver, bin: usize) {
+        if solver.can_take(bin) {
+            self.bins.insert(Self::key(solver, bin));
         }
     }
 
-    fn forget(&mut self, field: &Field, bin: usize) {
-        self.bins.remove(&Self::key(field, bin));
+    fn forget(&mut self, solver: &Solver, bin: usize) {
+        self.bins.remove(&Self::key(solver, bin));
     }
 
-    fn pick(&mut self, field: &Field, item: usize) -> Option<usize> {
-        let entries = field.items.get(item).map_or(&[][..], |item| &item.entries);
-        if !field.anywhere {
-            let free = entries.iter().filter(|e| !e.here && !e.barred && !e.start && field.can_take(e.bin));
+    fn pick(&mut self, solver: &Solver, item: usize) -> Option<usize> {
+        let entries = solver.items.get(item).map_or(&[][..], |item| &item.entries);
+        if !solver.anywhere {
+            let free = entries.iter().filter(|e| !e.here && !e.barred && !e.start && solver.can_take(e.bin));
             return free
                 .map(|e| {
-                    let load = field.bins.get(e.bin).map_or(0, |bin| bin.load.max(0.0).to_bits());
-                    (Self::key(field, e.bin).0, load, e.bin)
+                    let load = solver.bins.get(e.bin).map_or(0, |bin| bin.load.max(0.0).to_bits());
+                    (Self::key(solver, e.bin).0, load, e.bin)
                 })
                 .min()
                 .map(|(_, _, bin)| bin);
@@ -640,7 +640,7 @@ impl Takers {
         let mut stale = Vec::new();
         let mut found = None;
         for key in &self.bins {
-            if !field.can_take(key.2) {
+            if !solver.can_take(key.2) {
                 stale.push(*key);
             } else if entries.iter().all(|e| e.bin != key.2 || !(e.here || e.barred || e.start)) {
                 found = Some(key.2);
@@ -655,9 +655,9 @@ impl Takers {
 }
 
 /// A pseudo-random hash of both arguments.
-fn scatter(bin: usize, level: usize) -> u64 {
-    let mut mixed =
-        (bin as u64).wrapping_mul(0xd6e8_feb8_6659_fd93) ^ (level as u64).wrapping_mul(0xa5a3_5625_e6f1_1d4b);
+fn scatter(bin: usize, set_targets: usize) -> u64 {
+    let mut mixed = (bin as u64).wrapping_mul(0xd6e8_feb8_6659_fd93)
+        ^ (set_targets as u64).wrapping_mul(0xa5a3_5625_e6f1_1d4b);
     for _ in 0..2 {
         mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     }
@@ -672,7 +672,7 @@ enum Vertex {
 }
 
 /// The state of the search. Prices persist, marks last for one search, and `dead` for one round.
-struct Walk {
+struct Search {
     vertices: Vec<Vertex>,
     items: usize,
     bins: usize,
@@ -687,18 +687,18 @@ struct Walk {
     unseen: Option<Vec<Vec<usize>>>,
 }
 
-impl Walk {
-    fn new(field: &Field) -> Self {
-        let vertices: Vec<Vertex> = (0..field.items.len())
+impl Search {
+    fn new(solver: &Solver) -> Self {
+        let vertices: Vec<Vertex> = (0..solver.items.len())
             .map(Vertex::Item)
-            .chain((0..field.bins.len()).map(Vertex::Bin))
-            .chain((0..field.pools.len()).map(Vertex::Pool))
+            .chain((0..solver.bins.len()).map(Vertex::Bin))
+            .chain((0..solver.pools.len()).map(Vertex::Pool))
             .collect();
         let len = vertices.len();
-        Walk {
+        Search {
             vertices,
-            items: field.items.len(),
-            bins: field.bins.len(),
+            items: solver.items.len(),
+            bins: solver.bins.len(),
             prices: vec![0; len],
             marks: vec![0; len],
             mark: 0,
@@ -799,7 +799,7 @@ impl Walk {
     }
 
     /// Marks what a failed search visited as dead, because it leads to no deficit until the prices change.
-    fn bury(&mut self) {
+    fn mark_dead(&mut self) {
         for at in self.seen.drain(..) {
             if let Some(dead) = self.dead.get_mut(at) {
                 *dead = true;

@@ -312,7 +312,7 @@ fn planned(cluster: &Cluster) -> (Plan, Cluster) {
 
 proptest! {
     #[test]
-    fn replicas_are_as_many_as_wanted(cluster in clusters(0..5, 1)) {
+    fn groups_reach_the_replication_factor(cluster in clusters(0..5, 1)) {
         let (plan, after) = planned(&cluster);
         let open = of_standing(&cluster, Standing::Open);
         for (before, group) in cluster.groups.iter().zip(&after.groups) {
@@ -380,7 +380,7 @@ proptest! {
 
     /// With no missing replicas and no leaving nodes, the bound is always met.
     #[test]
-    fn evening_out_meets_the_bound(cluster in clusters(0..1, 0)) {
+    fn rebalancing_meets_the_lower_bound(cluster in clusters(0..1, 0)) {
         let mut cluster = planned(&cluster).1;
         for node in &mut cluster.nodes {
             node.standing = Standing::Open;
@@ -463,7 +463,7 @@ proptest! {
     }
 
     #[test]
-    fn who_can_leave_does(cluster in clusters(0..5, 1), at in any::<prop::sample::Index>()) {
+    fn a_node_that_can_leave_is_emptied(cluster in clusters(0..5, 1), at in any::<prop::sample::Index>()) {
         let leaving = at.get(&cluster.nodes).id;
         let mut without = cluster.clone();
         without.nodes.iter_mut().filter(|n| n.id == leaving).for_each(|n| n.standing = Standing::Leaving);
@@ -497,7 +497,7 @@ fn lead(cluster: &Cluster) -> Vec<usize> {
 }
 
 #[test]
-fn three_four_six_three() {
+fn growing_from_three_nodes_to_six_and_back() {
     let mut cluster = shards(open_nodes(3), 3);
     assert_eq!(counts(&cluster), [32; 3]);
     assert_eq!(range(lead(&cluster).into_iter()), 1);
@@ -555,7 +555,7 @@ fn a_dead_node_with_no_room_leaves_groups_short() {
 }
 
 #[test]
-fn people_are_told_of_some_nodes_and_how_many_more() {
+fn long_node_lists_are_abbreviated() {
     let nodes: Vec<NodeId> = (1..=14).map(NodeId).collect();
     assert_eq!(list(&nodes[..2]), "1, 2");
     assert_eq!(list(&nodes), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 2 more");
@@ -680,7 +680,7 @@ fn leaders_go_where_the_load_is_low() {
 }
 
 #[test]
-fn odd_input_is_survived() {
+fn malformed_input_does_not_panic() {
     let empty = Cluster { replication_factor: 0, nodes: vec![], groups: vec![] };
     assert_eq!(plan(&empty), Plan::default());
     assert_eq!((moves_lower_bound(&empty), cannot_leave(&empty, NodeId(1))), (0, None));

@@ -167,23 +167,23 @@ fn pending(operations: &mut [wire::Operation], id: u64, position: u32) -> Option
 }
 
 pub(super) fn finish_move(catalog: &mut wire::Catalog, finish: &wire::FinishMove) -> wire::CatalogReply {
-    settle(catalog, finish.operation, finish.r#move, finish.epoch, MoveStep::Copying)
+    record_membership(catalog, finish.operation, finish.r#move, finish.epoch, MoveStep::Copying)
 }
 
 pub(super) fn undo_move(catalog: &mut wire::Catalog, undo: &wire::UndoMove) -> wire::CatalogReply {
     if undo.undone {
-        return settle(catalog, undo.operation, undo.r#move, undo.epoch, MoveStep::Undoing);
+        return record_membership(catalog, undo.operation, undo.r#move, undo.epoch, MoveStep::Undoing);
     }
     let Some(operation) = operation_mut(catalog, undo.operation) else {
         return wire::CatalogReply::default();
     };
     let position = usize::try_from(undo.r#move).unwrap_or(usize::MAX);
     let Some(step) = operation.moves.get_mut(position) else { return wire::CatalogReply::default() };
-    if take_back(step) { changed() } else { wire::CatalogReply::default() }
+    if cancel_move(step) { changed() } else { wire::CatalogReply::default() }
 }
 
 /// The move goes no further.
-fn take_back(step: &mut wire::Move) -> bool {
+fn cancel_move(step: &mut wire::Move) -> bool {
     let to = match step.step() {
         MoveStep::Pending => MoveStep::Dropped,
         MoveStep::Copying => MoveStep::Undoing,
@@ -194,7 +194,7 @@ fn take_back(step: &mut wire::Move) -> bool {
 }
 
 /// The membership has become what a move in the step `at` wants: the map says so.
-fn settle(
+fn record_membership(
     catalog: &mut wire::Catalog,
     id: u64,
     position: u32,
@@ -269,7 +269,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
 fn cancel(operation: &mut wire::Operation) {
     operation.state = OperationState::Cancelling.into();
     for step in &mut operation.moves {
-        take_back(step);
+        cancel_move(step);
     }
 }
 

@@ -191,7 +191,7 @@ fn a_group_gains_a_replica_and_loses_one_too_many() {
 }
 
 #[test]
-fn what_is_cancelled_leaves_the_map_as_it_was() {
+fn cancelled_moves_restore_the_map() {
     let mut catalog = three_nodes();
     let before = nodes_of(&catalog, 1);
     let id =
@@ -261,7 +261,7 @@ fn an_undrained_node_is_a_member_again() {
 }
 
 #[test]
-fn of_ended_operations_the_last_are_kept() {
+fn only_the_latest_ended_operations_are_kept() {
     let mut catalog = three_nodes();
     for _ in 0..60 {
         let asked =
@@ -277,7 +277,7 @@ fn of_ended_operations_the_last_are_kept() {
 proptest! {
     /// I6; ids are never given out twice; a node has a group once; no group is without a voter, whatever is sent and how often.
     #[test]
-    fn whatever_comes_the_map_stays_sound(
+    fn any_commands_leave_a_valid_map(
         steps in proptest::collection::vec((0_u8..11, 0_u64..5, 0_u32..6, 0_u64..5, 0_u64..12), 0..120),
     ) {
         let mut catalog = initialized();

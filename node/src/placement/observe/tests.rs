@@ -37,7 +37,7 @@ fn healths(observed: &Observed) -> [Health; 3] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_silent_before_a_term_is_so_after_it_began() {
+async fn a_silent_node_stays_silent_in_a_new_term() {
     let (map, mut first) = (map(3), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
     first.lead(1).tick(&map);
     report(&mut first, &[1, 2, 3]);
@@ -67,7 +67,7 @@ async fn who_was_silent_before_a_term_is_so_after_it_began() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_was_just_started_hears_of_silence_from_the_others() {
+async fn a_restarted_leader_learns_of_silent_nodes_from_reports() {
     let (map, mut other) = (map(3), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
     other.hear_of(1, NodeId(1), &[wire::Silence { node: 3, ms: 50_000 }]);
     assert_eq!(other.told(), [wire::Silence { node: 3, ms: 50_000 }], "and not of the leader");
@@ -92,7 +92,7 @@ async fn a_leader_that_was_just_started_hears_of_silence_from_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_new_term_who_was_up_is_not_down_before_their_time() {
+async fn a_new_term_marks_no_node_down_early() {
     let (map, mut observed) = (map(3), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
     observed.lead(1).tick(&map);
     report(&mut observed, &[1, 2, 3]);
@@ -113,7 +113,7 @@ async fn in_a_new_term_who_was_up_is_not_down_before_their_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_was_paused_calls_nobody_silent_for_that() {
+async fn a_paused_leader_marks_no_node_silent() {
     let (map, mut observed) = (map(3), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
     observed.lead(1).tick(&map);
     report(&mut observed, &[1, 2, 3]);
@@ -127,7 +127,7 @@ async fn a_leader_that_was_paused_calls_nobody_silent_for_that() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_joins_has_the_time_of_the_others() {
+async fn a_joining_node_gets_the_full_timeout() {
     let mut observed = Observed::new(SUSPECT_AFTER, DOWN_AFTER);
     observed.lead(1).tick(&map(2));
     go_on(&mut observed, &map(2), &[1, 2], 100).await;
@@ -187,7 +187,7 @@ async fn a_shard_is_leaderless_after_an_election_that_nobody_won() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_hands_over_and_goes_leaves_a_led_shard() {
+async fn a_shard_is_not_leaderless_during_a_handover() {
     let (map, mut observed) = (map(2), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
     observed.lead(1).tick(&map);
     for _ in 0..6 {

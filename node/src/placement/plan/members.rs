@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use borough_proto::wire::{self, MoveStep, NodeState};
 use borough_proto::{GroupId, NodeId};
 
-use super::settled;
+use super::final_nodes;
 use crate::placement::balance::{Cluster, Standing};
 
 /// The most members of the meta group.
@@ -26,10 +26,10 @@ fn target(nodes: usize) -> usize {
 pub(super) fn moves(
     map: &wire::ClusterMap,
     cluster: &Cluster,
-    under_way: Option<&&wire::Move>,
+    in_progress: Option<&&wire::Move>,
 ) -> Vec<wire::Move> {
     let Some(info) = map.meta.as_ref() else { return Vec::new() };
-    let mut members = settled(info, under_way);
+    let mut members = final_nodes(info, in_progress);
     let stays = |node: &&wire::NodeInfo| node.state() == NodeState::Member;
     let expected: BTreeSet<NodeId> = map.nodes.iter().filter(stays).map(|node| NodeId(node.id)).collect();
     let mut moves = Vec::new();

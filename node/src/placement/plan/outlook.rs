@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, ShardId};
 
-use super::{Belongs, Missing, belongs, bytes_of};
+use super::{Missing, Owner, bytes_of, owner_of};
 use crate::placement::catalog::operations::is_unfinished;
 use crate::placement::observe::Observed;
 
 /// The total moves and bytes of each operation, as of the last plan. A group has only one recorded move at a
 /// time, so this also counts the moves that will be recorded later.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outlook(BTreeMap<Belongs, (u64, u64)>);
+pub struct Outlook(BTreeMap<Owner, (u64, u64)>);
 
 impl Outlook {
     pub(super) fn new(
@@ -21,16 +21,16 @@ impl Outlook {
         observed: &Observed,
         missing: &Missing,
     ) -> Self {
-        let mut totals: BTreeMap<Belongs, (u64, u64)> = BTreeMap::new();
-        let missing = missing.moves.iter().chain(&missing.held_up);
-        let missing = missing.map(|step| (belongs(step, catalog, map, observed), count(step)));
+        let mut totals: BTreeMap<Owner, (u64, u64)> = BTreeMap::new();
+        let missing = missing.moves.iter().chain(&missing.blocked);
+        let missing = missing.map(|step| (owner_of(step, catalog, map, observed), count(step)));
         let recorded = catalog
             .operations
             .iter()
-            .filter(|operation| goes_on(operation))
+            .filter(|operation| is_active(operation))
             .map(|operation| ((operation.kind(), operation.node), recorded(operation)));
-        for (belongs, (moves, bytes)) in missing.chain(recorded) {
-            let (all_moves, all_bytes) = totals.entry(belongs).or_default();
+        for (owner, (moves, bytes)) in missing.chain(recorded) {
+            let (all_moves, all_bytes) = totals.entry(owner).or_default();
             *all_moves += moves;
             *all_bytes += bytes;
         }
@@ -39,7 +39,7 @@ impl Outlook {
 
     /// The operation's total moves and bytes.
     pub fn total(&self, operation: &wire::Operation) -> (u64, u64) {
-        let planned = self.0.get(&(operation.kind(), operation.node)).filter(|_| goes_on(operation));
+        let planned = self.0.get(&(operation.kind(), operation.node)).filter(|_| is_active(operation));
         most(recorded(operation), planned.copied().unwrap_or_default())
     }
 
@@ -47,7 +47,7 @@ impl Outlook {
     /// repairs are done.
     pub fn has_more(&self, operation: &wire::Operation) -> bool {
         let repairs = || operation.kind() == OperationKind::Rebalance && self.repairs();
-        self.total(operation).0 > recorded(operation).0 || (goes_on(operation) && repairs())
+        self.total(operation).0 > recorded(operation).0 || (is_active(operation) && repairs())
     }
 
     /// Whether a repair is running or needed.
@@ -59,7 +59,7 @@ impl Outlook {
 /// The operation's total moves and bytes, as far as they are known.
 pub fn total(map: &wire::ClusterMap, observed: &Observed, operation: &wire::Operation) -> (u64, u64) {
     let planned = observed.outlook().map_or_else(|| recorded(operation), |outlook| outlook.total(operation));
-    if operation.kind() != OperationKind::Drain || !goes_on(operation) {
+    if operation.kind() != OperationKind::Drain || !is_active(operation) {
         return planned;
     }
     // Every replica still on the node must move, whether or not it has a target yet.
@@ -88,7 +88,7 @@ fn most(one: (u64, u64), other: (u64, u64)) -> (u64, u64) {
 }
 
 /// Whether more moves may be recorded for the operation.
-fn goes_on(operation: &wire::Operation) -> bool {
+fn is_active(operation: &wire::Operation) -> bool {
     matches!(operation.state(), OperationState::Running | OperationState::Paused)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, NodeId, ReplicaId};
 
-use super::{Act, Step, belongs, groups_of, is_paused, relocates, unfinished};
+use super::{Act, Step, groups_of, is_paused, owner_of, relocates, unfinished};
 use crate::placement::catalog::operations::{is_open, is_unfinished};
 use crate::placement::observe::{Health, Observed};
 
@@ -18,7 +18,7 @@ const UNWRITTEN_ENTRIES_MAX: u64 = 32;
 
 /// Counts running moves, in total and per node, ignoring nodes that are down. Meta group moves are exempt
 /// from the limits and not counted, because the catalog is small and everything else depends on it.
-struct Traffic<'a> {
+struct MoveLimiter<'a> {
     observed: &'a Observed,
     empty_additions: usize,
     moves: usize,
@@ -26,15 +26,15 @@ struct Traffic<'a> {
     of_nodes: BTreeMap<u64, usize>,
 }
 
-impl<'a> Traffic<'a> {
+impl<'a> MoveLimiter<'a> {
     fn new(catalog: &wire::Catalog, observed: &'a Observed, moves_max: usize) -> Self {
-        let mut traffic =
+        let mut limiter =
             Self { observed, empty_additions: 0, moves: 0, moves_max, of_nodes: BTreeMap::new() };
         unfinished(catalog)
             .values()
             .filter(|step| step.step() != MoveStep::Pending)
-            .for_each(|step| traffic.add(step));
-        traffic
+            .for_each(|step| limiter.add(step));
+        limiter
     }
 
     /// Whether the move adds a replica to a shard whose leader reports no documents and almost no log.
@@ -73,10 +73,10 @@ pub(super) fn moves(
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
     observed: &Observed,
-    anew: bool,
+    replan: bool,
     moves_max: usize,
 ) -> Vec<Step> {
-    let mut traffic = Traffic::new(catalog, observed, moves_max);
+    let mut limiter = MoveLimiter::new(catalog, observed, moves_max);
     let mut steps = Vec::new();
     for operation in catalog.operations.iter().filter(|operation| is_open(operation)) {
         for (position, step) in (0_u32..).zip(&operation.moves).filter(|(_, step)| is_unfinished(step)) {
@@ -88,7 +88,7 @@ pub(super) fn moves(
             let Some(info) = info else { continue };
             let act = match step.step() {
                 MoveStep::Pending
-                    if pointless(operation, step, map, observed) || (anew && relocates(step)) =>
+                    if is_obsolete(operation, step, map, observed) || (replan && relocates(step)) =>
                 {
                     Act::TakeBack
                 }
@@ -96,21 +96,21 @@ pub(super) fn moves(
                 // replanned when it does.
                 MoveStep::Pending
                     if operation.state() == OperationState::Paused
-                        && is_to_be_repaired(info, catalog, map, observed) =>
+                        && needs_repair(info, catalog, map, observed) =>
                 {
                     Act::TakeBack
                 }
-                MoveStep::Pending => match held_up(operation, step, &traffic, observed) {
+                MoveStep::Pending => match wait_reason(operation, step, &limiter, observed) {
                     Some(why) => Act::Wait(why),
                     None => {
-                        traffic.add(step);
+                        limiter.add(step);
                         Act::Begin
                     }
                 },
                 // Do not cancel if the old replica is gone and already out of the group, because it could not
                 // rejoin.
                 MoveStep::Copying
-                    if fails(step, map, observed) && parted(group, info, observed).is_none() =>
+                    if has_failed(step, map, observed) && removed_voter(group, info, observed).is_none() =>
                 {
                     Act::TakeBack
                 }
@@ -124,16 +124,16 @@ pub(super) fn moves(
 }
 
 /// Why a move cannot begin now.
-fn held_up(
+fn wait_reason(
     operation: &wire::Operation,
     step: &wire::Move,
-    traffic: &Traffic<'_>,
+    limiter: &MoveLimiter<'_>,
     observed: &Observed,
 ) -> Option<String> {
     let group = GroupId(step.group);
     if operation.state() == OperationState::Paused {
         Some("the operation is paused".to_owned())
-    } else if !traffic.allows(step) {
+    } else if !limiter.allows(step) {
         Some("other moves are under way".to_owned())
     } else if step.to != 0 && !observed.is_up(NodeId(step.to)) {
         Some(format!("node {} is not up", step.to))
@@ -151,17 +151,17 @@ fn voters(info: &wire::ShardInfo, without: ReplicaRole) -> BTreeMap<ReplicaId, N
 }
 
 /// Whether a running move can no longer be expected to finish.
-fn fails(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
+fn has_failed(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let to = NodeId(step.to);
     lost(step.to, map, observed) || observed.has_lost(to, step.learner) || observed.stays_full(to)
 }
 
 /// The departing replica, if it is gone and its group has already removed it from the voters.
-fn parted(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option<ReplicaId> {
+fn removed_voter(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option<ReplicaId> {
     let old = info.replicas.iter().find(|replica| replica.role() == ReplicaRole::Leaving)?;
     let voters = &observed.told_of(group)?.1.voters;
-    let parted = is_gone(old, observed) && !voters.is_empty() && !voters.contains(&old.id);
-    parted.then_some(ReplicaId(old.id))
+    let is_removed = is_gone(old, observed) && !voters.is_empty() && !voters.contains(&old.id);
+    is_removed.then_some(ReplicaId(old.id))
 }
 
 /// The voters from before a move. One that is gone would have to catch up before it could vote again. It is
@@ -169,25 +169,25 @@ fn parted(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option
 /// when that is possible.
 fn voters_before(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> BTreeMap<ReplicaId, NodeId> {
     let all = voters(info, ReplicaRole::Learner);
-    let Some(gone) = parted(group, info, observed) else { return all };
+    let Some(gone) = removed_voter(group, info, observed) else { return all };
     let mut others = all.clone();
     others.remove(&gone);
-    let suffice = others.len() * 2 > all.len() && others.values().all(|&node| observed.is_up(node));
-    if suffice { others } else { all }
+    let is_quorum = others.len() * 2 > all.len() && others.values().all(|&node| observed.is_up(node));
+    if is_quorum { others } else { all }
 }
 
 /// Finds groups that are not being moved, whose membership differs from the map and can be corrected now.
 pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let moving = unfinished(catalog);
     let align = |(info, group): (&wire::ShardInfo, GroupId)| {
-        let (epoch, told) = observed.told_of(group)?;
+        let (epoch, reported) = observed.told_of(group)?;
         // A leader that has not seen the newest map may report an outdated membership.
-        if epoch < map.epoch || told.voters.is_empty() {
+        if epoch < map.epoch || reported.voters.is_empty() {
             return None;
         }
         let mut missing =
-            info.replicas.iter().filter(|replica| !told.voters.contains(&replica.id)).peekable();
-        let more = !told.learners.is_empty() || told.voters.len() > info.replicas.len();
+            info.replicas.iter().filter(|replica| !reported.voters.contains(&replica.id)).peekable();
+        let more = !reported.learners.is_empty() || reported.voters.len() > info.replicas.len();
         let differs = more || missing.peek().is_some();
         let can_vote =
             |replica: &wire::ReplicaInfo| observed.is_up(NodeId(replica.node)) && !is_gone(replica, observed);
@@ -206,7 +206,7 @@ fn lost(node: u64, map: &wire::ClusterMap, observed: &Observed) -> bool {
 
 /// Whether a move that has not started should be dropped: its target is lost or lacks disk space, or the node
 /// whose replica it replaces is back.
-fn pointless(
+fn is_obsolete(
     operation: &wire::Operation,
     step: &wire::Move,
     map: &wire::ClusterMap,
@@ -226,7 +226,7 @@ fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
 }
 
 /// Whether the group has a replica that is gone, and the operation that would replace it is not paused.
-fn is_to_be_repaired(
+fn needs_repair(
     info: &wire::ShardInfo,
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
@@ -234,6 +234,6 @@ fn is_to_be_repaired(
 ) -> bool {
     info.replicas.iter().filter(|replica| is_gone(replica, observed)).any(|replica| {
         let leaves = wire::Move { from: replica.node, ..Default::default() };
-        !is_paused(catalog, belongs(&leaves, catalog, map, observed))
+        !is_paused(catalog, owner_of(&leaves, catalog, map, observed))
     })
 }

@@ -220,7 +220,7 @@ proptest! {
     /// An operation's total is right from the start, although a group's second move is recorded only after
     /// its first.
     #[test]
-    fn the_moves_told_first_are_those_made(
+    fn the_announced_moves_are_those_made(
         first in 1_u64..5, joins in 0_u64..5, drains in 0_u64..3, shards in 1_u32..40,
     ) {
         let mut catalog = cluster(first, shards);
@@ -272,7 +272,7 @@ proptest! {
     /// Nodes join, drain, die and return, operations are paused and cancelled, and records are lost.
     /// Afterwards the cluster converges, with every replica in place and nothing half done.
     #[test]
-    fn whatever_happens_it_comes_to_rest(
+    fn placement_converges_after_any_events(
         first in 1_u64..5,
         events in proptest::collection::vec((0_u8..8, 1_u64..8, any::<u64>()), 0..40),
     ) {
@@ -351,7 +351,7 @@ fn a_zone_without_a_replica_goes_first() {
 }
 
 #[test]
-fn before_all_could_report_nothing_is_taken_back_or_over() {
+fn nothing_is_cancelled_or_ended_before_all_nodes_could_report() {
     let mut catalog = cluster(4, 4);
     run(&mut catalog, &[1, 2, 3]);
     let observed = seen(&catalog, &[1, 2]);
@@ -415,7 +415,7 @@ fn a_drained_node_is_empty_in_the_end_and_removed_if_asked() {
 }
 
 #[test]
-fn moves_that_have_not_begun_go_where_there_is_a_better_place_since() {
+fn pending_moves_are_replanned_when_a_better_target_appears() {
     let mut catalog = cluster(4, 16);
     run(&mut catalog, &[1, 2, 3, 4]);
     let id = drain(&mut catalog, 4, false);
@@ -493,7 +493,7 @@ fn a_node_that_is_down_is_replaced_and_one_that_comes_back_is_left_alone() {
 }
 
 #[test]
-fn a_replica_whose_data_is_gone_is_made_anew() {
+fn a_replica_that_lost_its_data_is_rebuilt() {
     let mut catalog = cluster(3, 4);
     run(&mut catalog, &[1, 2, 3]);
     let replica = |catalog: &wire::Catalog| {
@@ -514,7 +514,7 @@ fn a_replica_whose_data_is_gone_is_made_anew() {
 }
 
 #[test]
-fn a_target_that_dies_is_given_up_and_the_move_planned_anew() {
+fn a_move_is_replanned_when_its_target_dies() {
     let mut catalog = cluster(5, 8);
     run(&mut catalog, &[1, 2, 3, 4, 5]);
     drain(&mut catalog, 1, false);
@@ -537,7 +537,7 @@ fn a_target_that_dies_is_given_up_and_the_move_planned_anew() {
 }
 
 #[test]
-fn paused_it_finishes_what_has_begun_and_cancelled_it_takes_it_back() {
+fn pausing_finishes_running_moves_and_cancelling_undoes_them() {
     let mut catalog = cluster(3, 32);
     run(&mut catalog, &[1, 2, 3]);
     let before = catalog.map.clone().unwrap().shards;
@@ -630,7 +630,7 @@ impl Leader {
 }
 
 #[test]
-fn what_an_operation_has_in_all_does_not_change_with_a_silence() {
+fn a_silent_node_does_not_change_the_totals_of_an_operation() {
     let up: Vec<u64> = (1..=6).collect();
     let joined = || {
         let mut catalog = cluster(3, 32);
@@ -672,7 +672,7 @@ fn what_an_operation_has_in_all_does_not_change_with_a_silence() {
 }
 
 #[test]
-fn a_silence_makes_no_moves_and_a_cancelled_operation_tells_each_group_once() {
+fn a_silent_node_causes_no_moves_and_a_cancelled_operation_lists_each_group_once() {
     let mut catalog = cluster(3, 32);
     run(&mut catalog, &[1, 2, 3]);
     commit(
@@ -720,7 +720,7 @@ fn a_silence_makes_no_moves_and_a_cancelled_operation_tells_each_group_once() {
 }
 
 #[test]
-fn a_rebalance_is_not_over_before_what_is_missing_is_made() {
+fn a_rebalance_waits_for_missing_replicas() {
     let mut catalog = cluster(3, 32);
     run(&mut catalog, &[1, 2, 3]);
     commit(

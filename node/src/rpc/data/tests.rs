@@ -216,7 +216,7 @@ impl Two {
 }
 
 #[test]
-fn what_came_in_one_message_is_answered_each_in_its_own_way() {
+fn each_request_of_a_mixed_message_gets_its_own_reply() {
     runtime().block_on(boxed(async {
         let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
         let two = Two::start(&dirs, &TaskTracker::new()).await;
@@ -290,7 +290,7 @@ fn what_came_in_one_message_is_answered_each_in_its_own_way() {
 /// Without a quorum nothing is read that must be fresh. While the question for one hangs, a read is answered at its own
 /// deadline, however many there are and whatever others of the message wait for.
 #[test]
-fn reads_of_one_message_end_without_a_quorum_each_at_its_deadline() {
+fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
     runtime().block_on(boxed(async {
         let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
         let two = Two::start(&dirs, &TaskTracker::new()).await;
@@ -340,7 +340,7 @@ async fn written(alone: &Alone, shard: &Shard, ops: Vec<wire::Op>) -> Result<Vec
 
 /// A hundred patches of a few bytes each may be of documents that no message carries together.
 #[tokio::test(start_paused = true)]
-async fn the_merged_document_is_the_answer_to_a_patch_that_came_alone() {
+async fn only_a_single_patch_returns_the_merged_document() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     let write = async |ops| written(&alone, &alone.shard, ops).await;
     write(vec![put("a", BODY)]).await.unwrap();

@@ -79,8 +79,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     pub(super) fn change_hold(&mut self, change: &wire::HoldChange) -> Result<(), StoreError> {
         let now = self.header.end_of(self.entry);
-        let held = self.overlay.get(&hold_key(&change.name))?.map(decode::<Hold>).transpose()?;
-        let moved = held.map(|hold| Hold { position: hold.position.max(change.position.min(now)), ..hold });
+        let old = self.overlay.get(&hold_key(&change.name))?.map(decode::<Hold>).transpose()?;
+        let moved = old.map(|hold| Hold { position: hold.position.max(change.position.min(now)), ..hold });
         let intact = moved.filter(|hold| hold.position >= self.header.changes_trimmed);
         let hold = match (change.action(), intact) {
             (Action::Release, _) | (Action::Renew, None) => return self.drop_hold(&change.name),

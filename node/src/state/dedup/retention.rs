@@ -172,7 +172,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 } else {
                     return Ok(true);
                 }
-                self.forget(age, key)?;
+                self.remove_key(age, key)?;
             }
         }
         Ok(false)
@@ -201,7 +201,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let key = self.overlay.get(&age)?;
                 let key =
                     key.ok_or_else(|| damaged("index of idempotency bodies", &"an entry has no record"))?;
-                let mut record = self.forget(age, key.clone())?;
+                let mut record = self.remove_key(age, key.clone())?;
                 record.drop_body();
                 self.store_key(key, &record)?;
                 self.swept.bodies_dropped += 1;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use borough_proto::wire::{self, value_change::Kind};
 use bytes::Bytes;
 
-use super::rows::Subject;
+use super::rows::ParsedKey;
 use super::{Indexes, number};
 use crate::state::keys;
 use crate::state::record::Record;
@@ -66,7 +66,7 @@ impl Audit {
     }
 
     fn add_document(&mut self, (key, record): &(Bytes, Bytes)) -> Result<(), StoreError> {
-        let (subject, record) = (Subject::parse(key)?, Record::decode(record)?);
+        let (subject, record) = (ParsedKey::parse(key)?, Record::decode(record)?);
         self.documents += 1;
         for index in self.indexes.of(subject.collection).filter(|index| index.built) {
             let expected = self.expected.entry(index.info.id).or_default();

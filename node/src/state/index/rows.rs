@@ -26,14 +26,14 @@ pub(super) struct RowRecord {
 }
 
 /// A document's parsed storage key.
-pub(super) struct Subject<'a> {
+pub(super) struct ParsedKey<'a> {
     key: &'a [u8],
     pub collection: u32,
     id: &'a str,
     sort: Option<&'a str>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> ParsedKey<'a> {
     pub fn parse(key: &'a [u8]) -> Result<Self, StoreError> {
         let parsed = keys::parse_collection(key).zip(keys::parse_document_key(key));
         let (collection, (id, sort)) =
@@ -73,16 +73,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(in crate::state) fn update_indexes(
         &mut self,
         key: &Bytes,
-        held: Option<&Record>,
+        old: Option<&Record>,
         new: Option<&Record>,
     ) -> Result<Option<wire::OpReply>, StoreError> {
-        let (subject, indexes) = (Subject::parse(key)?, Arc::clone(&self.indexes));
+        let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.indexes));
         let mut refusal = None;
         for index in indexes.of(subject.collection) {
             if !index.is_counter() {
-                let violation = self.update_row(&index.info, &subject, held, new);
+                let violation = self.update_row(&index.info, &subject, old, new);
                 refusal = refusal.or(violation);
-            } else if held.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
+            } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
                 self.add_to_count(index.info.id, if new.is_some() { 1 } else { -1 })?;
             }
         }
@@ -92,14 +92,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn update_row(
         &mut self,
         index: &IndexInfo,
-        subject: &Subject<'_>,
-        held: Option<&Record>,
+        subject: &ParsedKey<'_>,
+        old: Option<&Record>,
         new: Option<&Record>,
     ) -> Option<wire::OpReply> {
         // An expired document has released its values, although its row stays until it is swept.
-        let standing = held
-            .filter(|held| held.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
-        let before = held.and_then(|held| subject.row(index, held).ok().flatten());
+        let live =
+            old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
+        let before = old.and_then(|old| subject.row(index, old).ok().flatten());
         let computed = new.map_or(Ok(None), |new| subject.row(index, new));
         let after = computed.as_ref().ok().and_then(Option::as_ref);
         let same = before.as_ref() == after;
@@ -108,21 +108,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let new = new?;
         if let Some(after) = after {
-            if !same || held.is_some_and(|held| held.expires_ms != new.expires_ms) {
+            if !same || old.is_some_and(|old| old.expires_ms != new.expires_ms) {
                 let (key, value) = subject.entry(index, after, new.expires_ms);
                 self.overlay.put(key, value);
             }
-            let kind = if same && standing.is_some() { Kind::Kept } else { Kind::Gained };
+            let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
             self.changes.extend(subject.change(index, after, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
         let untouched = |old: &Record| {
             index.fields.iter().all(|field| find(&old.body, &field.path) == find(&new.body, &field.path))
         };
-        computed.err().filter(|_| !standing.is_some_and(untouched)).map(|bad| bad_value(index, bad))
+        computed.err().filter(|_| !live.is_some_and(untouched)).map(|bad| bad_value(index, bad))
     }
 
-    fn remove_row(&mut self, index: &IndexInfo, subject: &Subject<'_>, row: &Row) {
+    fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Row) {
         if !defect::has(Defect::RowLeftBehind) {
             self.overlay.remove(subject.entry(index, row, None).0);
         }
@@ -147,7 +147,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         key: &[u8],
         record: &Record,
     ) -> Result<wire::OpReply, StoreError> {
-        let subject = Subject::parse(key)?;
+        let subject = ParsedKey::parse(key)?;
         if let Some(index) = self.indexes.get(subject.collection, id) {
             match subject.row(&index.info, record) {
                 Ok(row) => {

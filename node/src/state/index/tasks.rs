@@ -9,7 +9,7 @@ use borough_proto::wire::{self, index_task::Task};
 use bytes::Bytes;
 use prost::Message;
 
-use super::rows::Subject;
+use super::rows::ParsedKey;
 use super::{Index, number};
 use crate::state::apply::bytes_u64;
 use crate::state::record::Record;
@@ -160,7 +160,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(());
         }
         let rows = self.overlay.first(range, usize::MAX, |key, record| {
-            let (subject, record) = (Subject::parse(&key)?, Record::decode(&record)?);
+            let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
             index.bytes += bytes_u64(record.body.len());
             let row = subject.row(&index.info, &record);
             let entry = row.map(|row| row.map(|row| subject.entry(&index.info, &row, record.expires_ms)));
@@ -212,20 +212,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
             scoped(keys::COUNT),
         ];
         let cursor = if index.dropped { index.cursor.clone() } else { Bytes::new() };
-        let mut doomed = Vec::new();
+        let mut to_remove = Vec::new();
         for prefix in prefixes {
             let range = (Bound::Included(cursor.clone().max(prefix.clone())), keys::after_prefix(&prefix));
             if !read::is_empty(&range) {
-                doomed.extend(self.overlay.first(range, DROP_KEYS_MAX - doomed.len(), |key, _| Ok(key))?);
+                to_remove
+                    .extend(self.overlay.first(range, DROP_KEYS_MAX - to_remove.len(), |key, _| Ok(key))?);
             }
         }
-        if let Some(last) = doomed.get(DROP_KEYS_MAX - 1) {
+        if let Some(last) = to_remove.get(DROP_KEYS_MAX - 1) {
             self.store_index(Index { dropped: true, cursor: last.clone(), ..index });
         } else {
             self.overlay.remove(scoped(keys::INDEX));
             Arc::make_mut(&mut self.indexes).0.remove(&(index.info.collection, id));
         }
-        doomed.into_iter().for_each(|key| self.overlay.remove(key));
+        to_remove.into_iter().for_each(|key| self.overlay.remove(key));
         Ok(())
     }
 }

@@ -55,9 +55,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn install_record(&mut self, number: u32, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
         match (key.first().copied(), value) {
             (Some(keys::DOCUMENT), _) => {
-                let (held, new) = (self.stored(&key)?, value.map(Record::decode).transpose()?);
-                if held != new {
-                    self.replace(key, held.as_ref(), new.as_ref())?;
+                let (old, new) = (self.stored(&key)?, value.map(Record::decode).transpose()?);
+                if old != new {
+                    self.replace(key, old.as_ref(), new.as_ref())?;
                 }
             }
             (Some(keys::CHANGE), _) => self.install_change(key, value)?,

@@ -32,9 +32,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some((ENTRY, id, ..)) = parse_key(&key) {
             let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
             queue.info.id = id;
-            if let Some(held) = self.overlay.get(&key)? {
-                let held = queue.decode_entry(held)?;
-                self.take_entry(&mut queue, &held);
+            if let Some(old) = self.overlay.get(&key)? {
+                let old = queue.decode_entry(old)?;
+                self.take_entry(&mut queue, &old);
             }
             if let Some(value) = value {
                 let entry = queue.decode_entry(value.clone())?;

@@ -27,7 +27,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let retried =
             outcome.leases.iter().filter(|lease| lease.attempt > 1).map(|lease| lease.hash).collect();
-        self.reset_followers(&mut queue, &retried)?;
+        self.reset_later_events(&mut queue, &retried)?;
         if !outcome.leases.is_empty() {
             if queue.listed > 0 {
                 // Later scans start past the engine's tombstones.
@@ -62,7 +62,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Forgets the ended leases of the ids in `failed`: no worker got past their failed event to try the later ones.
-    fn reset_followers(&mut self, queue: &mut Queue, failed: &BTreeSet<u64>) -> Result<(), StoreError> {
+    fn reset_later_events(&mut self, queue: &mut Queue, failed: &BTreeSet<u64>) -> Result<(), StoreError> {
         if failed.is_empty() {
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             outcome.accepted.push(stored);
         }
-        self.reset_followers(&mut queue, &moved)?;
+        self.reset_later_events(&mut queue, &moved)?;
         self.store_queue(queue);
         Ok(outcome)
     }

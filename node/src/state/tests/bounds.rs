@@ -107,7 +107,7 @@ fn a_sweep_holds_few_documents_at_once_however_many_it_removes() {
 
 /// Merged documents are kept with the outcome, so patches of a few bytes can make one that no message carries.
 #[test]
-fn an_outcome_that_is_too_large_is_known_before() {
+fn an_oversized_outcome_is_detected_before_it_is_proposed() {
     let mut shard = Shard::default();
     shard.op(1, large(1, "large"));
     shard.op(1, put("small", "{}"));
@@ -128,7 +128,7 @@ fn an_outcome_that_is_too_large_is_known_before() {
 
 /// Documents may have grown since.
 #[test]
-fn an_outcome_that_is_only_told_again_fits() {
+fn a_replayed_outcome_always_fits() {
     let session = |sequence| Some(wire::Session { id: 7, sequence, acknowledged: 0 });
     let keyed = |key: &str| {
         let idempotency = wire::Idempotency { key: key.to_owned(), ..Default::default() };

@@ -34,7 +34,7 @@ const KEEP_KEYS: wire::Sweep = wire::Sweep {
 };
 
 #[test]
-fn every_operation_tells_what_it_did() {
+fn every_operation_reports_its_status() {
     let mut shard = Shard::default();
     let created = shard.op(1, put("a", r#"{"x":1}"#));
     assert_eq!((created.status(), created.version), (OpStatus::Created, 1 << 16));
@@ -60,7 +60,7 @@ fn every_operation_tells_what_it_did() {
 }
 
 #[test]
-fn preconditions_hold_or_name_what_stands() {
+fn a_failed_precondition_reports_the_current_version() {
     type Set = fn(&mut wire::Precondition);
     let absent: Set = |p| p.if_absent = true;
     let present: Set = |p| p.if_present = true;
@@ -118,7 +118,7 @@ fn a_unit_is_applied_whole_or_not_at_all() {
 }
 
 #[test]
-fn versions_of_one_command_end_where_their_bits_end() {
+fn operations_beyond_the_last_slot_are_refused() {
     let mut shard = Shard::default();
     let last = 1 << 16;
     let reply = shard.apply(command(1, vec![unit(vec![check("a"); last]), unit(vec![put("a", "{}")])]));
@@ -239,7 +239,7 @@ fn a_note_is_bounded() {
 }
 
 #[test]
-fn idempotency_records_go_by_age_and_by_bytes() {
+fn idempotency_records_are_evicted_by_age_and_by_size() {
     let mut shard = Shard::default();
     for (stamp_ms, key) in [(10, "k1"), (20, "k2"), (30, "k3"), (40, "k4")] {
         shard.apply(command(stamp_ms, vec![with_key(vec![put("a", "{}")], key, 1)]));
@@ -276,7 +276,7 @@ fn a_large_sweep_is_done_in_steps() {
 }
 
 #[test]
-fn a_session_answers_what_it_has_applied() {
+fn a_session_replays_the_outcomes_of_duplicates() {
     let mut shard = Shard::default();
     shard.op(1, put("a", "{}"));
     let body = format!(r#"{{"x":"{}"}}"#, "x".repeat(1000));
@@ -295,7 +295,7 @@ fn a_session_answers_what_it_has_applied() {
 }
 
 #[test]
-fn what_a_session_has_acknowledged_is_given_back() {
+fn acknowledged_outcomes_are_deleted() {
     let mut shard = Shard::default();
     shard.op(1, put("a", "{}"));
     let body = format!(r#"{{"x":"{}"}}"#, "x".repeat(1000));
@@ -347,7 +347,7 @@ fn a_sweep_is_due_when_it_would_remove_something() {
 }
 
 #[test]
-fn what_breaks_the_contract_is_not_proposed() {
+fn invalid_commands_are_not_proposed() {
     let good = command(1, vec![unit(vec![ttl(put("a", r#"{"id":"a"}"#), 1)])]);
     assert_eq!(validate(&good), Ok(()));
     let refused = |what: &str, op: wire::Op| {

@@ -41,22 +41,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let (Some(key), Some(owner)) = (key, &claim.owner) else { continue };
             let (key, body) = (keys::stored_key(key), Bytes::from(owner.encode_to_vec()));
             match self.stored(&key)? {
-                Some(held) if held.body != body && held.version != claim.replaces => {
+                Some(old) if old.body != body && old.version != claim.replaces => {
                     conflicts.push(wire::Claim {
                         key: claim.key.clone(),
-                        owner: claim_owner(&held.body),
-                        replaces: held.version,
+                        owner: claim_owner(&old.body),
+                        replaces: old.version,
                     })
                 }
                 // Also for the same owner: the new version stops takeovers and cleanups that saw the value released.
-                held => {
+                old => {
                     let record = Record {
                         flags: CLAIM,
                         version: self.header.position(self.entry, 0),
                         expires_ms: None,
                         body,
                     };
-                    self.replace(key, held.as_ref(), Some(&record))?;
+                    self.replace(key, old.as_ref(), Some(&record))?;
                 }
             }
         }

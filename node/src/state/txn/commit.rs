@@ -25,7 +25,7 @@ pub fn rehearse<V: View + ?Sized>(
     let mut apply = begin(view, header);
     apply.indexes = indexes;
     if let Some(idempotency) = &unit.idempotency
-        && apply.recall(idempotency, 0)?.is_some()
+        && apply.stored_outcome(idempotency, 0)?.is_some()
     {
         return Ok(None);
     }

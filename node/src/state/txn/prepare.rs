@@ -57,7 +57,7 @@ fn net_kinds(ops: &[wire::Op], replies: &[wire::OpReply]) -> BTreeMap<Bytes, Cha
 }
 
 impl PrepareRecord {
-    pub(super) fn outline(self) -> Arc<Prepared> {
+    pub(super) fn into_prepared(self) -> Arc<Prepared> {
         let locks = self.intents.into_iter().map(|intent| (intent.key.into(), intent.writes)).collect();
         Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks })
     }
@@ -98,7 +98,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(intents) = intents {
             let record = PrepareRecord { txn, coordinator, entry: self.entry, intents: intents? };
             self.overlay.put(keys::transaction(keys::PREPARED, txn), record.encode_to_vec().into());
-            self.publish(Event::Prepared(record.outline()));
+            self.publish(Event::Prepared(record.into_prepared()));
             step.set_state(State::Prepared);
         }
         Ok(wire::UnitReply { ops, step: Some(Box::new(step)), ..Default::default() })
@@ -131,7 +131,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         intents.retain(|intent| intent.writes);
         let slots = self.position..self.position + intents.len();
         for (intent, slot) in intents.into_iter().zip(slots.clone()) {
-            let (held, new) =
+            let (old, new) =
                 (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
             let kind = match (intent.kind(), &new) {
                 (kind, Some(_)) => kind,
@@ -140,10 +140,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             };
             self.record_change(
                 slot,
-                &Change { kind, key: &intent.key, held: held.as_ref(), new: new.as_ref() },
+                &Change { kind, key: &intent.key, old: old.as_ref(), new: new.as_ref() },
             );
             // Only an index that is newer than the prepare can object, and its backfill will report that.
-            self.replace(intent.key.into(), held.as_ref(), new.as_ref())?;
+            self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;
         }
         self.position = slots.end;
         Ok(())

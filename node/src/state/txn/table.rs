@@ -71,7 +71,7 @@ impl Table {
         let mut table = Self::default();
         if !defect::has(Defect::ForgetReservation) {
             for record in load_all::<PrepareRecord, _>(view, keys::PREPARED, "prepare record") {
-                table.update(&Event::Prepared(record?.outline()));
+                table.update(&Event::Prepared(record?.into_prepared()));
             }
         }
         for decision in load_all(view, keys::DECISION, "commit record") {

@@ -25,23 +25,23 @@ pub(super) struct Key {
 }
 
 /// A borrowed key for looking up a [`Key`].
-pub(super) struct Sought<'a> {
+pub(super) struct KeyRef<'a> {
     head: Head,
     bytes: &'a [u8],
 }
 
 /// The common view of owned and borrowed keys, by which they are compared.
-pub(super) trait Ranked {
+pub(super) trait Comparable {
     /// The inline prefix and the whole key.
-    fn rank(&self) -> (Head, &[u8]);
+    fn sort_key(&self) -> (Head, &[u8]);
 }
 
 /// Pads a short key with zeros. If two heads differ, the keys sort in the same order as the heads.
 fn head(bytes: &[u8]) -> Head {
     let mut rest = bytes;
     std::array::from_fn(|_| {
-        let (word, behind) = rest.split_at(rest.len().min(8));
-        rest = behind;
+        let (word, tail) = rest.split_at(rest.len().min(8));
+        rest = tail;
         match word.first_chunk::<8>() {
             Some(word) => u64::from_be_bytes(*word),
             None => word
@@ -75,27 +75,27 @@ impl From<Bytes> for Key {
     }
 }
 
-impl<'a> Sought<'a> {
+impl<'a> KeyRef<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self { head: head(bytes), bytes }
     }
 }
 
-impl Ranked for Key {
-    fn rank(&self) -> (Head, &[u8]) {
+impl Comparable for Key {
+    fn sort_key(&self) -> (Head, &[u8]) {
         (self.head, &self.bytes)
     }
 }
 
-impl Ranked for Sought<'_> {
-    fn rank(&self) -> (Head, &[u8]) {
+impl Comparable for KeyRef<'_> {
+    fn sort_key(&self) -> (Head, &[u8]) {
         (self.head, self.bytes)
     }
 }
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
-        order(self.rank(), other.rank())
+        order(self.sort_key(), other.sort_key())
     }
 }
 
@@ -113,31 +113,31 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
-impl<'a> Borrow<dyn Ranked + 'a> for Key {
-    fn borrow(&self) -> &(dyn Ranked + 'a) {
+impl<'a> Borrow<dyn Comparable + 'a> for Key {
+    fn borrow(&self) -> &(dyn Comparable + 'a) {
         self
     }
 }
 
-impl Ord for dyn Ranked + '_ {
+impl Ord for dyn Comparable + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
-        order(self.rank(), other.rank())
+        order(self.sort_key(), other.sort_key())
     }
 }
 
-impl PartialOrd for dyn Ranked + '_ {
+impl PartialOrd for dyn Comparable + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for dyn Ranked + '_ {
+impl PartialEq for dyn Comparable + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for dyn Ranked + '_ {}
+impl Eq for dyn Comparable + '_ {}
 
 #[cfg(test)]
 mod tests {
@@ -161,8 +161,8 @@ mod tests {
             let (key, other) = (Key::from(Bytes::from(left.clone())), Key::from(Bytes::from(right.clone())));
             prop_assert_eq!(key.cmp(&other), left.cmp(&right));
             prop_assert_eq!(key == other, left == right);
-            let (found, sought): (&dyn Ranked, &dyn Ranked) = (key.borrow(), &Sought::new(&right));
-            prop_assert_eq!(found.cmp(sought), left.cmp(&right));
+            let (found, borrowed): (&dyn Comparable, &dyn Comparable) = (key.borrow(), &KeyRef::new(&right));
+            prop_assert_eq!(found.cmp(borrowed), left.cmp(&right));
         }
     }
 }

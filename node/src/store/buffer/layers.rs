@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use super::key::{Key, Ranked, Sought};
+use super::key::{Comparable, Key, KeyRef};
 use crate::store::{Batch, KeyRange, StoreError};
 
 /// The size limit of a layer. It is below the largest batch that sled takes whole (128 KiB, including the
@@ -19,7 +19,7 @@ use crate::store::{Batch, KeyRange, StoreError};
 const LAYER_BYTES_MAX: u64 = 96 << 10;
 /// The size limit of a layer that merges well, since overwritten values are never written, and of layers for
 /// engines that handle large batches.
-const LONG_LAYER_BYTES_MAX: u64 = 512 << 10;
+const LARGE_LAYER_BYTES_MAX: u64 = 512 << 10;
 /// A layer merges well if at least one in this many of its bytes belongs to overwritten keys. Bytes are
 /// counted instead of keys because every batch overwrites a few short keys: header, position and sessions.
 const MERGING_ONE_OF: u64 = 12;
@@ -50,7 +50,7 @@ struct Change {
     /// `None` removes the key, whatever the engine holds.
     value: Option<Bytes>,
     /// Whether it overwrote an earlier change in the same layer.
-    again: bool,
+    overwrote: bool,
 }
 
 /// Merged batches.
@@ -60,7 +60,7 @@ pub(super) struct Layer {
     batches: u64,
     bytes: u64,
     /// The bytes of the changes that overwrote another.
-    bytes_again: u64,
+    overwritten_bytes: u64,
 }
 
 impl Layer {
@@ -69,14 +69,14 @@ impl Layer {
             let bytes = entry_bytes(&key, value.as_ref());
             self.bytes += bytes;
             match self.changes.entry(key.into()) {
-                Entry::Vacant(entry) => drop(entry.insert(Change { value, again: false })),
+                Entry::Vacant(entry) => drop(entry.insert(Change { value, overwrote: false })),
                 Entry::Occupied(mut entry) => {
-                    let replaced = entry.insert(Change { value, again: true });
+                    let replaced = entry.insert(Change { value, overwrote: true });
                     let replaced_bytes = entry_bytes(entry.key().bytes(), replaced.value.as_ref());
                     self.bytes -= replaced_bytes;
-                    self.bytes_again += bytes;
-                    if replaced.again {
-                        self.bytes_again -= replaced_bytes;
+                    self.overwritten_bytes += bytes;
+                    if replaced.overwrote {
+                        self.overwritten_bytes -= replaced_bytes;
                     }
                 }
             }
@@ -86,9 +86,9 @@ impl Layer {
 
     /// Whether adding `bytes` would exceed the layer's limits, given that the space may hold
     /// `space_bytes_max`.
-    fn is_full(&self, bytes: u64, space_bytes_max: u64, long: bool) -> bool {
-        let merging = self.bytes_again * MERGING_ONE_OF >= self.bytes;
-        let bytes_max = if long || merging { LONG_LAYER_BYTES_MAX } else { LAYER_BYTES_MAX };
+    fn is_full(&self, bytes: u64, space_bytes_max: u64, large_batches: bool) -> bool {
+        let merging = self.overwritten_bytes * MERGING_ONE_OF >= self.bytes;
+        let bytes_max = if large_batches || merging { LARGE_LAYER_BYTES_MAX } else { LAYER_BYTES_MAX };
         self.bytes + bytes > bytes_max.min(space_bytes_max / LAYERS_MAX as u64)
             || self.batches >= LAYER_BATCHES_MAX
     }
@@ -120,7 +120,7 @@ pub(super) struct Layers {
     /// The total size of all layers.
     bytes: u64,
     /// Whether the engine handles large batches well.
-    long: bool,
+    large_batches: bool,
     ended: Option<Ended>,
 }
 
@@ -132,23 +132,23 @@ enum Ended {
 }
 
 impl Layers {
-    /// Creates an empty buffer. `long` says whether the engine handles large batches well.
-    pub(super) fn new(long: bool) -> Self {
-        Self { long, ..Self::default() }
+    /// Creates an empty buffer. `large_batches` says whether the engine handles large batches well.
+    pub(super) fn new(large_batches: bool) -> Self {
+        Self { large_batches, ..Self::default() }
     }
 
     /// # Errors
     /// The reason why no more batches can be added.
-    pub(super) fn usable(&self) -> Result<(), String> {
+    pub(super) fn check_writable(&self) -> Result<(), String> {
         match &self.ended {
             Some(Ended::Dropped) => Err("the space was dropped".to_owned()),
-            Some(Ended::Failed(_)) | None => self.whole(),
+            Some(Ended::Failed(_)) | None => self.check_not_failed(),
         }
     }
 
     /// # Errors
     /// The earlier engine failure that may have lost data.
-    pub(super) fn whole(&self) -> Result<(), String> {
+    pub(super) fn check_not_failed(&self) -> Result<(), String> {
         match &self.ended {
             Some(Ended::Failed(why)) => Err(format!("an earlier flush of buffered writes failed: {why}")),
             Some(Ended::Dropped) | None => Ok(()),
@@ -168,22 +168,22 @@ impl Layers {
     }
 
     /// Whether a batch of `bytes` fits within the space's limits on layers and bytes.
-    pub(super) fn have_room(&self, bytes: u64, space_bytes_max: u64) -> bool {
-        let another =
-            !self.active.changes.is_empty() && self.active.is_full(bytes, space_bytes_max, self.long);
+    pub(super) fn has_room(&self, bytes: u64, space_bytes_max: u64) -> bool {
+        let another = !self.active.changes.is_empty()
+            && self.active.is_full(bytes, space_bytes_max, self.large_batches);
         self.bytes + bytes <= space_bytes_max && self.sealed.len() + 1 + usize::from(another) <= LAYERS_MAX
     }
 
     /// Merges `batch`, whose weight is `bytes`, into the active layer. Starts a new layer if that one is
     /// full.
     pub(super) fn add(&mut self, batch: Batch, bytes: u64, space_bytes_max: u64) {
-        if self.active.is_full(bytes, space_bytes_max, self.long) {
+        if self.active.is_full(bytes, space_bytes_max, self.large_batches) {
             self.seal();
         }
         let before = self.active.bytes;
         self.active.add(batch);
         self.bytes = self.bytes - before + self.active.bytes;
-        if self.active.is_full(0, space_bytes_max, self.long) {
+        if self.active.is_full(0, space_bytes_max, self.large_batches) {
             self.seal();
         }
     }
@@ -208,7 +208,7 @@ impl Layers {
     }
 
     /// Removes the oldest layer once the engine has it.
-    pub(super) fn forget_oldest(&mut self) -> Option<Arc<Layer>> {
+    pub(super) fn pop_oldest(&mut self) -> Option<Arc<Layer>> {
         let oldest = self.sealed.pop_front()?;
         self.bytes -= oldest.bytes;
         Some(oldest)
@@ -227,9 +227,9 @@ impl Layers {
     /// Looks up `key` in the layers. `Some(None)` means that it was removed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let mut newest_first = std::iter::once(&self.active).chain(self.sealed.iter().rev().map(Arc::as_ref));
-        let sought = Sought::new(key);
+        let borrowed = KeyRef::new(key);
         newest_first
-            .find_map(|layer| layer.changes.get(&sought as &dyn Ranked))
+            .find_map(|layer| layer.changes.get(&borrowed as &dyn Comparable))
             .map(|change| change.value.clone())
     }
 
@@ -250,14 +250,14 @@ impl Layers {
 
 /// Divides the node's buffer limit among its spaces.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct Budget {
     bytes_max: u64,
     /// The bytes held by all spaces.
     held: AtomicU64,
     spaces: AtomicU64,
 }
 
-impl Share {
+impl Budget {
     pub(super) fn new(bytes_max: u64) -> Self {
         Self { bytes_max, held: AtomicU64::new(0), spaces: AtomicU64::new(0) }
     }

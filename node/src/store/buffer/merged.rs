@@ -30,7 +30,7 @@ impl<'a> Merged<'a> {
     }
 
     /// Which source is next: `Less` for the buffer, `Greater` for the engine, `Equal` if both have the key.
-    fn next_is(&mut self) -> Option<Ordering> {
+    fn next_source(&mut self) -> Option<Ordering> {
         Some(match (self.buffered.peek(), self.below.peek()) {
             (None, None) => return None,
             (Some(_), None) => Ordering::Less,
@@ -47,13 +47,13 @@ impl Iterator for Merged<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.ended {
-            let next_is = self.next_is()?;
-            if next_is == Ordering::Greater {
+            let next_source = self.next_source()?;
+            if next_source == Ordering::Greater {
                 let item = self.below.next();
                 self.ended = !matches!(item, Some(Ok(_)));
                 return item;
             }
-            if next_is == Ordering::Equal {
+            if next_source == Ordering::Equal {
                 self.below.next();
             }
             if let Some((key, Some(value))) = self.buffered.next() {

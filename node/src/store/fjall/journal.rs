@@ -28,10 +28,10 @@ const MAGIC: &[u8] = b"FJL\x03";
 ///
 /// # Errors
 /// Any I/O error.
-pub(super) fn cut(dir: &Path) -> io::Result<bool> {
+pub(super) fn truncate_torn_tail(dir: &Path) -> io::Result<bool> {
     let Some(path) = newest(dir)? else { return Ok(false) };
     let bytes = fs::read(&path)?;
-    let good = good_bytes(&bytes);
+    let good = valid_prefix_len(&bytes);
     if bytes.iter().skip(good).all(|byte| *byte == 0) {
         return Ok(false);
     }
@@ -61,7 +61,7 @@ fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// The length of the longest prefix of valid batches.
-fn good_bytes(bytes: &[u8]) -> usize {
+fn valid_prefix_len(bytes: &[u8]) -> usize {
     let mut rest = bytes;
     while let Some(after) = batch(rest) {
         rest = after;
@@ -120,7 +120,7 @@ mod tests {
                 batch.remove(&data, [n, 9]);
                 batch.commit().unwrap();
                 database.persist(PersistMode::SyncAll).unwrap();
-                ends.push(good_bytes(&fs::read(newest(dir.path()).unwrap().unwrap()).unwrap()));
+                ends.push(valid_prefix_len(&fs::read(newest(dir.path()).unwrap().unwrap()).unwrap()));
             }
         }
         let path = newest(dir.path()).unwrap().unwrap();
@@ -136,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_journal_of_fjalls_own_is_left_alone() {
+    fn an_intact_journal_is_left_alone() {
         let (dir, path, ends) = journal(5);
         assert!(ends.is_sorted_by(|a, b| a < b), "each batch is understood: {ends:?}");
         let before = fs::read(&path).unwrap();
-        assert!(!cut(dir.path()).unwrap());
+        assert!(!truncate_torn_tail(dir.path()).unwrap());
         assert!(fs::read(&path).unwrap() == before);
         assert_eq!(read(dir.path()), [0, 1, 2, 3, 4]);
-        assert!(!cut(&dir.path().join("keyspaces")).unwrap(), "no journal");
+        assert!(!truncate_torn_tail(&dir.path().join("keyspaces")).unwrap(), "no journal");
     }
 
     #[test]
-    fn it_is_cut_where_its_first_bad_batch_begins() {
+    fn a_journal_is_truncated_at_its_first_bad_batch() {
         let (dir, path, ends) = journal(5);
         let mut bytes = fs::read(&path).unwrap();
         // One page of the preallocated zeros is enough, and the file is rewritten for every position.
@@ -158,21 +158,21 @@ mod tests {
             // Corrupt one batch, as a torn write would, and leave valid batches after it.
             torn[at] ^= 0x5a;
             fs::write(&path, &torn).unwrap();
-            assert!(cut(dir.path()).unwrap());
+            assert!(truncate_torn_tail(dir.path()).unwrap());
             assert_eq!(fs::metadata(&path).unwrap().len(), start as u64, "at {at}");
         }
         assert_eq!(read(dir.path()), [0, 1, 2]);
     }
 
     #[test]
-    fn whatever_is_there_it_is_read_to_its_end() {
+    fn arbitrary_journal_bytes_never_panic() {
         let (_dir, path, ends) = journal(2);
         let bytes = fs::read(&path).unwrap();
         for length in 0..ends[1] {
-            let good = good_bytes(&bytes[..length]);
+            let good = valid_prefix_len(&bytes[..length]);
             assert_eq!(good, if length < ends[0] { 0 } else { ends[0] }, "cut at {length}");
         }
-        assert_eq!(good_bytes(&[]), 0);
-        assert_eq!(good_bytes(&[START, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0]), 0);
+        assert_eq!(valid_prefix_len(&[]), 0);
+        assert_eq!(valid_prefix_len(&[START, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0]), 0);
     }
 }

@@ -31,14 +31,16 @@ pub(super) fn damage(dir: &Path) -> io::Result<Option<String>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
-        let told = |what: &str| Ok(Some(format!("{}: {what}", keyspace.display())));
-        let Some((number, rest)) = current.split_first_chunk() else { return told("`current` is too short") };
+        let report = |what: &str| Ok(Some(format!("{}: {what}", keyspace.display())));
+        let Some((number, rest)) = current.split_first_chunk() else {
+            return report("`current` is too short");
+        };
         let Some((checksum, [0])) = rest.split_first_chunk() else {
-            return told("`current` does not contain a valid version");
+            return report("`current` does not contain a valid version");
         };
         let version = format!("v{}", u64::from_le_bytes(*number));
         if xxh3_128(&fs::read(keyspace.join(&version))?) != u128::from_le_bytes(*checksum) {
-            return told(&format!("`{version}` does not match its checksum"));
+            return report(&format!("`{version}` does not match its checksum"));
         }
     }
     Ok(None)

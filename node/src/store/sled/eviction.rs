@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use sled::{Db, Tree};
 
 use super::CHUNK_BYTES;
-use super::parts::settle;
+use super::parts::wait_for_log;
 
 /// Each tree has two pages, and new pages are numbered consecutively, so the trees cover all cache shards.
 const TREES: usize = 128;
@@ -51,7 +51,7 @@ impl Eviction {
     }
 
     /// The cache capacity to configure in sled, which is what it keeps when it evicts.
-    pub(super) fn kept(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         self.bound as u64 / 2
     }
 
@@ -63,7 +63,7 @@ impl Eviction {
         let open = |n| db.open_tree(format!("eviction {n}"));
         let trees = (0..TREES).map(open).collect::<sled::Result<Vec<_>>>()?;
         // Creating the trees wrote to sled's log, so wait for it as every writer must.
-        settle(db)?;
+        wait_for_log(db)?;
         let _ = self.trees.set(trees);
         Ok(())
     }
@@ -71,17 +71,17 @@ impl Eviction {
     /// Accounts for random reads or writes of `values` values, each in its own page, with a total size of
     /// `bytes`.
     pub(super) fn accessed(&self, values: usize, bytes: usize) -> sled::Result<()> {
-        self.came_in(bytes * VALUES_PER_PAGE, values)
+        self.account(bytes * VALUES_PER_PAGE, values)
     }
 
     /// Accounts for a value of `bytes` that a scan read.
-    pub(super) fn passed(&self, bytes: usize) -> sled::Result<()> {
-        self.came_in(bytes, 1 + bytes / CHUNK_BYTES)
+    pub(super) fn scanned(&self, bytes: usize) -> sled::Result<()> {
+        self.account(bytes, 1 + bytes / CHUNK_BYTES)
     }
 
     /// Accounts for `bytes` that may have entered the cache in at most `pages` pages, and triggers eviction
     /// when due.
-    fn came_in(&self, bytes: usize, pages: usize) -> sled::Result<()> {
+    fn account(&self, bytes: usize, pages: usize) -> sled::Result<()> {
         let Some(trees) = self.trees.get() else { return Ok(()) };
         let bytes = bytes.min(pages * self.step / PAGES_PER_TREE_MIN);
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);

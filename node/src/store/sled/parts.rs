@@ -1,7 +1,7 @@
 //! Applies batches that are too large for one sled batch: staged first, applied in parts, and redone after a
 //! crash.
 //!
-//! A sled batch is atomic, but a writer cannot pause inside it, as [`settle`] requires. A large batch
+//! A sled batch is atomic, but a writer cannot pause inside it, as [`wait_for_log`] requires. A large batch
 //! therefore takes four steps:
 //! 1. Write a staged copy of it, in parts.
 //! 2. Write a commit record, which says that the copy is complete.
@@ -13,7 +13,7 @@
 
 use sled::{Batch, Tree};
 
-use super::{CHUNK_BYTES, Fault, STAGED, STAGED_WHOLE};
+use super::{CHUNK_BYTES, Fault, STAGED, STAGED_COMMIT};
 use crate::store::value;
 
 /// A change to one key, as stored in the tree. `None` removes the key.
@@ -22,7 +22,7 @@ pub(super) type Op = (Vec<u8>, Option<Vec<u8>>);
 /// The largest [`weight`] that is given to sled as one batch.
 pub(super) const BATCH_WEIGHT_MAX: usize = 128 << 10;
 /// The [`weight`] of writes after which a writer waits for sled to write its log.
-const SETTLE_EVERY: usize = 64 << 10;
+const WAIT_EVERY: usize = 64 << 10;
 /// The approximate overhead of an operation in sled's log, beyond its key and value.
 const OP_WEIGHT: usize = 64;
 
@@ -36,15 +36,15 @@ const OP_WEIGHT: usize = 64;
 /// writes in between ensures that the task, which was queued before them, has started.
 ///
 /// It also lets sled free segments promptly. Without it, files grow tenfold.
-pub(super) fn settle(tree: &Tree) -> sled::Result<()> {
+pub(super) fn wait_for_log(tree: &Tree) -> sled::Result<()> {
     tree.flush().map(drop)
 }
 
 /// Counts the weight written since the last wait for sled's log.
 #[derive(Debug, Default)]
-pub(super) struct Unsettled(usize);
+pub(super) struct Throttle(usize);
 
-impl Unsettled {
+impl Throttle {
     /// Applies operations as one atomic batch.
     pub(super) fn write(&mut self, tree: &Tree, ops: Vec<Op>) -> sled::Result<()> {
         self.0 += weight(&ops);
@@ -65,8 +65,8 @@ impl Unsettled {
                 tree.apply_batch(batch)?;
             }
         }
-        if self.0 >= SETTLE_EVERY {
-            settle(tree)?;
+        if self.0 >= WAIT_EVERY {
+            wait_for_log(tree)?;
             self.0 = 0;
         }
         Ok(())
@@ -78,13 +78,13 @@ impl Unsettled {
         tree: &Tree,
         ops: impl IntoIterator<Item = Op>,
     ) -> sled::Result<()> {
-        let (mut part, mut heavy) = (Vec::new(), 0);
+        let (mut part, mut part_weight) = (Vec::new(), 0);
         for op in ops {
-            heavy += weight(std::slice::from_ref(&op));
+            part_weight += weight(std::slice::from_ref(&op));
             part.push(op);
-            if heavy >= SETTLE_EVERY {
+            if part_weight >= WAIT_EVERY {
                 self.write(tree, std::mem::take(&mut part))?;
-                heavy = 0;
+                part_weight = 0;
             }
         }
         self.write(tree, part)
@@ -97,45 +97,45 @@ pub(super) fn weight(ops: &[Op]) -> usize {
 }
 
 /// Writes a staged copy of `ops`, and then the commit record.
-pub(super) fn stage(tree: &Tree, unsettled: &mut Unsettled, ops: &[Op]) -> sled::Result<()> {
+pub(super) fn stage(tree: &Tree, throttle: &mut Throttle, ops: &[Op]) -> sled::Result<()> {
     let copy = encode(ops);
     let pieces = copy.chunks(CHUNK_BYTES).zip(0_u32..).map(|(piece, number)| {
         let key = piece_key(number);
         let piece = value::encode(value::WHOLE, &key, piece);
         (key, Some(piece))
     });
-    unsettled.write_in_parts(tree, pieces)?;
+    throttle.write_in_parts(tree, pieces)?;
     let mut whole = (copy.len() as u64).to_le_bytes().to_vec();
     whole.extend_from_slice(&crc32fast::hash(&copy).to_le_bytes());
-    let key = vec![STAGED_WHOLE];
+    let key = vec![STAGED_COMMIT];
     let whole = value::encode(value::WHOLE, &key, &whole);
-    unsettled.write(tree, vec![(key, Some(whole))])
+    throttle.write(tree, vec![(key, Some(whole))])
 }
 
 /// Removes what [`stage`] wrote, starting with the commit record.
-pub(super) fn forget(tree: &Tree, unsettled: &mut Unsettled) -> Result<(), Fault> {
-    unsettled.write(tree, vec![(vec![STAGED_WHOLE], None)])?;
+pub(super) fn unstage(tree: &Tree, throttle: &mut Throttle) -> Result<(), Fault> {
+    throttle.write(tree, vec![(vec![STAGED_COMMIT], None)])?;
     let pieces = tree.scan_prefix([STAGED]).keys().collect::<sled::Result<Vec<_>>>()?;
     // Removing data costs as much as writing it, because its pages are rewritten.
-    for some in pieces.chunks(SETTLE_EVERY / CHUNK_BYTES) {
-        unsettled.write(tree, some.iter().map(|key| (key.to_vec(), None)).collect())?;
-        settle(tree)?;
+    for some in pieces.chunks(WAIT_EVERY / CHUNK_BYTES) {
+        throttle.write(tree, some.iter().map(|key| (key.to_vec(), None)).collect())?;
+        wait_for_log(tree)?;
     }
     Ok(())
 }
 
 /// Recovers after a crash: applies a completely staged batch, and discards an incomplete one.
-pub(super) fn finish(tree: &Tree) -> Result<(), Fault> {
-    let mut unsettled = Unsettled::default();
-    let Some(stored) = tree.get([STAGED_WHOLE])? else {
+pub(super) fn recover(tree: &Tree) -> Result<(), Fault> {
+    let mut throttle = Throttle::default();
+    let Some(stored) = tree.get([STAGED_COMMIT])? else {
         return match tree.scan_prefix([STAGED]).next().transpose()? {
-            Some(_) => forget(tree, &mut unsettled),
+            Some(_) => unstage(tree, &mut throttle),
             None => Ok(()),
         };
     };
     let damaged = || "a staged batch is incomplete".to_owned();
     let (bytes, crc) =
-        value::decode_whole(&[STAGED_WHOLE], &stored)?.split_first_chunk().ok_or_else(damaged)?;
+        value::decode_whole(&[STAGED_COMMIT], &stored)?.split_first_chunk().ok_or_else(damaged)?;
     let mut copy = Vec::new();
     for (piece, number) in tree.scan_prefix([STAGED]).zip(0_u32..) {
         let (key, piece) = piece?;
@@ -151,8 +151,8 @@ pub(super) fn finish(tree: &Tree) -> Result<(), Fault> {
     if copy.len() as u64 != u64::from_le_bytes(*bytes) || crc32fast::hash(&copy).to_le_bytes() != crc {
         return Err(damaged().into());
     }
-    unsettled.write_in_parts(tree, decode(&copy).ok_or_else(damaged)?)?;
-    forget(tree, &mut unsettled)
+    throttle.write_in_parts(tree, decode(&copy).ok_or_else(damaged)?)?;
+    unstage(tree, &mut throttle)
 }
 
 fn piece_key(number: u32) -> Vec<u8> {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn wherever_it_is_interrupted_all_of_a_long_batch_takes_effect_or_nothing() {
+    fn a_large_batch_is_atomic_wherever_it_is_interrupted() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(dir.path());
         let ops = ops();
@@ -238,22 +238,22 @@ mod tests {
         // Staged in part, staged, applied in part, applied.
         for (staged, applied) in [(0.5, 0), (1.0, 0), (1.0, 1), (1.0, 50), (1.0, ops.len())] {
             db.clear().unwrap();
-            let mut unsettled = Unsettled::default();
-            unsettled.write(&db, before.clone()).unwrap();
+            let mut throttle = Throttle::default();
+            throttle.write(&db, before.clone()).unwrap();
             let old = content(&db);
-            unsettled.write_in_parts(&db, ops.clone()).unwrap();
+            throttle.write_in_parts(&db, ops.clone()).unwrap();
             let new = content(&db);
             db.clear().unwrap();
-            unsettled.write(&db, before.clone()).unwrap();
+            throttle.write(&db, before.clone()).unwrap();
 
-            stage(&db, &mut unsettled, &ops).unwrap();
-            unsettled.write_in_parts(&db, ops[..applied].iter().cloned()).unwrap();
+            stage(&db, &mut throttle, &ops).unwrap();
+            throttle.write_in_parts(&db, ops[..applied].iter().cloned()).unwrap();
             if staged < 1.0 {
-                db.remove([STAGED_WHOLE]).unwrap();
+                db.remove([STAGED_COMMIT]).unwrap();
                 db.remove(piece_key(20)).unwrap();
             }
             assert_ne!(content(&db), old);
-            finish(&db).unwrap();
+            recover(&db).unwrap();
             assert!(
                 content(&db) == if staged < 1.0 { old } else { new },
                 "staged {staged}, applied {applied}"
@@ -265,8 +265,8 @@ mod tests {
     fn a_staged_batch_that_is_damaged_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(dir.path());
-        stage(&db, &mut Unsettled::default(), &ops()).unwrap();
+        stage(&db, &mut Throttle::default(), &ops()).unwrap();
         db.remove(piece_key(7)).unwrap();
-        assert!(matches!(finish(&db), Err(Fault::Damaged(_))));
+        assert!(matches!(recover(&db), Err(Fault::Damaged(_))));
     }
 }

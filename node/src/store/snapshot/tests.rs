@@ -36,7 +36,7 @@ fn next_of_any(scan: &mut PointInTime, chunk_bytes: usize) -> Result<Option<Item
 }
 
 #[test]
-fn what_is_taken_needs_room_for_its_keys_alone() {
+fn taken_values_leave_only_their_keys_in_the_overlay() {
     const KEYS: u32 = 1_000;
     const VALUE_BYTES: u32 = 1_000;
     // A tenth of the values, and all keys.
@@ -65,7 +65,7 @@ fn what_is_taken_needs_room_for_its_keys_alone() {
 }
 
 #[test]
-fn keys_that_were_taken_make_room_once_they_are_passed() {
+fn taken_keys_are_freed_once_the_scan_passes_them() {
     let space = space();
     put(&space, 0..100, &Bytes::from_static(&[1; 100]));
     let mut scan = space.begin_scan(1 << 20);
@@ -140,7 +140,7 @@ impl Reader {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
     #[test]
-    fn what_is_read_and_taken_equals_a_copy(
+    fn scanned_and_taken_values_equal_a_copy(
         before in proptest::collection::btree_set(0..60_u32, 0..60),
         steps in proptest::collection::vec(step(), 1..60),
     ) {

@@ -134,7 +134,7 @@ fn matches_a_model(mut fixture: Fixture, steps: Vec<Step>) {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(256) })]
     #[test]
-    fn buffered_memory_holds_what_its_batches_give(steps in proptest::collection::vec(step(), 1..80)) {
+    fn buffered_memory_matches_the_model(steps in proptest::collection::vec(step(), 1..80)) {
         matches_a_model(Fixture::new(Kind::BufferedMemory), steps);
     }
 }
@@ -142,12 +142,12 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(8) })]
     #[test]
-    fn buffered_sled_holds_what_its_batches_give(steps in proptest::collection::vec(step(), 1..60)) {
+    fn buffered_sled_matches_the_model(steps in proptest::collection::vec(step(), 1..60)) {
         matches_a_model(Fixture::new(Kind::BufferedDisk(EngineKind::Sled)), steps);
     }
 
     #[test]
-    fn buffered_fjall_holds_what_its_batches_give(steps in proptest::collection::vec(step(), 1..60)) {
+    fn buffered_fjall_matches_the_model(steps in proptest::collection::vec(step(), 1..60)) {
         matches_a_model(Fixture::new(Kind::BufferedDisk(EngineKind::Fjall)), steps);
     }
 }

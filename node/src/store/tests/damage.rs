@@ -126,7 +126,7 @@ fn flipped_byte_in_fjall_is_named_as_damage_or_harmless() {
 }
 
 #[test]
-fn a_checkpoint_of_sled_whose_size_alone_reached_the_disk_is_none() {
+fn a_zero_filled_checkpoint_file_is_ignored() {
     let mut fixture = Fixture::new(Kind::Disk(EngineKind::Sled));
     let expected = filled(&mut fixture);
     fixture.engine = None;
@@ -144,7 +144,7 @@ fn a_checkpoint_of_sled_whose_size_alone_reached_the_disk_is_none() {
 }
 
 #[test]
-fn lost_tail_of_sled_behind_its_checkpoint_is_refused() {
+fn sled_data_older_than_its_checkpoint_is_refused() {
     let mut fixture = Fixture::new(Kind::Disk(EngineKind::Sled));
     let expected = filled(&mut fixture);
     fixture.engine = None;

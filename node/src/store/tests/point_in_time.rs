@@ -198,7 +198,7 @@ fn hundred() -> VersionedSpace {
 }
 
 #[test]
-fn outgrown_scan_ends_and_writes_go_on() {
+fn an_overrun_scan_fails_and_writes_continue() {
     let space = hundred();
     let (mut small, mut large) = (space.begin_scan(1_000), space.begin_scan(1 << 20));
     let expected = content(&space).unwrap();
@@ -211,7 +211,7 @@ fn outgrown_scan_ends_and_writes_go_on() {
 }
 
 #[test]
-fn acknowledged_keys_take_no_room_and_are_not_given_again() {
+fn acknowledged_keys_are_freed_and_not_returned_again() {
     let space = hundred();
     let mut scan = space.begin_scan(2_000);
     assert_eq!(scan.next_chunk(50 * 102).unwrap().unwrap().len(), 50);

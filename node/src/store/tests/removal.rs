@@ -35,7 +35,7 @@ fn tables(dir: &Path) -> BTreeSet<std::path::PathBuf> {
 
 /// A database of a hundred gigabytes must not be rewritten for each replica that moves away.
 #[test]
-fn fjall_writes_nothing_anew_for_a_short_space() {
+fn fjall_does_not_compact_for_a_small_dropped_space() {
     let fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
     let engine = fixture.engine();
     let (short, long) = (engine.open_space(id(1, 0)).unwrap(), engine.open_space(id(2, 0)).unwrap());

@@ -213,7 +213,7 @@ fn a_missing_or_foreign_segment_is_refused_by_name() {
 }
 
 #[test]
-fn the_end_of_an_earlier_segment_is_no_tail() {
+fn corruption_at_the_end_of_an_earlier_segment_is_not_a_torn_tail() {
     let (dir, paths) = several_segments();
     let mut bytes = fs::read(&paths[1]).unwrap();
     // The last batch vanishes without a trace; only the next segment knows that it was there.

@@ -43,7 +43,7 @@ fn a_failed_flush_is_fatal_and_never_retried() {
 }
 
 #[test]
-fn a_hanging_flush_is_fatal_after_its_deadline_and_not_answered_as_good() {
+fn a_hanging_flush_is_fatal_after_its_deadline_and_never_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let (release, released) = bounded::<()>(0);
     let (options, fault) = faulty(move |file| {

@@ -193,7 +193,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_acknowledged_is_read_back_now_and_after_any_restart(
+    fn acknowledged_records_survive_any_restart(
         steps in proptest::collection::vec(step(), 1..120)
     ) {
         let mut run = Run::new();

@@ -172,7 +172,7 @@ fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
 
 #[test]
 #[should_panic(expected = "gap in the log")]
-fn a_gap_is_our_own_bug() {
+fn appending_after_a_gap_panics() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path(), 1 << 16);
     let log = wal.group(ReplicaId(1)).unwrap();

@@ -133,7 +133,7 @@ fn submit(wal: &Wal, model: &mut Model, number: usize, (kind, replica, n): (u8, 
 }
 
 #[test]
-fn after_power_loss_the_log_is_a_prefix_with_all_that_was_answered() {
+fn after_power_loss_the_log_is_a_prefix_with_every_acknowledged_record() {
     const CASES: u32 = 8;
     // Counted over all cases, because the flushes and tears of a single case depend on timing.
     let (torn, fsyncs) = (AtomicUsize::new(0), AtomicU64::new(0));

@@ -127,7 +127,7 @@ fn a_recycled_segment_brings_nothing_back() {
 }
 
 #[test]
-fn a_log_of_nothing_keeps_no_files_for_more() {
+fn a_log_without_replicas_keeps_no_recycled_files() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path(), SEGMENT_BYTES);
     let files = || std::fs::read_dir(dir.path()).unwrap().count() as u64;
@@ -250,7 +250,7 @@ fn the_cache_keeps_within_its_bound_and_prefers_the_recent() {
 }
 
 #[test]
-fn what_an_earlier_use_of_the_file_left_at_the_end_is_no_torn_batch() {
+fn old_data_in_a_recycled_file_is_not_a_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path(), SEGMENT_BYTES);
     let log = wal.group(ReplicaId(1)).unwrap();

@@ -84,7 +84,7 @@ fn a_dead_member_stays_unless_there_is_another_or_enough_are_alive() {
 }
 
 #[test]
-fn who_is_drained_leaves_after_the_dead() {
+fn dead_members_are_replaced_before_draining_ones() {
     let mut catalog = cluster(3, 1);
     run(&mut catalog, &[1, 2, 3]);
     // Without shards it may leave, however few are left.

@@ -97,7 +97,7 @@ fn act(catalog: &wire::Catalog, observed: &Observed, shard: ShardId) -> Option<S
 }
 
 #[test]
-fn a_group_that_has_parted_from_a_dead_replica_goes_on_with_the_new_one() {
+fn a_move_continues_once_its_dead_source_has_left_the_voters() {
     let (mut catalog, shard, to) = replacing();
     let up = [1, 3, 4, 5];
     drain(&mut catalog, to, false);
@@ -113,7 +113,7 @@ fn a_group_that_has_parted_from_a_dead_replica_goes_on_with_the_new_one() {
 }
 
 #[test]
-fn a_move_taken_back_too_late_ends_without_the_dead_replica_which_may_return() {
+fn a_move_cancelled_too_late_ends_without_the_dead_replica_which_may_return() {
     let (mut catalog, shard, _) = replacing();
     let up = [1, 3, 4, 5];
     let Some(Step::Move { operation, position, .. }) = act(&catalog, &seen(&catalog, &up), shard) else {

@@ -74,7 +74,7 @@ fn a_full_node_gets_nothing_and_a_dead_one_is_replaced_all_the_same() {
 }
 
 #[test]
-fn what_only_a_full_node_could_take_waits_and_says_so() {
+fn a_move_with_only_full_targets_waits_and_reports_why() {
     let mut catalog = cluster(4, 12);
     run(&mut catalog, &[1, 2, 3, 4]);
     let up = [1, 2, 4];
@@ -201,7 +201,7 @@ fn a_voter_that_lags_is_not_counted_on() {
 
 /// A node's limit may be far above the one that the meta leader has.
 #[test]
-fn a_node_that_called_itself_full_leads_again_with_twice_the_bytes_that_it_had_then() {
+fn a_node_that_reported_a_full_disk_leads_again_with_twice_that_free_space() {
     let (mut catalog, up) = (cluster(3, 12), [1, 2, 3]);
     run(&mut catalog, &up);
     let map = catalog.map.clone().unwrap();
@@ -243,7 +243,7 @@ proptest! {
     /// Some nodes are full, one is dead, one is draining and some have just joined. Full nodes get nothing,
     /// and planning converges.
     #[test]
-    fn full_nodes_get_nothing_and_it_comes_to_rest(
+    fn full_nodes_get_no_replicas_and_placement_converges(
         first in 2_u64..6, joins in 0_u64..4, zones in 1_u64..4, shards in 1_u32..24, full in any::<u8>(),
         dead in 0_u64..9, drained in 0_u64..9,
     ) {

@@ -140,7 +140,7 @@ fn full() -> StoreError {
 }
 
 #[test]
-fn what_is_drained_between_two_looks_is_in_one_of_them() {
+fn a_read_finds_data_that_is_drained_concurrently() {
     for moment in [Call::Got, Call::ScanBegins, Call::ScanBegun] {
         let hooked = Hooked::default();
         let (_engine, space) = hooked.buffered(AMPLE_BYTES);
@@ -169,14 +169,14 @@ fn what_is_drained_between_two_looks_is_in_one_of_them() {
 }
 
 #[test]
-fn what_is_replaced_before_a_flush_is_never_written() {
+fn values_overwritten_before_a_flush_are_never_written() {
     let hooked = Hooked::default();
     let (engine, space) = hooked.buffered(AMPLE_BYTES);
     let writes = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&writes);
+    let mark_on_failure = Arc::clone(&writes);
     hooked.set(move |call, batch| {
         if call == Call::Apply {
-            noted.lock().push(batch.changes.clone());
+            mark_on_failure.lock().push(batch.changes.clone());
         }
         Ok(())
     });
@@ -208,10 +208,10 @@ fn a_layer_grows_while_it_merges_well_or_the_engine_takes_long_ones() {
         let hooked = Hooked { takes_long_batches, ..Hooked::default() };
         let (_engine, space) = hooked.buffered(AMPLE_BYTES * 4);
         let written = Arc::new(Mutex::new(Vec::new()));
-        let noted = Arc::clone(&written);
+        let mark_on_failure = Arc::clone(&written);
         hooked.set(move |call, batch| {
             if call == Call::Apply {
-                noted.lock().push(weight(batch));
+                mark_on_failure.lock().push(weight(batch));
             }
             Ok(())
         });
@@ -301,7 +301,7 @@ fn reads_and_batches_do_not_wait_for_a_layer_that_is_written() {
 }
 
 #[test]
-fn a_layer_that_fails_is_followed_by_none() {
+fn no_layer_is_written_after_a_failed_one() {
     let hooked = Hooked::default();
     let (_engine, space) = hooked.buffered(AMPLE_BYTES);
     let long = || noise(1, LAYER_BYTES_MAX);
@@ -347,7 +347,7 @@ fn a_batch_that_finds_no_room_because_the_engine_fails_has_not_taken_effect() {
 }
 
 #[test]
-fn a_batch_past_a_full_buffer_goes_to_the_engine_and_its_failure_is_kept_in_mind() {
+fn a_batch_bypasses_a_full_buffer_and_its_failure_is_permanent() {
     let hooked = Hooked::default();
     let (engine, space) = hooked.buffered(1 << 16);
     let other = engine.open_space(id(2, 0)).unwrap();
@@ -373,7 +373,7 @@ fn a_batch_past_a_full_buffer_goes_to_the_engine_and_its_failure_is_kept_in_mind
 /// A batch that bypasses the buffer follows everything in it, even if other spaces have just filled the node
 /// (I4).
 #[test]
-fn nothing_goes_past_what_is_buffered_when_others_fill_the_node_meanwhile() {
+fn no_batch_overtakes_buffered_ones_when_other_spaces_use_up_the_budget() {
     const NODE_BYTES: u64 = 1 << 20;
     let hooked = Hooked::default();
     let (engine, space) = hooked.buffered(NODE_BYTES);
@@ -400,10 +400,10 @@ fn buffers_stay_within_the_bound_of_the_node_and_layers_within_theirs() {
     for (bytes_max, spaces) in [(1_u64 << 20, 1), (1 << 20, 40), (1 << 16, 40), (64 << 20, 3)] {
         let hooked = Hooked::default();
         let longest = Arc::new(Mutex::new((0, 0)));
-        let noted = Arc::clone(&longest);
+        let mark_on_failure = Arc::clone(&longest);
         hooked.set(move |call, batch| {
             if call == Call::Apply {
-                let mut longest = noted.lock();
+                let mut longest = mark_on_failure.lock();
                 *longest = (longest.0.max(weight(batch)), longest.1 + 1);
             }
             Ok(())

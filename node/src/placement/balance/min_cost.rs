@@ -65,7 +65,7 @@ impl Numbers {
 }
 
 /// Improves `placed` for as long as that lowers its cost. `zone_of` gives each node's zone.
-pub(super) fn cheapen(placed: &mut [Placed], zone_of: &[usize]) {
+pub(super) fn minimize(placed: &mut [Placed], zone_of: &[usize]) {
     let zones = zone_of.iter().max().map_or(0, |last| last + 1);
     let numbers = Numbers { groups: placed.len(), zones, nodes: zone_of.len() };
     let mut steps = 0;
@@ -73,8 +73,8 @@ pub(super) fn cheapen(placed: &mut [Placed], zone_of: &[usize]) {
     while placed.len() * zone_of.len() < STEPS_MAX / 8 {
         let arcs = arcs(placed, zone_of, &numbers);
         steps += arcs.len();
-        let Some(circle) = cheaper(numbers.end() + 1, &arcs, STEPS_MAX, &mut steps) else { return };
-        for arc in circle {
+        let Some(cycle) = negative_cycle(numbers.end() + 1, &arcs, STEPS_MAX, &mut steps) else { return };
+        for arc in cycle {
             if let (Some(group), Some(node)) = (numbers.group_of(arc.from), numbers.node_of(arc.to))
                 && let Some(group) = placed.get_mut(group)
             {
@@ -131,9 +131,9 @@ fn arcs(placed: &[Placed], zone_of: &[usize], numbers: &Numbers) -> Vec<Arc> {
 }
 
 /// Finds a negative-cost cycle. Returns `None` if there is none or the budget is used up.
-fn cheaper(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -> Option<Vec<Arc>> {
+fn negative_cycle(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -> Option<Vec<Arc>> {
     let mut distance = vec![0_i128; vertices];
-    let mut arrived: Vec<Option<Arc>> = vec![None; vertices];
+    let mut predecessors: Vec<Option<Arc>> = vec![None; vertices];
     loop {
         *steps += arcs.len();
         if *steps > steps_max {
@@ -145,7 +145,7 @@ fn cheaper(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -
             let known = distance.get_mut(arc.to)?;
             if through < *known {
                 *known = through;
-                *arrived.get_mut(arc.to)? = Some(*arc);
+                *predecessors.get_mut(arc.to)? = Some(*arc);
                 changed = true;
             }
         }
@@ -153,32 +153,32 @@ fn cheaper(vertices: usize, arcs: &[Arc], steps_max: usize, steps: &mut usize) -
             return None;
         }
         // Any cycle among the predecessor arcs has a negative cost.
-        if let Some(circle) = circle(&arrived) {
-            return Some(circle);
+        if let Some(cycle) = cycle(&predecessors) {
+            return Some(cycle);
         }
     }
 }
 
 /// Finds a cycle among the predecessor arcs.
-fn circle(arrived: &[Option<Arc>]) -> Option<Vec<Arc>> {
-    let mut seen = vec![usize::MAX; arrived.len()];
-    for start in 0..arrived.len() {
+fn cycle(predecessors: &[Option<Arc>]) -> Option<Vec<Arc>> {
+    let mut seen = vec![usize::MAX; predecessors.len()];
+    for start in 0..predecessors.len() {
         let mut at = start;
         while seen.get(at) == Some(&usize::MAX) {
             *seen.get_mut(at)? = start;
-            let Some(arc) = arrived.get(at).copied().flatten() else { break };
+            let Some(arc) = predecessors.get(at).copied().flatten() else { break };
             at = arc.from;
         }
-        let arc = arrived.get(at).copied().flatten();
+        let arc = predecessors.get(at).copied().flatten();
         if seen.get(at) == Some(&start) && arc.is_some() {
             let first = at;
-            let mut circle = Vec::new();
+            let mut cycle = Vec::new();
             loop {
-                let arc = arrived.get(at).copied().flatten()?;
-                circle.push(arc);
+                let arc = predecessors.get(at).copied().flatten()?;
+                cycle.push(arc);
                 at = arc.from;
                 if at == first {
-                    return Some(circle);
+                    return Some(cycle);
                 }
             }
         }

@@ -16,35 +16,35 @@ use tokio::time::{Instant, Sleep};
 use wire::data_request::Op;
 
 use super::{
-    Answered, READY_MAX, Served, admitted, deadline, in_time, knows, read_failed, read_fault, read_late,
-    read_time,
+    Completed, READY_MAX, Served, admit, deadline, knows, read_failed, read_fault, read_time, read_timed_out,
+    with_deadline,
 };
 use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::shard::{Clock, ReadNow, Shard};
 
 /// The reads of a message that wait for their groups.
-pub(super) struct Together<'a> {
+pub(super) struct ReadBatch<'a> {
     node: &'a Node,
     map: Arc<ClusterMap>,
     arrived: Instant,
-    groups: Vec<Asked<'a>>,
+    groups: Vec<PendingGroup<'a>>,
     /// Set for the nearest deadline, once there is something to wait for.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// A group that was asked whether it leads, and what is read of it.
-struct Asked<'a> {
+struct PendingGroup<'a> {
     shard: Shard,
     id: u32,
     epoch: u64,
     leads: oneshot::Receiver<bool>,
     /// What came of it.
     confirmed: Option<bool>,
-    reads: Vec<Waiting<'a>>,
+    reads: Vec<PendingRead<'a>>,
 }
 
-struct Waiting<'a> {
+struct PendingRead<'a> {
     call: u64,
     read: wire::Read,
     deadline: Instant,
@@ -53,11 +53,11 @@ struct Waiting<'a> {
 }
 
 /// A read that goes on alone.
-pub(super) struct Left<'a> {
+pub(super) struct Detached<'a> {
     shard: Shard,
     epoch: u64,
     arrived: Instant,
-    waiting: Waiting<'a>,
+    waiting: PendingRead<'a>,
     next: Next,
 }
 
@@ -68,10 +68,10 @@ enum Next {
     /// Another reader's load, or the shard's time.
     Read,
     /// What was read, until all later reads see it, too.
-    Settle(Vec<wire::ReadItem>),
+    Visible(Vec<wire::ReadItem>),
 }
 
-impl<'a> Together<'a> {
+impl<'a> ReadBatch<'a> {
     /// For the reads of a message that has arrived just now.
     pub(super) fn new(node: &'a Node) -> Self {
         Self { node, map: node.map.get(), arrived: Instant::now(), groups: Vec::new(), timer: None }
@@ -84,55 +84,55 @@ impl<'a> Together<'a> {
     /// Takes a request, or gives it back if it is no linearizable read or would be refused.
     pub(super) fn take(&mut self, request: wire::DataRequest) -> Option<wire::DataRequest> {
         let Some(Op::Read(read)) = &request.op else { return Some(request) };
-        let stale_will_do =
-            read.freshness.is_some_and(|asked| asked.max_stale_ms.is_some() || asked.min_index.is_some());
-        if stale_will_do
+        let allows_stale =
+            read.freshness.is_some_and(|wanted| wanted.max_stale_ms.is_some() || wanted.min_index.is_some());
+        if allows_stale
             || defect::has(Defect::ReadWithoutQuorum)
             || super::reshard::involves(&self.map, request.shard)
             || !read.keys.iter().all(|key| knows(&self.map, key.collection))
         {
             return Some(request);
         }
-        let Ok((shard, epoch)) = admitted(self.node, &self.map, &request) else { return Some(request) };
+        let Ok((shard, epoch)) = admit(self.node, &self.map, &request) else { return Some(request) };
         let Ok(permit) = self.node.requests.try_acquire() else { return Some(request) };
-        let asked = match self.groups.iter().position(|asked| asked.id == request.shard) {
+        let pending = match self.groups.iter().position(|pending| pending.id == request.shard) {
             Some(index) => self.groups.get_mut(index),
             None => shard.group.ask_whether_it_leads().map(|leads| {
                 let id = request.shard;
-                let asked = Asked { shard, id, epoch, leads, confirmed: None, reads: Vec::new() };
-                self.groups.push_mut(asked)
+                let pending = PendingGroup { shard, id, epoch, leads, confirmed: None, reads: Vec::new() };
+                self.groups.push_mut(pending)
             }),
         };
-        let Some(asked) = asked else { return Some(request) };
+        let Some(pending) = pending else { return Some(request) };
         let deadline = deadline(&request, self.arrived);
         let wire::DataRequest { call, op: Some(Op::Read(read)), .. } = request else { return None };
-        asked.reads.push(Waiting { call, read, deadline, permit });
+        pending.reads.push(PendingRead { call, read, deadline, permit });
         None
     }
 
-    /// Adds to `ready` what can be answered now and to `left` what has to wait for more than its group, until there are
+    /// Adds to `ready` what can be answered now and to `detached` what has to wait for more than its group, until there are
     /// [`READY_MAX`] of both. Below that the task is woken when there is more.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        ready: &mut Vec<Answered<'a>>,
-        left: &mut Vec<Left<'a>>,
+        ready: &mut Vec<Completed<'a>>,
+        detached: &mut Vec<Detached<'a>>,
     ) {
         let mut index = 0;
-        while ready.len() + left.len() < READY_MAX
-            && let Some(asked) = self.groups.get_mut(index)
+        while ready.len() + detached.len() < READY_MAX
+            && let Some(pending) = self.groups.get_mut(index)
         {
-            if asked.confirmed.is_none()
-                && let Poll::Ready(leads) = Pin::new(&mut asked.leads).poll(cx)
+            if pending.confirmed.is_none()
+                && let Poll::Ready(leads) = Pin::new(&mut pending.leads).poll(cx)
             {
-                asked.confirmed = Some(leads.unwrap_or(false));
+                pending.confirmed = Some(leads.unwrap_or(false));
             }
-            let Some(confirmed) = asked.confirmed else {
+            let Some(confirmed) = pending.confirmed else {
                 index += 1;
                 continue;
             };
-            asked.serve(confirmed, self.node, self.arrived, ready, left);
-            if asked.reads.is_empty() {
+            pending.serve(confirmed, self.node, self.arrived, ready, detached);
+            if pending.reads.is_empty() {
                 self.groups.swap_remove(index);
             }
         }
@@ -142,8 +142,8 @@ impl<'a> Together<'a> {
     }
 
     /// Answers reads whose time is up, at most [`READY_MAX`].
-    fn expire(&mut self, cx: &mut Context<'_>, ready: &mut Vec<Answered<'a>>) {
-        let waiting = self.groups.iter().flat_map(|asked| &asked.reads);
+    fn expire(&mut self, cx: &mut Context<'_>, ready: &mut Vec<Completed<'a>>) {
+        let waiting = self.groups.iter().flat_map(|pending| &pending.reads);
         let Some(nearest) = waiting.map(|waiting| waiting.deadline).min() else { return };
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(nearest)));
         if timer.deadline() != nearest {
@@ -153,30 +153,30 @@ impl<'a> Together<'a> {
             return;
         }
         self.timer = None;
-        for asked in &mut self.groups {
+        for pending in &mut self.groups {
             let room = READY_MAX.saturating_sub(ready.len());
-            let late = asked.reads.extract_if(.., |waiting| waiting.deadline <= nearest).take(room);
+            let late = pending.reads.extract_if(.., |waiting| waiting.deadline <= nearest).take(room);
             for waiting in late {
-                let served = Served { epoch: asked.epoch, ..Served::fault(read_late()) };
+                let served = Served { epoch: pending.epoch, ..Served::fault(read_timed_out()) };
                 ready.push((served.into_reply(self.node, waiting.call), Some(waiting.permit)));
             }
         }
-        self.groups.retain(|asked| !asked.reads.is_empty());
+        self.groups.retain(|pending| !pending.reads.is_empty());
     }
 }
 
-impl<'a> Asked<'a> {
+impl<'a> PendingGroup<'a> {
     /// Serves reads after the group has said whether it leads.
     fn serve(
         &mut self,
         leads: bool,
         node: &Node,
         arrived: Instant,
-        ready: &mut Vec<Answered<'a>>,
-        left: &mut Vec<Left<'a>>,
+        ready: &mut Vec<Completed<'a>>,
+        detached: &mut Vec<Detached<'a>>,
     ) {
         let now = read_time(&self.shard);
-        while ready.len() + left.len() < READY_MAX
+        while ready.len() + detached.len() < READY_MAX
             && let Some(waiting) = self.reads.pop()
         {
             let read = leads.then(|| self.shard.read_now(&waiting.read.keys, now));
@@ -191,32 +191,33 @@ impl<'a> Asked<'a> {
                     ready.push((served.into_reply(node, waiting.call), Some(waiting.permit)));
                     continue;
                 }
-                Some(Ok(ReadNow::Found(items))) => Next::Settle(items),
+                Some(Ok(ReadNow::Found(items))) => Next::Visible(items),
                 Some(Ok(ReadNow::Waits)) => Next::Read,
                 None => Next::Barrier,
             };
-            left.push(Left { shard: self.shard.clone(), epoch: self.epoch, arrived, waiting, next });
+            detached.push(Detached { shard: self.shard.clone(), epoch: self.epoch, arrived, waiting, next });
         }
     }
 }
 
-impl<'a> Left<'a> {
-    pub(super) async fn answer(self, node: &Node) -> Answered<'a> {
-        let Self { shard, epoch, arrived, waiting: Waiting { call, read, deadline, permit }, next } = self;
+impl<'a> Detached<'a> {
+    pub(super) async fn answer(self, node: &Node) -> Completed<'a> {
+        let Self { shard, epoch, arrived, waiting: PendingRead { call, read, deadline, permit }, next } =
+            self;
         let reading = async {
             if matches!(next, Next::Barrier) {
                 let asking = shard.group.read_index_by_heartbeat();
-                in_time(deadline, asking).await?.map_err(read_fault)?;
+                with_deadline(deadline, asking).await?.map_err(read_fault)?;
             }
             let read = async {
                 match next {
-                    Next::Settle(items) => Ok(shard.settle(items).await),
+                    Next::Visible(items) => Ok(shard.settle(items).await),
                     Next::Barrier | Next::Read => {
                         shard.read(&read.keys, read_time(&shard), Clock::Leader).await
                     }
                 }
             };
-            in_time(deadline, read).await?.map_err(read_failed)
+            with_deadline(deadline, read).await?.map_err(read_failed)
         };
         let served = match reading.await {
             Ok((items, index)) => Served::read(node, epoch, arrived, items, index),

@@ -25,10 +25,10 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
     }
     let groups = map.shards.iter().chain(&map.meta).zip(groups_of(map));
     let transfers = groups.filter_map(|(info, group)| {
-        let (_, told) = observed.leading(group).filter(|(leader, _)| observed.is_full(*leader))?;
-        let heir = heir(info, told.applied_index, &led, observed)?;
-        *led.entry(heir.node).or_default() += 1;
-        Some(Step::Transfer { group, epoch: info.epoch, to: ReplicaId(heir.id) })
+        let (_, reported) = observed.leading(group).filter(|(leader, _)| observed.is_full(*leader))?;
+        let successor = successor(info, reported.applied_index, &led, observed)?;
+        *led.entry(successor.node).or_default() += 1;
+        Some(Step::Transfer { group, epoch: info.epoch, to: ReplicaId(successor.id) })
     });
     transfers.collect()
 }
@@ -36,7 +36,7 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
 /// Picks the voter to take over from a full node. Among those that have disk space and are caught up, it is
 /// the one whose node leads the fewest groups. Returns `None` if they do not form a quorum: no leader could
 /// commit a write then, and a full one at least refuses it at once.
-fn heir<'a>(
+fn successor<'a>(
     info: &'a wire::ShardInfo,
     applied: u64,
     led: &BTreeMap<u64, usize>,
@@ -47,13 +47,14 @@ fn heir<'a>(
         observed.is_up(node) && !observed.is_leaving(node) && !observed.is_full(node)
     };
     let lags = |replica: &wire::ReplicaInfo| {
-        let mut told = observed.latest(NodeId(replica.node)).into_iter().flat_map(|report| &report.replicas);
-        let told = told.find(|told| told.replica == replica.id);
-        told.is_none_or(|told| told.applied_index + CAUGHT_UP_LAG_MAX < applied)
+        let mut reported =
+            observed.latest(NodeId(replica.node)).into_iter().flat_map(|report| &report.replicas);
+        let reported = reported.find(|reported| reported.replica == replica.id);
+        reported.is_none_or(|reported| reported.applied_index + CAUGHT_UP_LAG_MAX < applied)
     };
     let voters = info.replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
     let able = voters.clone().filter(takes_writes).filter(|replica| !lags(replica));
-    let suffice = able.clone().count() * 2 > voters.count();
-    able.filter(|_| suffice)
+    let is_quorum = able.clone().count() * 2 > voters.count();
+    able.filter(|_| is_quorum)
         .min_by_key(|replica| (led.get(&replica.node).copied().unwrap_or_default(), replica.node))
 }

@@ -12,24 +12,24 @@ use tokio::time::Instant;
 use crate::placement::plan::MOVES_PER_NODE_MAX;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Room {
+pub(super) struct DiskSpace {
     /// The free space below which a node refuses new data.
     pub(super) free_bytes_min: u64,
-    lacking: BTreeMap<NodeId, Lack>,
+    shortages: BTreeMap<NodeId, Shortage>,
 }
 
 /// What is known of a node without room.
 #[derive(Debug, Clone, Copy, Default)]
-struct Lack {
+struct Shortage {
     /// When the disk became full, if it did.
     full_since: Option<Instant>,
     /// The most free bytes that the node reported while full. Its own limit is at least this.
-    full_with: u64,
+    free_bytes_when_full: u64,
 }
 
-impl Room {
+impl DiskSpace {
     /// Updates the state from the latest reports of the nodes that are up.
-    pub(super) fn look(&mut self, now: Instant, reports: &[&wire::NodeReport]) {
+    pub(super) fn update(&mut self, now: Instant, reports: &[&wire::NodeReport]) {
         let replicas = reports.iter().flat_map(|report| &report.replicas);
         let led = replicas.filter(|replica| replica.leader && !replica.meta);
         let mut sizes: Vec<u64> = led.map(|replica| replica.bytes).collect();
@@ -41,21 +41,21 @@ impl Room {
         for report in reports {
             let (node, free, full) = (NodeId(report.node), report.disk_free_bytes, self.is_full(report));
             if free < needed || full {
-                let lack = self.lacking.entry(node).or_insert_with(|| {
+                let shortage = self.shortages.entry(node).or_insert_with(|| {
                     tracing::warn!(%node, free, needed, "node has too little disk space for more replicas");
-                    Lack::default()
+                    Shortage::default()
                 });
                 if full {
-                    lack.full_since.get_or_insert(now);
-                    lack.full_with = lack.full_with.max(free);
+                    shortage.full_since.get_or_insert(now);
+                    shortage.free_bytes_when_full = shortage.free_bytes_when_full.max(free);
                 }
-            } else if let Some(lack) = self.lacking.get_mut(&node) {
-                if free <= lack.full_with {
+            } else if let Some(shortage) = self.shortages.get_mut(&node) {
+                if free <= shortage.free_bytes_when_full {
                     // The node's limit has been lowered.
-                    lack.full_with = 0;
+                    shortage.free_bytes_when_full = 0;
                 }
-                if free >= needed.max(lack.full_with).saturating_mul(2) {
-                    self.lacking.remove(&node);
+                if free >= needed.max(shortage.free_bytes_when_full).saturating_mul(2) {
+                    self.shortages.remove(&node);
                     tracing::info!(%node, free, "node has enough disk space for more replicas again");
                 }
             }
@@ -63,11 +63,11 @@ impl Room {
     }
 
     pub(super) fn forget(&mut self) {
-        self.lacking.clear();
+        self.shortages.clear();
     }
 
-    pub(super) fn is_for_more(&self, node: NodeId) -> bool {
-        !self.lacking.contains_key(&node)
+    pub(super) fn has_room(&self, node: NodeId) -> bool {
+        !self.shortages.contains_key(&node)
     }
 
     pub(super) fn is_full(&self, report: &wire::NodeReport) -> bool {
@@ -77,6 +77,6 @@ impl Room {
     /// When the node's disk became full. Brief recoveries do not reset this, because a failed copy frees its
     /// space.
     pub(super) fn full_since(&self, node: NodeId) -> Option<Instant> {
-        self.lacking.get(&node)?.full_since
+        self.shortages.get(&node)?.full_since
     }
 }
