@@ -157,8 +157,8 @@ mod chosen {
         found.map(|(_, defect)| *defect)
     });
 
-    pub fn has(defect: Defect) -> bool {
-        *CHOSEN == Some(defect)
+    pub fn get() -> Option<Defect> {
+        *CHOSEN
     }
 }
 
@@ -166,8 +166,8 @@ mod chosen {
 mod chosen {
     use super::Defect;
 
-    pub const fn has(_defect: Defect) -> bool {
-        false
+    pub const fn get() -> Option<Defect> {
+        None
     }
 }
 
@@ -177,12 +177,19 @@ thread_local! {
     pub static PLANTED: std::cell::Cell<Option<Defect>> = const { std::cell::Cell::new(None) };
 }
 
+/// The defect of this process. An assertion that a defect can violate checks for it, so that the harness gets to see
+/// the defect's effects.
+#[inline]
+pub fn planted() -> Option<Defect> {
+    #[cfg(test)]
+    if PLANTED.get().is_some() {
+        return PLANTED.get();
+    }
+    chosen::get()
+}
+
 /// Whether this process has the defect.
 #[inline]
 pub fn has(defect: Defect) -> bool {
-    #[cfg(test)]
-    if PLANTED.get() == Some(defect) {
-        return true;
-    }
-    chosen::has(defect)
+    planted() == Some(defect)
 }

@@ -54,6 +54,8 @@ pub struct Memory {
     sessions: Sessions,
     /// `None` until the first entry is applied.
     tables: Option<Tables>,
+    /// The log index of the last entry applied.
+    entry: u64,
 }
 
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
@@ -110,7 +112,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         queues,
         rules,
         transaction: None,
-        entry: 0,
+        entry: memory.entry,
         position: 0,
         deferred: BTreeSet::new(),
         changes: Vec::new(),
@@ -122,7 +124,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ///
     /// # Errors
     /// Only those of the engine below. The batch is then unusable: drop it.
+    ///
+    /// # Panics
+    /// If `index` is not above the previous one.
     pub fn apply(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+        assert!(!self.loaded || index > self.entry, "entry {index} is applied after entry {}", self.entry);
+        let before = self.header.monotonic();
+        let reply = self.apply_entry(index, command)?;
+        for ((name, before), (_, after)) in before.into_iter().zip(self.header.monotonic()) {
+            assert!(after >= before, "entry {index} lowered {name} from {before} to {after}");
+        }
+        assert!(!self.overlay.in_unit, "entry {index} left a unit open");
+        Ok(reply)
+    }
+
+    fn apply_entry(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         if !self.loaded {
             self.rules = Rules::load(self.overlay.view, &self.header)?;
         }
@@ -213,6 +229,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             queues,
             rules,
             events,
+            entry,
             ..
         } = self;
         let changes = overlay.into_changes();
@@ -221,6 +238,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let memory = Memory {
             sessions: sessions.into_cache(),
             tables: loaded.then_some((indexes, transactions, queues, rules)),
+            entry,
         };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }
@@ -312,6 +330,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.sessions.record(&mut self.overlay, &mut self.header, session, &stored)
     }
+}
+
+/// Takes `amount` from an exact counter. Release builds stop at zero, because a counter that was damaged on disk must
+/// not make apply panic (I10).
+#[track_caller]
+pub(super) fn subtract(counter: u64, amount: u64) -> u64 {
+    debug_assert!(amount <= counter, "cannot subtract {amount} from a counter of {counter}");
+    counter.saturating_sub(amount)
 }
 
 /// Lengths in memory always fit.

@@ -168,6 +168,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn store_change(&mut self, record: &ChangeRecord) {
+        debug_assert!(
+            record.position > self.header.changes_trimmed || defect::planted().is_some(),
+            "change {} is recorded after trimming has reached {}",
+            record.position,
+            self.header.changes_trimmed
+        );
         let (key, value) = (key_of(record), record.encode_to_vec());
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));

@@ -15,7 +15,7 @@ use borough_proto::write::status::COLLECTION_RECREATED;
 use bytes::Bytes;
 use prost::Message;
 
-use super::apply::{Apply, bytes_u64};
+use super::apply::{Apply, bytes_u64, subtract};
 use super::{View, damaged, keys, status};
 use crate::store::StoreError;
 
@@ -166,8 +166,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Updates the counters and the index of bodies for a record of `bytes` that is added or removed.
     fn count_key(&mut self, record: &KeyRecord, bytes: u64, added: bool) -> Result<(), StoreError> {
-        // Saturating: a counter that was damaged on disk must not panic (I10).
-        let change = if added { u64::saturating_add } else { u64::saturating_sub };
+        let change = |counter: u64, amount| {
+            if added { counter.saturating_add(amount) } else { subtract(counter, amount) }
+        };
         self.header.idempotency_records = change(self.header.idempotency_records, 1);
         self.header.idempotency_bytes = change(self.header.idempotency_bytes, bytes);
         let Some(caller) = record.caller else { return Ok(()) };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use borough_proto::{limits, wire};
 use bytes::Bytes;
 
-use super::apply::{Apply, bytes_u64};
+use super::apply::{Apply, bytes_u64, subtract};
 use super::changes::Change;
 use super::dedup::retention::KeyLimits;
 use super::record::Record;
@@ -238,7 +238,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 break;
             }
         }
-        self.header.sessions = self.header.sessions.saturating_sub(bytes_u64(dropped));
+        self.header.sessions = subtract(self.header.sessions, bytes_u64(dropped));
         self.swept.sessions += bytes_u64(dropped);
         Ok(())
     }

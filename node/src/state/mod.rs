@@ -178,6 +178,18 @@ impl Header {
     pub fn end_of(&self, index: u64) -> u64 {
         self.position(index, SLOT_MAX)
     }
+
+    /// The fields that no entry may lower, with their names.
+    fn monotonic(&self) -> [(&'static str, u64); 6] {
+        [
+            ("time_ms", self.time_ms),
+            ("lift", self.lift),
+            ("format", self.format.into()),
+            ("changes_last", self.changes_last),
+            ("keys_evicted_ms", self.keys_evicted_ms),
+            ("reshard", self.reshard),
+        ]
+    }
 }
 
 /// The header of the state in `view`; an empty view has the default one.

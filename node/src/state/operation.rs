@@ -4,7 +4,7 @@ use borough_proto::limits;
 use borough_proto::wire::{self, OpStatus, op::Action};
 use bytes::Bytes;
 
-use super::apply::{Apply, bytes_u64};
+use super::apply::{Apply, bytes_u64, subtract};
 use super::changes::{Change, kind_of};
 use super::record::{CLAIM, Record};
 use super::{SLOT_MAX, View, add, keys, merge};
@@ -77,6 +77,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         match result {
             Ok((done, record)) => {
+                debug_assert!(
+                    !self.transactions.conflicts(&key, true),
+                    "entry {} writes {key:?}, which is locked by {:?}",
+                    self.entry,
+                    self.transactions.holders(&key)
+                );
                 if let Some(kind) = kind_of(done) {
                     self.record_change(
                         slot,
@@ -139,11 +145,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.overlay.remove(key);
     }
 
-    /// Saturating: a header that was damaged on disk must not panic (I10).
     fn uncount(&mut self, key: &[u8], old: &Record, body_bytes: usize) {
-        self.header.documents = self.header.documents.saturating_sub(u64::from(old.flags & CLAIM == 0));
-        self.header.document_bytes =
-            self.header.document_bytes.saturating_sub(document_bytes(key, body_bytes));
+        self.header.documents = subtract(self.header.documents, u64::from(old.flags & CLAIM == 0));
+        self.header.document_bytes = subtract(self.header.document_bytes, document_bytes(key, body_bytes));
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
     changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Earlier states of keys that the current unit changed, oldest first.
     undo_log: Vec<(Bytes, Change)>,
-    in_unit: bool,
+    pub in_unit: bool,
     /// While it is set, collects the keys that change, also those whose change is taken back.
     pub changed: Option<Vec<Bytes>>,
 }
@@ -55,12 +55,13 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
 
     /// From here on changes can be taken back.
     pub fn begin_unit(&mut self) {
-        self.undo_log.clear();
+        assert!(!self.in_unit, "a unit begins inside one with {} changes", self.undo_log.len());
         self.in_unit = true;
     }
 
     /// Ends the unit: its changes stay, or all of them are taken back.
     pub fn end_unit(&mut self, keep: bool) {
+        assert!(self.in_unit, "a unit ends that has not begun");
         self.in_unit = false;
         if keep {
             self.undo_log.clear();

@@ -163,6 +163,7 @@ impl Sessions {
     pub(super) fn write_back<V: View + ?Sized>(&mut self, overlay: &mut Overlay<'_, V>) {
         for (id, loaded) in self.loaded.iter_mut().filter(|(_, loaded)| loaded.touched) {
             for (page, loaded) in loaded.pages.iter_mut().filter(|(_, loaded)| loaded.dirty) {
+                debug_assert_eq!(loaded.encoded, loaded.page.encode_to_vec(), "page {page} of session {id}");
                 overlay.put(keys::session_page(*id, *page), Bytes::copy_from_slice(&loaded.encoded));
                 loaded.dirty = false;
             }
@@ -195,6 +196,10 @@ impl Sessions {
         record: SessionRecord,
     ) -> Result<(), StoreError> {
         let mut loaded = self.loaded.remove(&id).unwrap_or_default();
+        assert!(
+            loaded.pages.values().all(|page| !page.dirty),
+            "session {id} is dropped with unwritten pages"
+        );
         loaded.record = record;
         while let Some(page) = loaded.record.pages.first().copied() {
             loaded.drop_page(overlay, id, page)?;

@@ -27,6 +27,7 @@ use prost::Message;
 
 pub use select::{Selection, peek};
 
+use super::apply::subtract;
 use super::{Apply, View, changes, damaged, keys};
 use crate::store::{KeyRange, StoreError};
 
@@ -137,10 +138,10 @@ impl Queue {
     }
 
     fn uncount(&mut self, entry: &Entry) {
-        self.events = self.events.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(entry.bytes);
+        self.events = subtract(self.events, 1);
+        self.bytes = subtract(self.bytes, entry.bytes);
         self.delivered = self.delivered.saturating_sub(u64::from(entry.lease != 0));
-        self.listed = self.listed.saturating_sub(u64::from(entry.listed));
+        self.listed = subtract(self.listed, u64::from(entry.listed));
         self.extra_bytes = self.extra_bytes.min(self.bytes);
     }
 

@@ -305,7 +305,17 @@ impl<'h, H: Host> Coordinator<'h, H> {
             let was_sent = |one: &&mut Transaction| {
                 one.attempt.as_ref().is_some_and(|attempt| attempt.participants.contains_key(&shard))
             };
-            for (transaction, reply) in self.transactions.iter_mut().filter(was_sent).zip(reply.units) {
+            let sent: Vec<_> = self.transactions.iter_mut().filter(was_sent).collect();
+            if reply.units.len() != sent.len() {
+                let detail = format!(
+                    "shard {} answered {} of {} prepares",
+                    shard.get(),
+                    reply.units.len(),
+                    sent.len()
+                );
+                return Err(Fault::new(FaultCode::Internal, detail));
+            }
+            for (transaction, reply) in sent.into_iter().zip(reply.units) {
                 transaction.prepared(shard, entry, reply);
             }
         }

@@ -22,17 +22,23 @@ const COMMAND_OVERHEAD_BYTES: u64 = 256;
 #[derive(Clone)]
 pub struct Leader {
     node: Arc<Node>,
+    id: ShardId,
     pub shard: Shard,
 }
 
 impl Leader {
     /// # Errors
-    /// `NotLeader`.
+    /// `NotLeader`, or `Internal` if `shard` holds the meta group.
     pub fn new(node: &Arc<Node>, shard: Shard) -> Result<Self, Fault> {
         if !shard.group.is_leader() {
             return Err(Fault::not_leader(shard.group.leader_node()));
         }
-        Ok(Self { node: Arc::clone(node), shard })
+        let id = shard
+            .group
+            .group
+            .shard()
+            .ok_or_else(|| Fault::new(FaultCode::Internal, "the meta group is not a shard"))?;
+        Ok(Self { node: Arc::clone(node), id, shard })
     }
 
     /// The open shards that the node leads and that `wanted` selects, in order.
@@ -41,7 +47,7 @@ impl Leader {
         let led = shards.iter().filter(|(_, shard)| wanted(&shard.machine) && shard.group.is_leader());
         let led = led.filter(|(id, shard)| map.is_in_service(**id) && !shard.machine.header().is_closed());
         let mut leaders: Vec<_> =
-            led.map(|(_, shard)| Self { node: Arc::clone(node), shard: shard.clone() }).collect();
+            led.map(|(&id, shard)| Self { node: Arc::clone(node), id, shard: shard.clone() }).collect();
         leaders.sort_by_key(Self::id);
         leaders
     }
@@ -101,7 +107,7 @@ pub fn fault_code(why: Why) -> FaultCode {
 
 impl Host for Leader {
     fn id(&self) -> ShardId {
-        self.shard.group.group.shard().unwrap_or(ShardId(0))
+        self.id
     }
 
     fn map(&self) -> Arc<ClusterMap> {
@@ -158,8 +164,7 @@ impl Host for Leader {
         if self.map().is_gone(shard) {
             return Ok((participant::answer_for_gone(&steps), 0));
         }
-        if let Some(shard) = self.node.shard(shard).filter(|shard| shard.group.is_leader()) {
-            let local = Self { node: Arc::clone(&self.node), shard };
+        if let Some(local) = self.node.shard(shard).and_then(|shard| Self::new(&self.node, shard).ok()) {
             match participant::serve(&local, steps.clone(), deadline).await {
                 Err(fault)
                     if matches!(
@@ -216,7 +221,8 @@ impl<'a> ProposedBytes<'a> {
 
 impl Drop for ProposedBytes<'_> {
     fn drop(&mut self) {
-        self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+        let before = self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+        assert!(before >= self.bytes, "{} of {before} proposed bytes are released", self.bytes);
     }
 }
 

@@ -87,7 +87,9 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static);
 }
 
+/// Only an empty map lacks a shard for some id, and no leader gets work under one.
 fn shard_of(map: &ClusterMap, id: &str) -> ShardId {
+    debug_assert!(map.shard_of_id(id).is_some(), "the map of epoch {} has no shard for {id:?}", map.epoch());
     ShardId(map.shard_of_id(id).map_or(0, |info| info.id))
 }
 

@@ -103,6 +103,7 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
         host.propose(&mut command, deadline).await?
     };
     drop(tickets);
+    debug_assert_eq!(applied.units.len(), command.units.len(), "replies to entry {index}");
     let mut applied = applied.units.into_iter();
     let units = replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
     let mut reply = wire::CommandReply { units, ..Default::default() };

@@ -66,6 +66,19 @@ impl Attempt {
             _ => None,
         }
     }
+
+    /// Takes the coordinator's entry. It may be proposed only once every participant has prepared (I12).
+    fn take_home(&mut self) -> wire::Unit {
+        let prepared = self.commit_mut().map_or(0, |commit| commit.participants.len());
+        assert!(
+            self.prepares.is_empty() && prepared == self.participants.len(),
+            "{:?} commits with {prepared} prepares of {:?}, and {} unsent",
+            self.txn,
+            self.participants,
+            self.prepares.len()
+        );
+        std::mem::take(&mut self.home)
+    }
 }
 
 fn key_of(op: &wire::Op) -> DocumentKey {
@@ -270,7 +283,7 @@ impl Transaction {
     pub fn proposal(&mut self) -> Option<wire::Unit> {
         let attempt = self.attempt.as_mut()?;
         let Some(replies) = self.refusal.clone() else {
-            return (!attempt.failed).then(|| std::mem::take(&mut attempt.home));
+            return (!attempt.failed).then(|| attempt.take_home());
         };
         if defect::has(Defect::RefuseUnrecorded) {
             self.outcome = Some(wire::UnitReply { ops: replies, ..Default::default() });
@@ -288,6 +301,12 @@ impl Transaction {
             let repeats =
                 defect::has(Defect::CommitOnRepeat) && reply.ops.iter().all(wire::OpReply::succeeded);
             attempt.committed = state_of(&reply) == State::Committed || repeats;
+            debug_assert!(
+                !(attempt.committed && attempt.failed) || repeats,
+                "{:?} has committed, but one of {:?} did not prepare",
+                attempt.txn,
+                attempt.participants
+            );
             for (position, document) in std::mem::take(&mut attempt.documents) {
                 if let Some(op) = reply.ops.get_mut(position as usize).filter(|_| attempt.committed) {
                     op.document = document;

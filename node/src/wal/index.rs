@@ -238,6 +238,20 @@ impl View {
         self.first = self.end;
     }
 
+    /// Asserts that the cache and the terms match the submitted records.
+    pub fn check(&self, replica: ReplicaId) {
+        let (first, end, cached) = (self.first, self.end, self.cache.len() as u64);
+        assert!(
+            first <= end && cached <= end - first,
+            "{replica}: {cached} of the records {first}..{end} are cached"
+        );
+        let terms_from = self.terms.front().map(|&(start, _)| start);
+        assert!(
+            self.is_empty() || terms_from.is_some_and(|start| start <= first),
+            "{replica}: the terms of the records {first}..{end} start at {terms_from:?}"
+        );
+    }
+
     fn cache_first(&self) -> u64 {
         self.end - self.cache.len() as u64
     }
@@ -259,6 +273,11 @@ impl View {
         };
         let skip = |from: u64, to: u64| usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX);
         let on_disk = skip(range.start, cached.min(range.end));
+        let durable = self.durable.first..self.durable.first + self.durable.locs.len() as u64;
+        assert!(
+            on_disk == 0 || (durable.start <= range.start && cached.min(range.end) <= durable.end),
+            "the records {range:?} are neither durable ({durable:?}) nor cached ({cached}..)"
+        );
         for loc in self.durable.locs.iter().skip(skip(self.durable.first, range.start)).take(on_disk) {
             if !admit(loc.len.into()) {
                 return (locs, records);
@@ -294,8 +313,15 @@ impl View {
 
     /// Marks the records up to `serial` as durable. `bytes` is the size of the newly flushed frames.
     pub fn flushed(&mut self, serial: u64, bytes: u64) {
+        assert!(
+            (self.durable_serial..=self.serial).contains(&serial) && bytes <= self.unflushed_bytes,
+            "flushed record {serial} of {}..={}, and {bytes} of {} bytes",
+            self.durable_serial,
+            self.serial,
+            self.unflushed_bytes
+        );
         self.durable_serial = serial;
-        self.unflushed_bytes = self.unflushed_bytes.saturating_sub(bytes);
+        self.unflushed_bytes -= bytes;
     }
 }
 
@@ -305,16 +331,18 @@ impl Durable {
             self.first = index;
         }
         let expected = self.first + self.locs.len() as u64;
-        assert!(index == expected, "{replica}: placed {index} after {expected}");
+        assert!(index == expected, "{replica}: record {index} is durable where {expected} is expected");
         self.locs.push_back(loc);
         self.bytes += u64::from(loc.len);
     }
 
     /// Points a record at its copy, and returns its old location.
-    pub fn relocate(&mut self, index: u64, to: Loc) -> Option<Loc> {
-        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        let place = self.locs.get_mut(at)?;
-        Some(std::mem::replace(place, to))
+    pub fn relocate(&mut self, index: u64, to: Loc) -> Loc {
+        let at = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+        match at.and_then(|at| self.locs.get_mut(at)) {
+            Some(from) if from.len == to.len => std::mem::replace(from, to),
+            from => panic!("record {index} is moved from {from:?} to {to:?}"),
+        }
     }
 
     /// Removes the records from `first_removed` on, calling `released` for each.

@@ -27,34 +27,47 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub fn insert(&mut self, segment: Arc<Segment>) {
+        let last = self.entries.last_key_value().map(|(&last, _)| last);
+        assert!(
+            last.is_none_or(|last| last + 1 == segment.sequence),
+            "segment {} follows {last:?}",
+            segment.sequence
+        );
         let file_bytes = segment.capacity;
         self.entries.insert(segment.sequence, Entry { segment, live: HashMap::new(), file_bytes });
     }
 
+    fn entry(&mut self, sequence: u64) -> &mut Entry {
+        self.entries.get_mut(&sequence).unwrap_or_else(|| panic!("segment {sequence} is not in the log"))
+    }
+
     /// Notes that the segment is written up to offset `end`.
     pub fn extend_to(&mut self, sequence: u64, end: u64) {
-        if let Some(entry) = self.entries.get_mut(&sequence) {
-            entry.file_bytes = entry.file_bytes.max(end);
-        }
+        let entry = self.entry(sequence);
+        entry.file_bytes = entry.file_bytes.max(end);
     }
 
     /// Counts `records` new live records in the segment, with a total size of `bytes`.
     pub fn add(&mut self, sequence: u64, replica: ReplicaId, records: u64, bytes: u64) {
-        if let Some(entry) = self.entries.get_mut(&sequence).filter(|_| records > 0) {
-            *entry.live.entry(replica).or_default() += records;
+        if records > 0 {
+            *self.entry(sequence).live.entry(replica).or_default() += records;
             self.live_bytes += bytes;
         }
     }
 
     /// Notes that the record at `loc` is no longer live.
     pub fn release(&mut self, replica: ReplicaId, loc: Loc) {
-        let Some(entry) = self.entries.get_mut(&loc.segment) else { return };
-        self.live_bytes = self.live_bytes.saturating_sub(loc.len.into());
-        if let Some(records) = entry.live.get_mut(&replica) {
-            *records -= 1;
-            if *records == 0 {
-                entry.live.remove(&replica);
-            }
+        assert!(
+            u64::from(loc.len) <= self.live_bytes,
+            "{replica}: {loc:?} exceeds {} live bytes",
+            self.live_bytes
+        );
+        self.live_bytes -= u64::from(loc.len);
+        let live = &mut self.entry(loc.segment).live;
+        let Some(records) = live.get_mut(&replica) else { panic!("{replica}: {loc:?} is not live") };
+        *records -= 1;
+        if *records == 0 {
+            live.remove(&replica);
         }
     }
 
@@ -94,6 +107,8 @@ impl Ledger {
     /// Removes the oldest segment if it is older than `sequence`.
     pub fn pop_below(&mut self, sequence: u64) -> Option<Arc<Segment>> {
         let entry = self.entries.first_entry().filter(|entry| *entry.key() < sequence)?;
-        Some(entry.remove().segment)
+        let Entry { segment, live, .. } = entry.remove();
+        assert!(live.is_empty(), "segment {} is freed with live records: {live:?}", segment.sequence);
+        Some(segment)
     }
 }

@@ -538,6 +538,7 @@ impl GroupLog {
                 return done(Err(error));
             }
             let change = change(&mut view);
+            view.check(self.group.replica);
             let dirty = std::mem::take(&mut view.committed_dirty);
             (change, view.state.committed.filter(|_| dirty))
         };

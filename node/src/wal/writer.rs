@@ -210,6 +210,11 @@ impl Writer {
         }
         self.fill_batch(plan.bytes);
         let oldest = self.ledger.oldest();
+        assert!(
+            oldest >= self.oldest_durable,
+            "segment {oldest} is needed, but the log starts at {}",
+            self.oldest_durable
+        );
         self.encode(&plan, oldest);
         self.write_batch()?;
         self.apply(plan);
@@ -256,6 +261,14 @@ impl Writer {
         }
         self.batch.iter().for_each(|op| frames.put_op(op));
         let count = frames.count;
+        let planned = BATCH_HEADER as u64 + plan.bytes + self.batch.iter().map(|op| op.bytes).sum::<u64>();
+        assert_eq!(
+            self.buffer.len() as u64,
+            planned,
+            "bytes of the batch at {} in segment {}",
+            self.end,
+            self.active.sequence
+        );
         frame::finish_batch(&mut self.buffer, 0, self.active.seed, count, self.end, oldest);
     }
 
@@ -300,6 +313,11 @@ impl Writer {
     }
 
     fn rotate(&mut self) -> Result<(), WalError> {
+        debug_assert_eq!(
+            self.ledger.live_bytes(),
+            self.shared.groups.lock().values().map(|group| group.view.lock().durable.bytes).sum::<u64>(),
+            "live bytes of the segments and of the replicas"
+        );
         self.spares.segment_filled(self.end, self.batches);
         // Every batch of the old segment is durable already, up to `end`.
         let header = SegmentHeader {
@@ -356,10 +374,8 @@ impl Writer {
         let moved = plan.moves.len() as u64;
         for (moved, to) in plan.moves.into_iter().zip(&mut locs) {
             let from = moved.group.view.lock().durable.relocate(moved.record.index, to);
-            if let Some(from) = from {
-                self.ledger.release(moved.group.replica, from);
-                self.ledger.add(to.segment, moved.group.replica, 1, to.len.into());
-            }
+            self.ledger.release(moved.group.replica, from);
+            self.ledger.add(to.segment, moved.group.replica, 1, to.len.into());
         }
         self.shared.count(|counters| &counters.records_moved, moved);
         let mut batch = std::mem::take(&mut self.batch);
@@ -370,6 +386,7 @@ impl Writer {
                 done(result);
             }
         }
+        assert!(locs.len() == 0, "written records belong to no submission: {locs:?}");
         self.batch = batch;
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Rule, Rules, decode, position_of};
-use crate::state::apply::bytes_u64;
+use crate::state::apply::{bytes_u64, subtract};
 use crate::state::{Apply, View};
 use crate::store::StoreError;
 
@@ -112,7 +112,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<(), StoreError> {
         let bytes = |value: Option<&Bytes>| value.map_or(0, |value| bytes_u64(key.len() + value.len()));
         let replaced = bytes(self.overlay.get(&key)?.as_ref());
-        self.header.changes_bytes = self.header.changes_bytes.saturating_sub(replaced) + bytes(value);
+        self.header.changes_bytes = subtract(self.header.changes_bytes, replaced) + bytes(value);
         self.header.changes_last = self.header.changes_last.max(position_of(&key));
         match value {
             Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Rules, decode, record_range};
-use crate::state::apply::{Apply, bytes_u64};
+use crate::state::apply::{Apply, bytes_u64, subtract};
 use crate::state::overlay::Overlay;
 use crate::state::{Header, View, begin, keys};
 use crate::store::StoreError;
@@ -157,7 +157,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 break;
             }
             *counter += 1;
-            header.changes_bytes = header.changes_bytes.saturating_sub(bytes);
+            header.changes_bytes = subtract(header.changes_bytes, bytes);
             (header.changes_trimmed, header.changes_trimmed_ms) = (position, stamp_ms);
             removed.push((key, value));
         }

@@ -418,3 +418,12 @@ fn damage_is_an_error_and_not_a_panic() {
     });
     assert!(load_header(&view).is_err());
 }
+
+#[test]
+#[should_panic(expected = "entry 1 is applied after entry 1")]
+fn applying_an_index_twice_panics_also_across_batches() {
+    let mut shard = Shard::default();
+    shard.op(1, put("a", "{}"));
+    shard.index = 0;
+    shard.op(1, put("a", "{}"));
+}

@@ -84,9 +84,15 @@ impl Table {
         match event {
             Event::Prepared(prepared) => {
                 for (key, &writes) in &prepared.locks {
+                    debug_assert!(
+                        !self.conflicts(key, writes),
+                        "{prepared:?} conflicts with {:?} on {key:?}",
+                        self.holders(key)
+                    );
                     self.locks.entry(key.clone()).or_default().push((prepared.txn, writes));
                 }
-                self.prepared.insert(prepared.txn, Arc::clone(prepared));
+                let earlier = self.prepared.insert(prepared.txn, Arc::clone(prepared));
+                debug_assert!(earlier.is_none(), "{prepared:?} replaces {earlier:?}");
             }
             Event::Resolved(prepared) => {
                 for key in prepared.locks.keys() {
@@ -96,10 +102,17 @@ impl Table {
                         self.locks.remove(key);
                     }
                 }
-                self.prepared.remove(&prepared.txn);
+                let entry = self.prepared.remove(&prepared.txn).map(|found| found.entry);
+                debug_assert_eq!(entry, Some(prepared.entry), "{prepared:?} is resolved, but not prepared");
             }
-            Event::Decided(decision) => drop(self.decisions.insert(decision.txn, Arc::clone(decision))),
-            Event::Forgotten(txn) => drop(self.decisions.remove(txn)),
+            Event::Decided(decision) => {
+                let earlier = self.decisions.insert(decision.txn, Arc::clone(decision));
+                debug_assert!(earlier.is_none(), "{decision:?} replaces {earlier:?}");
+            }
+            Event::Forgotten(txn) => {
+                let decision = self.decisions.remove(txn);
+                debug_assert!(decision.is_some(), "{txn:?} is forgotten, but not decided");
+            }
         }
     }
 
