@@ -1,9 +1,9 @@
-//! Named places at which a test ends the process as `kill -9` would.
+//! Crash points: named places at which a test ends the process as `kill -9` would.
 //!
-//! Only with the feature `crash-points`, which no build has that is not told so; else a place is nothing. A test arms a
-//! place by a file of its name in `crash-points` in the node's data directory, while the node runs. It is used up before
-//! the process ends, so that the next start goes past it. A file named `PLACE.panic` makes the task panic instead,
-//! and `PLACE.stop` stops the process with SIGSTOP.
+//! They exist only with the `crash-points` feature. A test arms one by creating a file with its name in the
+//! `crash-points` folder of a running node's data directory. The file is removed before the process ends, so the
+//! next start passes that point. A file named `PLACE.panic` makes the task panic instead, and `PLACE.stop` stops
+//! the process with SIGSTOP.
 
 #[cfg(feature = "crash-points")]
 mod armed {
@@ -15,7 +15,7 @@ mod armed {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
 
     pub fn watch(data_dir: &Path) {
-        // Of several nodes in one process the first has them.
+        // With several nodes in one process, only the first has crash points.
         let _ = DIR.set(data_dir.join("crash-points"));
     }
 

@@ -1,7 +1,7 @@
-//! Defects that are built in on purpose, to show that the chaos harness finds them.
+//! Planted defects, which prove that the chaos harness finds bugs.
 //!
-//! Only with the feature `defects`, which no build has that is not told so; else there are none. The environment variable
-//! `JEPSEN_DEFECT` names the one that a node has. Each breaks one rule on which a promise stands, and nothing else.
+//! They exist only with the `defects` feature, and the environment variable `JEPSEN_DEFECT` selects one. Each
+//! breaks exactly one rule that a guarantee depends on.
 
 /// A rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,15 +12,15 @@ pub enum Defect {
     SkipDirectorySync,
     /// A leader answers reads without asking a quorum whether it still is one (I7).
     ReadWithoutQuorum,
-    /// What a log entry says is done twice (I5).
+    /// Each unit of a log entry is applied twice (I5).
     ApplyTwice,
-    /// The cache is not told of what changes (I7).
+    /// Writes do not update the cache (I7).
     StaleCache,
-    /// A snapshot lacks what is known of requests that were answered: a replica that was made from one has forgotten them.
+    /// Snapshots omit sessions and idempotency records.
     ForgetRequests,
-    /// Replicas answer sessions before they have what the session has seen.
+    /// Replicas serve session reads before they have applied what the session has seen.
     ForgetSession,
-    /// Replicas answer reads that may be stale however stale they are.
+    /// Replicas ignore the staleness limit of a read.
     ForgetStaleness,
     /// Requests that name a newer epoch than the node's map has are answered all the same (I6).
     IgnoreEpoch,
@@ -150,7 +150,7 @@ mod chosen {
         let name = std::env::var("JEPSEN_DEFECT").ok()?;
         let found = ALL.iter().find(|(known, _)| *known == name);
         match found {
-            // The harness looks for it: a binary that cannot break the rule would show nothing by keeping it.
+            // The harness checks for this line, because a binary without the defect would pass every run.
             Some(_) => tracing::warn!(%name, "a rule is broken on purpose"),
             None => tracing::error!(%name, "ignoring an unknown JEPSEN_DEFECT"),
         }

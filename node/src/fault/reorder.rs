@@ -1,9 +1,8 @@
-//! Messages that overtake each other, as they may on a network; a stream of TCP keeps their order.
+//! Reorders messages, which a network may do but a TCP stream does not.
 //!
-//! Only with the feature `reordering`, which no build has that is not told so; else nothing waits. A test says so by a file
-//! `reorder` in the node's data directory, while the node runs. Each frame that comes in, of Raft and of the data plane, then
-//! waits for a time of its own before it is handled, and its answer before it leaves. What its sender has given up meanwhile
-//! is handled all the same. Some frames of Raft are handled twice, the second time later.
+//! This exists only with the `reordering` feature. A test turns it on with a file named `reorder` in a running
+//! node's data directory. Each incoming Raft frame or data request is then delayed at random, and so is its reply.
+//! A request is handled even if its sender has given up meanwhile. Some Raft frames are handled again later.
 
 #[cfg(feature = "reordering")]
 mod imp {
@@ -17,20 +16,20 @@ mod imp {
     use rand::{RngExt as _, SeedableRng as _};
     use serde::Deserialize;
 
-    /// Between two looks at the file.
+    /// How often the file is read.
     const RELOAD_EVERY: Duration = Duration::from_millis(20);
-    /// Frames that left their place in the order, for whoever gave the order.
+    /// Counts the frames that were overtaken, for the harness.
     const OVERTAKEN: &str = "borough_overtaken_messages_total";
 
     static STATE: LazyLock<Mutex<State>> = LazyLock::new(Mutex::default);
 
-    /// What the file says.
+    /// The contents of the file.
     #[derive(Debug, Clone, PartialEq, Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Settings {
         seed: u64,
         longest_ms: u64,
-        /// Share of Raft's frames.
+        /// The fraction of Raft frames that are duplicated.
         twice: f64,
     }
 
@@ -42,11 +41,11 @@ mod imp {
     }
 
     impl State {
-        /// The order, if there is one now.
+        /// The current settings, if the file exists.
         fn now(&mut self) -> Option<&mut (Settings, StdRng)> {
             if self.loaded_at.is_none_or(|loaded_at| loaded_at.elapsed() > RELOAD_EVERY) {
                 self.loaded_at = Some(Instant::now());
-                // Told before there is anything to tell: who gives orders sees that they can be given.
+                // Register the metric early, so that the harness can see that this build reorders.
                 metrics::counter!(OVERTAKEN).increment(0);
                 let parsed = self.file.as_ref().and_then(|file| std::fs::read(file).ok());
                 let parsed: Option<Settings> = parsed.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -60,10 +59,10 @@ mod imp {
             self.settings.as_mut()
         }
 
-        /// For how long the next frame is on its way.
+        /// The delay of the next frame.
         fn pause(&mut self) -> Option<Duration> {
             let (settings, rng) = self.now()?;
-            // Most are quick, so that the slow ones are overtaken by many.
+            // Most delays are short, so that the slow frames are overtaken by many.
             let share = rng.random::<f64>().powi(4);
             Some(Duration::from_millis(settings.longest_ms).mul_f64(share))
         }
@@ -74,20 +73,20 @@ mod imp {
     }
 
     pub fn watch(data_dir: &Path) {
-        // Of several nodes in one process the first has it.
+        // With several nodes in one process, only the first one's file is read.
         STATE.lock().file.get_or_insert_with(|| data_dir.join("reorder"));
     }
 
-    /// The way of one stream's frames in one direction.
+    /// One direction of a stream.
     #[derive(Debug, Default)]
     struct Direction {
         arrived: AtomicU64,
-        /// The last to come of those that were let go.
+        /// The highest number among the released frames.
         newest: AtomicU64,
     }
 
     impl Direction {
-        /// Lets a frame go; whether one that came later was let go before it.
+        /// Releases a frame. Returns whether a later one was released before it.
         fn release(&self, number: u64) -> bool {
             self.newest.fetch_max(number, Ordering::Relaxed) > number
         }
@@ -98,7 +97,7 @@ mod imp {
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
             }
-            // What threads do to each other is no order of anybody's.
+            // Reordering by the scheduler alone does not count.
             if self.release(number) && pause.is_some() {
                 metrics::counter!(OVERTAKEN).increment(1);
             }
@@ -118,18 +117,18 @@ mod imp {
             STATE.lock().now().is_none()
         }
 
-        /// Waits until a frame has come.
+        /// Delays an incoming frame.
         pub async fn delay_request(&self) {
             self.inward.delay().await;
         }
 
-        /// Waits until an answer leaves.
+        /// Delays a reply.
         pub async fn delay_reply(&self) {
             self.outward.delay().await;
         }
     }
 
-    /// Whether a frame of Raft comes twice.
+    /// Whether to duplicate the next Raft frame.
     pub fn duplicates() -> bool {
         STATE.lock().duplicates()
     }
@@ -157,7 +156,7 @@ mod imp {
             assert!(seven.iter().all(|pause| pause.is_some_and(|pause| pause <= Duration::from_millis(100))));
             assert_eq!(drawn(Some(&settings(7))), seven);
             assert_ne!(drawn(Some(&settings(8))), seven);
-            // Written by half.
+            // A partly written file.
             assert_eq!(drawn(Some("{\"seed\": 7")), nothing);
             assert_eq!(drawn(None), nothing);
         }
@@ -201,7 +200,7 @@ mod imp {
 /// Looks for the file in this node's data directory.
 pub use imp::watch;
 
-/// What passes here overtakes and is overtaken.
+/// Reorders the messages of one stream.
 pub use imp::Stream;
 
 /// Whether a frame of Raft is to be handled twice.

@@ -1,6 +1,6 @@
 //! The catalog: nodes, collections and the cluster map, replicated by the meta group.
 //!
-//! Pure (I5): `apply` is a function of the catalog and the command. Epochs only grow (I6), ids are given out once.
+//! `apply` is a pure function of the catalog and the command (I5). Epochs only grow (I6), and ids are never reused.
 
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::{GroupId, ShardId, key, limits, wire};
@@ -21,7 +21,7 @@ const FIRST_COLLECTION: &str = "users";
 /// Largest id of a cluster's first replica.
 const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 
-/// Applies `command`; an unknown one of a newer build changes nothing.
+/// Applies `command`. An unknown command from a newer version changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
         return refusal;
@@ -79,7 +79,7 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
     if catalog.map.is_some() {
         return refuse("the cluster is already initialised");
     }
-    // Ids are counted up from there: a log that was written by something else must not bring them to their end (I10).
+    // Ids count up from this one, so a malformed entry must not leave too few of them (I10).
     if init.meta_replica > FIRST_REPLICA_MAX {
         return refuse(format!("replica ids are exhausted at {}", init.meta_replica));
     }
@@ -173,7 +173,7 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
         }
         None => {
             map.nodes.push(info);
-            // A rebalance that was cancelled was one of other nodes.
+            // A cancelled rebalance concerned a different set of nodes.
             catalog.balance_held = false;
             true
         }

@@ -1,7 +1,8 @@
 //! The data plane: reads, writes and scans of routers and direct clients.
 //!
-//! One long-lived stream for each caller; answers leave in the order they are ready, packed together. A node
-//! answers only for shards it leads, or replicates for reads that may be stale, at the epoch named or newer (I6).
+//! Each caller has one long-lived stream. Replies are sent as they become ready, several to a message. A node
+//! serves only shards that it leads, or replicates for reads that may be stale, and only at the request's epoch or
+//! a newer one (I6).
 
 use std::future::Future;
 use std::pin::Pin;
@@ -44,15 +45,15 @@ use track::Tracked;
 pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
 
-/// Answers waiting to be packed, for one stream.
+/// The most replies that wait to be sent on one stream.
 const REPLIES_QUEUED_MAX: usize = 1024;
-/// Answers of a message that are let go at once, at most; below the number of those that may be queued.
+/// The most replies that one message's task queues at once. It must be below [`REPLIES_QUEUED_MAX`].
 const READY_MAX: usize = 32;
-/// Messages of one stream being answered; more are not read until answers are taken.
+/// The most messages of one stream in progress. No more are read until the caller takes some replies.
 const MESSAGES_MAX: usize = 4096;
-/// Answers packed into one message.
+/// The most replies in one message.
 const REPLIES_PACKED_MAX: usize = 512;
-/// Bytes after which a message is closed; one larger answer still travels, alone.
+/// The size limit of a message of replies. A larger reply is sent on its own.
 const REPLIES_PACKED_BYTES_MAX: usize = 1 << 20;
 /// How long a replica may wait to catch up with a session before the leader is asked instead.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
@@ -91,8 +92,7 @@ impl wire::data_server::Data for DataService {
     }
 }
 
-/// Packs the answers that are ready, at most so many and so many bytes to a message: one that is larger than a
-/// message may be would end the stream for all.
+/// Packs the ready replies into messages of limited size. An oversized message would end the stream for all requests.
 fn packed(receiver: mpsc::Receiver<wire::DataReply>) -> impl Stream<Item = Vec<wire::DataReply>> {
     futures::stream::unfold(
         (receiver, None),
@@ -134,12 +134,12 @@ async fn receive(
             () = node.stop.cancelled() => return,
         };
         let Ok(Some(message)) = message else { return };
-        // I8: a caller that does not take its answers is not read any further. The semaphore is never closed.
+        // Stop reading from a caller that does not take its replies (I8). The semaphore is never closed.
         let Ok(message_permit) = Arc::clone(&messages).acquire_owned().await else { return };
         let (batch_node, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));
         let relay = Arc::clone(&relay);
         let tracked = Tracked::new(&node, &message.requests);
-        // One task for a message, not for a request: what came together is answered together.
+        // One task per message instead of per request, so that requests that arrive together are answered together.
         node.tasks.spawn(async move {
             answer_all(&batch_node, &relay, message.requests, &replies, &reordering, tracked).await;
             drop(message_permit);
@@ -147,7 +147,7 @@ async fn receive(
     }
 }
 
-/// An answer, and the request's place, which it has until the answer is queued.
+/// A reply, with the permit that its request holds until the reply is queued.
 type Completed<'a> = (wire::DataReply, Option<SemaphorePermit<'a>>);
 
 /// Answers the requests of one message, each when it is ready.
@@ -163,7 +163,7 @@ async fn answer_all(
     let mut unbatched = FuturesUnordered::new();
     let in_order = reordering.in_order();
     for request in requests {
-        // What overtakes others is not answered together with them.
+        // Requests that a test reorders are not batched.
         let separate = if in_order { batch.take(request) } else { Some(request) };
         if let Some(request) = separate {
             unbatched.push(serve_unbatched(node, relay, Work::New(request), reordering));
@@ -172,7 +172,7 @@ async fn answer_all(
     loop {
         let (mut ready, mut detached) = (Vec::new(), Vec::new());
         std::future::poll_fn(|cx| {
-            // First, so that many reads keep no write waiting.
+            // Poll these first, so that many reads cannot delay a write.
             take_ready(&mut unbatched, cx, &mut ready);
             batch.poll(cx, &mut ready, &mut detached);
             let full = ready.len() + detached.len() >= READY_MAX;
@@ -196,20 +196,20 @@ async fn answer_all(
         }
         tracked.answered(ready.iter().map(|(reply, _)| reply));
         let full = ready.len() >= READY_MAX;
-        // When the caller went away: what is left still runs, its writes were accepted.
+        // If the caller is gone, the other requests still run, because their writes were accepted.
         if let Ok(slots) = replies.reserve_many(ready.len()).await {
             for (slot, (reply, _permit)) in slots.zip(ready) {
                 slot.send(reply);
             }
         }
         if full {
-            // Much was read at once: others have their turn.
+            // Let other tasks run after a full batch.
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// Adds to `ready` what those that run alone have come to, until it is full.
+/// Moves the replies of finished unbatched requests to `ready`, until it is full.
 fn take_ready<'a>(
     unbatched: &mut FuturesUnordered<impl Future<Output = Completed<'a>>>,
     cx: &mut Context<'_>,
@@ -222,7 +222,7 @@ fn take_ready<'a>(
     }
 }
 
-/// What is answered by itself.
+/// A request that is served by its own future.
 enum Work<'a> {
     New(wire::DataRequest),
     Detached(Detached<'a>),
@@ -242,7 +242,8 @@ async fn serve_unbatched<'a>(
     reordering.delay_request().await;
     let permit = node.requests.try_acquire().ok();
     let call = request.call;
-    // Their coordinators have a place already. Nodes full of coordinators would otherwise refuse each other for ever.
+    // Steps need no permit, because their coordinators hold one. Nodes full of coordinators would otherwise refuse
+    // each other for ever.
     let is_step = matches!(request.op, Some(Op::Steps(_)));
     let reply = if permit.is_none() && !is_step {
         let busy = Fault::new(FaultCode::Busy, "too many requests in flight (limits.requests-max)");
@@ -297,13 +298,13 @@ impl Served {
     }
 }
 
-/// When the caller has no use for the answer any more. None holds a place for longer than the API's longest deadline,
-/// whatever it names.
+/// When the caller stops waiting. It is capped at the API's longest deadline, so that no request holds a permit for
+/// longer.
 fn deadline(request: &wire::DataRequest, arrived: Instant) -> Instant {
     arrived + Duration::from_millis(u64::from(request.timeout_ms)).min(DEADLINE_MAX)
 }
 
-/// The replica that may answer the request, and its shard's epoch here.
+/// Checks that this node may serve the request. Returns its replica, and the shard's epoch in this node's map.
 fn admit(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(Shard, u64), Box<Served>> {
     let id = ShardId(request.shard);
     let info = map.shard(id);
@@ -315,7 +316,7 @@ fn admit(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(
         return Err(refused(0, format!("this node has no replica of shard {id}")));
     };
     if request.epoch > epoch && !defect::has(Defect::IgnoreEpoch) {
-        // I6: an answer from an older map than the caller's could be from the wrong members.
+        // With an older map than the caller's, this node may be wrong about the shard's members (I6).
         return Err(refused(
             epoch,
             format!(
@@ -326,7 +327,7 @@ fn admit(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(
     }
     let own = node.node_id().get();
     if !info.is_some_and(|info| info.replicas.iter().any(|replica| replica.node == own)) {
-        // I6: the map has come, and the replica that it takes away is not closed yet.
+        // The map has removed this node's replica, which is not closed yet (I6).
         return Err(refused(epoch, format!("this node has no replica of shard {id} at epoch {epoch}")));
     }
     if !shard.has_its_data(map) {
@@ -417,7 +418,7 @@ async fn serve_here(
         Some(Op::Write(write)) => {
             if units(&write).flat_map(|unit| &unit.ops).all(|op| known(op.collection)) {
                 let command = write.command.unwrap_or_default();
-                // Boxed, or each read would take the room of a write.
+                // Boxed, or every read's future would be as large as a write's.
                 Box::pin(serve_write(node, map, shard, command, deadline)).await
             } else {
                 Err(unknown_collection())
@@ -436,7 +437,7 @@ async fn serve_here(
             match &answer {
                 Answer::Read(_) => node.groups.answered(false, arrived.elapsed()),
                 Answer::Write(_) => node.groups.answered(true, arrived.elapsed()),
-                // How long a listing takes says how much it listed.
+                // A listing's latency depends on its size, so it says nothing about load.
                 Answer::Scan(_) | Answer::IndexScan(_) | Answer::Subscription(_) | Answer::Fault(_) => {}
             }
             Served::new(answer, epoch, index)
@@ -453,12 +454,12 @@ fn timed_out() -> Fault {
     Fault::new(FaultCode::DeadlineExceeded, "the deadline passed")
 }
 
-/// A read changes nothing, whatever happened to it.
+/// A read changes nothing, so its outcome is always known.
 fn read_timed_out() -> Fault {
     timed_out().with_outcome(wire::Outcome::NotApplied)
 }
 
-/// What a read comes to before its deadline.
+/// Runs a read until its deadline.
 async fn with_deadline<T>(deadline: Instant, reading: impl Future<Output = T>) -> Result<T, Fault> {
     tokio::time::timeout_at(deadline, reading).await.map_err(|_| read_timed_out())
 }
@@ -470,7 +471,7 @@ fn read_fault(error: ReadError) -> Fault {
     }
 }
 
-/// Waits until this replica may answer a read of that freshness; whose clock then counts.
+/// Waits until this replica may serve a read with that freshness. Returns whose clock decides expiry.
 async fn barrier(
     shard: &Shard,
     freshness: Option<wire::Freshness>,
@@ -515,7 +516,7 @@ pub(super) fn read_failed(error: ShardReadError) -> Fault {
     }
 }
 
-/// Never behind the shard's own time: what a log entry has made expired stays so.
+/// The time for a read. It is never before the shard's time, so a document that an entry saw expire stays expired.
 fn read_time(shard: &Shard) -> u64 {
     now_ms().max(shard.machine.header().time_ms)
 }

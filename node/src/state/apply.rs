@@ -1,7 +1,7 @@
-//! Applies log entries to an overlay: sessions first, then each unit, all of it or nothing.
+//! Applies log entries to an overlay. An entry's session is checked first, and then each unit is applied atomically.
 //!
-//! Upholds I4 (one batch for everything an entry does), I5 (time comes from the stamp and never runs
-//! backwards) and I9 (an outcome is known, or is told to be stale).
+//! An entry's effects form one batch (I4). Time comes from the entry's stamp and never goes backwards (I5). A
+//! duplicate gets its first outcome, or is reported as stale (I9).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::fault::defect::{self, Defect};
 use crate::fault::planted;
 use crate::store::{Batch, StoreError};
 
-/// A batch in the making: any number of log entries, in log order.
+/// Builds one batch from any number of log entries, in log order.
 #[derive(Debug)]
 pub struct Apply<'v, V: View + ?Sized> {
     pub(super) overlay: Overlay<'v, V>,
@@ -74,14 +74,14 @@ impl Memory {
     }
 }
 
-/// What several log entries do, for one atomic batch (I4).
+/// The effects of several log entries, as one atomic batch (I4).
 #[derive(Debug)]
 pub struct Applied {
     /// Sorted by key; each key once.
     pub batch: Batch,
     /// The shard's header after the batch (which contains it).
     pub header: Header,
-    /// Keys of documents that were written or removed, with the record as it now stands: for the cache (I7).
+    /// The documents that were written or removed, with their new records, for the cache (I7).
     pub touched: Vec<(Bytes, Option<Bytes>)>,
     /// What sweeps removed.
     pub swept: Swept,
@@ -96,7 +96,7 @@ pub fn begin<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
     resume(view, header, Memory::default())
 }
 
-/// The same, with the memory that the batch before it has left, and which must have gone into that same `view`.
+/// Like [`begin`], with the memory of the previous batch, which must have been written to `view`.
 pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> Apply<'_, V> {
     let (sessions, loaded) = (memory.sessions, memory.tables.is_some());
     let (indexes, transactions, queues, rules) = memory.tables.unwrap_or_default();
@@ -123,7 +123,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Applies the entry at `index`, which must be larger than all before it.
     ///
     /// # Errors
-    /// Only those of the engine below. The batch is then unusable: drop it.
+    /// [`StoreError`] of the engine, or `Damaged`. The batch is then unusable and must be dropped.
     ///
     /// # Panics
     /// If `index` is not above the previous one.
@@ -301,7 +301,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(if needs_claims { txn::blocked(unit) } else { wire::UnitReply { ops, ..Default::default() } })
     }
 
-    /// From here on changes can be rolled back, with the header that it returns.
+    /// Starts a unit that can be rolled back. Returns the header to pass to [`Self::end_unit`].
     pub(super) fn begin_unit(&mut self) -> Header {
         self.changes.clear();
         self.overlay.begin_unit();

@@ -1,4 +1,5 @@
-//! Change records. Apply writes them in the batch of their effects, so they are replicated and rolled back with those.
+//! Change records. Apply writes them in the batch of their effects, so they are replicated and rolled back with
+//! those (I14).
 
 mod history;
 mod read;
@@ -57,7 +58,7 @@ fn key_of(record: &ChangeRecord) -> Bytes {
     } else {
         record_key(record.position, record.id_hash())
     };
-    // Only a record for backups has a key, which tells it from the others at its position.
+    // Only records for backups have a key, which distinguishes them from others at the same position.
     if record.key.is_empty() { start } else { [start, record.key.clone()].concat().into() }
 }
 

@@ -17,7 +17,7 @@ pub struct Selection {
     pub hashes: RangeInclusive<u64>,
     /// The hashes of the whole shard.
     pub shard: RangeInclusive<u64>,
-    /// A page ends with the record that passes this.
+    /// A page ends with the record that exceeds this size.
     pub bytes_max: usize,
 }
 

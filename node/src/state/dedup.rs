@@ -1,8 +1,9 @@
-//! Callers' idempotency keys: the first outcome of a unit is kept and answered again, byte for byte.
+//! Idempotency keys. A unit's first outcome is stored, and a repeat gets it back unchanged.
 //!
-//! A record is written in the batch of the unit that it remembers (I4), whatever the outcome, and goes only by a sweep.
-//! Its age index is ordered by stamp, so the oldest are found without reading the others. Records of format 3 also
-//! count toward their caller's share, and those with a document are in a second index, so that it can go before them.
+//! A record is written in the same batch as its unit (I4), whatever the outcome, and only a sweep removes it. The
+//! age index is ordered by stamp, so the oldest records are found without reading the others. Records of format 3
+//! also count towards their caller's share. Those with a document are in a second index, so that the document can
+//! be dropped before the record.
 
 pub mod retention;
 #[cfg(test)]
@@ -19,10 +20,10 @@ use super::apply::{Apply, bytes_u64, subtract};
 use super::{View, damaged, keys, status};
 use crate::store::StoreError;
 
-/// What is kept under an idempotency key.
+/// The value stored under an idempotency key.
 #[derive(Clone, PartialEq, Message)]
 struct KeyRecord {
-    /// The shard's time when the key was first used, and the place in the log: the record's key in the age index.
+    /// The shard's time at the key's first use. With `index` and `unit`, it is the record's key in the age index.
     #[prost(uint64, tag = "1")]
     stamp_ms: u64,
     #[prost(uint64, tag = "2")]
@@ -31,7 +32,7 @@ struct KeyRecord {
     unit: u32,
     #[prost(fixed64, tag = "4")]
     fingerprint: u64,
-    /// With the note.
+    /// The first reply, including its note.
     #[prost(message, optional, tag = "5")]
     reply: Option<wire::UnitReply>,
     /// Set in every record of format 3, and in no older one.
@@ -69,7 +70,7 @@ pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// The answer to a unit of `ops` operations whose key was used before; `None` when the key is new.
+    /// The reply to a unit of `ops` operations whose key was used before, or `None` if the key is new.
     pub(super) fn stored_outcome(
         &self,
         idempotency: &wire::Idempotency,
@@ -91,7 +92,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(Some(reply))
     }
 
-    /// Keeps the first outcome of a key, for the `number`th unit of this entry.
+    /// Stores the first outcome of a key, for the `number`th unit of this entry.
     pub(super) fn store_outcome(
         &mut self,
         number: usize,
@@ -102,7 +103,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut record = KeyRecord {
             stamp_ms: self.header.time_ms,
             index: self.entry,
-            // More units than that are not in one command: a length of its own precedes each.
+            // A command is too small to hold more units than this.
             unit: u32::try_from(number).unwrap_or(u32::MAX),
             fingerprint: idempotency.fingerprint,
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
@@ -119,7 +120,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.store_key(keys::idempotency(&idempotency.key, idempotency.position), &record)
     }
 
-    /// Takes over a copied record, the `number`th of this entry, unless the key has a newer one.
+    /// Installs a copied record, the `number`th of this entry, unless the key has a newer one.
     pub(super) fn install_key(
         &mut self,
         number: u32,
@@ -129,7 +130,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<(), StoreError> {
         let mut record = KeyRecord { index: self.entry, unit: number, ..KeyRecord::read(value)? };
         if !same_cluster {
-            // They name entries of other logs, which a session would wait for.
+            // Participants name entries in another cluster's logs, which a session would wait for.
             record.reply.iter_mut().for_each(|reply| reply.participants.clear());
             if self.header.format < format::V3 {
                 // Older replicas drop the fields that they do not know (I5).
@@ -192,7 +193,7 @@ fn usage(counter: Option<Bytes>) -> u64 {
     counter.as_deref().and_then(keys::parse_number).unwrap_or(0)
 }
 
-/// What a record costs: its key stands in the age index too.
+/// The stored size of a record. Its key counts twice, because the age index holds it too.
 fn record_bytes(age: &Bytes, key: &Bytes, value: &Bytes) -> u64 {
     bytes_u64(age.len() + 2 * key.len() + value.len())
 }

@@ -1,7 +1,8 @@
-//! Sweeps: expired documents, old idempotency records and silent sessions.
+//! Sweeps remove expired documents, old idempotency records and idle sessions.
 //!
-//! The leader decides when ([`sweep_due`], which only reads); all replicas then apply the same sweep, measured by the shard's
-//! time and never by a clock (I5). One sweep does a bounded amount of work (I8); what is left is due again.
+//! The leader decides when to sweep ([`sweep_due`], which only reads). All replicas then apply the same sweep by
+//! the shard's time, never by a clock (I5). One sweep does a bounded amount of work (I8), and leaves the rest to
+//! the next.
 
 use std::ops::{Bound, Range};
 use std::time::Duration;
@@ -17,19 +18,19 @@ use super::sessions::decode_session;
 use super::{Header, View, damaged, keys};
 use crate::store::StoreError;
 
-/// Most sessions that one sweep drops. All replicas must agree on it: part of the log's meaning.
+/// The most sessions that one sweep drops. All replicas must agree on it (I5).
 const SESSIONS_MAX: usize = 256;
-/// Bytes of expired documents, and of a deleted collection's, after which the leader ends a sweep: every replica reads them
-/// while the shard waits.
+/// The leader limits a sweep to about this many bytes of documents, because writes wait while each replica reads them.
 pub(super) const SWEPT_BYTES_MAX: usize = 8 << 20;
 
 /// When the leader proposes a sweep, and how large a one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SweepLimits {
-    /// Expired documents removed by one sweep, and documents of a deleted collection, unless they are large.
+    /// The most expired documents, and documents of a deleted collection, that one sweep removes. Fewer if they are
+    /// large.
     pub expire_max: u32,
     pub keys: KeyLimits,
-    /// Sessions silent for longer than this go.
+    /// Sessions that are idle for longer are removed.
     pub sessions_retention: Duration,
 }
 
@@ -38,26 +39,26 @@ impl SweepLimits {
         Self { expire_max: 1000, keys, sessions_retention: limits::SESSION_RETENTION }
     }
 
-    /// The same with every retention changed by `extend`.
+    /// These limits with every retention changed by `extend`.
     pub fn extended(self, extend: impl Fn(Duration) -> Duration) -> Self {
         Self { sessions_retention: extend(self.sessions_retention), keys: self.keys.extended(extend), ..self }
     }
 
-    /// The same, leaving sessions and idempotency records alone however old they are.
+    /// These limits, except that sessions and idempotency records are never too old.
     pub fn documents_only(self) -> Self {
         self.extended(|_| Duration::MAX)
     }
 }
 
-/// What sweeps removed: for metrics.
+/// What sweeps removed, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Swept {
     pub documents: u64,
     /// Idempotency records past their retention.
     pub keys_aged: u64,
-    /// Younger ones, removed to stay within the bound on bytes.
+    /// Younger idempotency records, evicted to stay within the size limit.
     pub keys_evicted: u64,
-    /// The stamp of the last of those.
+    /// The stamp of the last evicted record.
     pub keys_evicted_ms: u64,
     /// Documents removed from idempotency records that stay.
     pub bodies_dropped: u64,
@@ -68,8 +69,8 @@ pub struct Swept {
     pub changes_held: u64,
 }
 
-/// The sweep that the leader should propose at `now_ms`, if there is anything to remove. Of the collections that were deleted,
-/// whose ids are `deleted`, one at a time is emptied. It reads the documents that would go, and goes over the shard's sessions.
+/// The sweep that the leader should propose at `now_ms`, if there is anything to remove. The `deleted` collections
+/// are emptied one at a time. This reads the documents to be removed, and scans the shard's sessions.
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged` when an entry cannot be read.
@@ -108,7 +109,7 @@ pub fn sweep_due<V: View + ?Sized>(
     Ok(due.then_some(sweep))
 }
 
-/// How many documents one sweep may remove where those of these sizes come first; `None` when there are none.
+/// How many documents one sweep may remove, given their sizes in sweep order. `None` if there are no documents.
 fn sweep_size(
     sizes: impl Iterator<Item = Result<usize, StoreError>>,
     limit: u32,
@@ -140,7 +141,7 @@ fn collection_of(key: &[u8]) -> Result<u32, StoreError> {
     keys::parse_collection(key).ok_or_else(|| damaged("document key", &"missing collection id"))
 }
 
-/// Collections that have documents here, in order: one short read each.
+/// The collections that have documents here, in order. Each costs one short read.
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged` when a key cannot be read.
@@ -191,7 +192,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 continue;
             }
             let old = self.stored(&key)?;
-            // Writes keep the index exact; an entry that points elsewhere nevertheless must not take a live document along.
+            // Writes keep the index exact. Should an entry be stale anyway, it must not remove a live document.
             if let Some(old) = old.filter(|old| old.expires_ms == Some(expires_ms)) {
                 let change =
                     Change { kind: wire::ChangeKind::Expired, key: &key, old: Some(&old), new: None };
@@ -206,10 +207,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Documents of a deleted collection, some at a time. Their index rows go when the indexes are dropped.
+    /// Removes up to `limit` documents of a deleted collection. Their index rows are removed with the indexes.
     fn sweep_collection(&mut self, collection: u32, limit: u32) -> Result<(), StoreError> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        // Only what their removal takes is kept of them: together they may be larger than memory.
+        // Discard the bodies, because together they may not fit in memory.
         let without_body = |key: Bytes, record: Bytes| {
             let old = Record::decode(&record)?;
             Ok((key, old.body.len(), Record { body: Bytes::new(), ..old }))

@@ -18,7 +18,7 @@ pub use tasks::{next_backfill, progress, released_claims, violations};
 use super::{View, damaged, keys, load_all};
 use crate::store::StoreError;
 
-/// An index as one shard has it.
+/// One shard's state of an index.
 #[derive(Clone, PartialEq, Message)]
 pub struct Index {
     #[prost(message, required, tag = "1")]
@@ -26,7 +26,7 @@ pub struct Index {
     /// The log index from which writes maintain it.
     #[prost(uint64, tag = "2")]
     pub defined_at: u64,
-    /// The storage key up to which the backfill has come.
+    /// The storage key that the backfill has reached.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: Bytes,
     #[prost(bool, tag = "4")]
@@ -77,7 +77,7 @@ impl Indexes {
         self.0.values()
     }
 
-    /// Those that writes to `collection` maintain.
+    /// The indexes that writes to `collection` maintain.
     pub fn of(&self, collection: u32) -> impl Iterator<Item = &Arc<Index>> {
         self.0
             .range((collection, 0)..=(collection, u32::MAX))

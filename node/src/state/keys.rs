@@ -1,8 +1,8 @@
-//! Keys inside a space: one prefix byte for each kind, numbers big-endian so that bytes sort as numbers do.
+//! The keys of a space. Each kind has a prefix byte, and numbers are big-endian so that they sort numerically.
 //!
-//! A document's key orders a shard by (collection, hash of id, id, sort): a collection is contiguous and in
-//! hash order, a partition within it is contiguous, its sort keys are in byte order. The id carries its
-//! length in front, so that no id's partition lies inside another's.
+//! Documents are ordered by (collection, hash of id, id, sort key). A collection is therefore contiguous and in
+//! hash order, and a partition is contiguous and in the byte order of its sort keys. The id is prefixed with its
+//! length, so that no partition lies inside another.
 
 use std::ops::Bound;
 
@@ -42,7 +42,7 @@ pub(super) const SCOPE_BYTES: usize = 1 + 4;
 /// Prefix, collection, hash and length before the id of a document key.
 pub(super) const BEFORE_ID: usize = 1 + 4 + 8 + 2;
 
-/// Whether the record under `key` remembers a request that was answered.
+/// Whether the record under `key` serves deduplication: it belongs to an idempotency key or a session.
 pub fn is_memory_of_requests(key: &[u8]) -> bool {
     let kinds = [
         IDEMPOTENCY,
@@ -103,7 +103,7 @@ pub(super) fn transaction(prefix: u8, txn: wire::Txn) -> Bytes {
     pair(prefix, txn.expires_ms, txn.nonce)
 }
 
-/// The common start of all keys of `id`'s partition, with room for `more` bytes.
+/// The prefix of all keys of `id`'s partition, with capacity for `more` bytes.
 pub(super) fn partition(collection: u32, id: &str, more: usize) -> BytesMut {
     let mut key = BytesMut::with_capacity(BEFORE_ID + id.len() + more);
     key.put_u8(DOCUMENT);
@@ -114,7 +114,7 @@ pub(super) fn partition(collection: u32, id: &str, more: usize) -> BytesMut {
     key
 }
 
-/// The common start of all keys of a collection.
+/// The prefix of all keys of a collection.
 pub(super) fn collection(collection: u32) -> BytesMut {
     let mut key = BytesMut::with_capacity(5);
     key.put_u8(DOCUMENT);
@@ -122,7 +122,7 @@ pub(super) fn collection(collection: u32) -> BytesMut {
     key
 }
 
-/// The id and sort key that a document key names; `None` when it is no document key.
+/// The id and sort key in a document key, or `None` for any other key.
 pub(super) fn parse_document_key(key: &[u8]) -> Option<(&str, Option<&str>)> {
     let (head, rest) = key.split_at_checked(BEFORE_ID)?;
     let (&DOCUMENT, &[.., high, low]) = (head.first()?, head) else { return None };
@@ -232,7 +232,7 @@ pub(super) fn prefixed(prefix: &[u8]) -> KeyRange {
     (Bound::Included(Bytes::copy_from_slice(prefix)), after_prefix(prefix))
 }
 
-/// The first key behind all that start with `prefix`.
+/// The exclusive upper bound of the keys that start with `prefix`.
 pub(super) fn after_prefix(prefix: &[u8]) -> Bound<Bytes> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

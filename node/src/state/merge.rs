@@ -1,8 +1,8 @@
-//! RFC 7396 merge patch on raw JSON: what the patch does not name stays byte for byte as it was sent,
-//! numbers of any precision and member order included. Only objects that the patch reaches into are rewritten.
+//! RFC 7396 merge patch on raw JSON. Members that the patch does not name keep their exact bytes, including their
+//! order and the precision of numbers. Only objects that the patch descends into are rewritten.
 //!
-//! One pass over each text, recursion bounded by the contract's depth. Both texts come from the network:
-//! the patch is checked before and the result after, so nothing malformed is ever stored (I10).
+//! Each text is read once, and recursion is bounded by the depth limit. Both texts come from the network, so the
+//! patch is validated before the merge and the result after it. Nothing malformed is ever stored (I10).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl From<MergeError> for OpStatus {
 /// Merges `patch` into the document (`id`, `sort`), whose body is `target`.
 ///
 /// # Errors
-/// [`MergeError`] when the patch is no object within the limits, or the result is no document of this name.
+/// [`MergeError`] if the patch is not an object within the limits, or the result is not a valid document for this key.
 pub(super) fn document(
     target: &[u8],
     patch: &[u8],
@@ -84,7 +84,7 @@ struct Patch<'a> {
 
 #[derive(Debug)]
 struct PatchMember<'a> {
-    /// As spelled, with quotes.
+    /// The raw text, with quotes.
     name: &'a str,
     change: Change<'a>,
 }
@@ -97,12 +97,12 @@ enum Change<'a> {
     Merge(Patch<'a>),
 }
 
-/// A member of an object of the document that the patch reaches into.
+/// A member of one of the document's objects that the patch descends into.
 #[derive(Debug)]
 struct Member<'a> {
-    /// As spelled, with quotes.
+    /// The raw text, with quotes.
     name: &'a str,
-    /// Where the patch names it.
+    /// Its position in the patch, if the patch names it.
     place: Option<usize>,
     value: Value<'a>,
 }
@@ -114,7 +114,7 @@ enum Value<'a> {
     Object(Vec<Member<'a>>),
 }
 
-/// Writes what `target` is after `patch`. Where a name occurs twice in the document, the last one counts.
+/// Writes `target` with `patch` applied. If a name occurs twice in the document, the last occurrence counts.
 fn write_merged(out: &mut String, target: &[Member<'_>], patch: &Patch<'_>) {
     let mut last_of: BTreeMap<usize, usize> = BTreeMap::new();
     for (position, member) in target.iter().enumerate() {
@@ -139,7 +139,7 @@ fn write_merged(out: &mut String, target: &[Member<'_>], patch: &Patch<'_>) {
                     }
                 }
             }
-            // An earlier one of two with the same name; an object is only taken apart where it has a place.
+            // An earlier duplicate of a name. The second case cannot occur: only patched objects are parsed.
             (Some(_), _) | (None, Value::Object(_)) => {}
         }
     }
@@ -168,7 +168,7 @@ impl<'o> Object<'o> {
         Self { out, empty: true }
     }
 
-    /// Starts a member; its value is to be written next.
+    /// Starts a member. The caller writes its value next.
     fn name(&mut self, name: &str) -> &mut String {
         if !self.empty {
             self.out.push(',');
@@ -184,8 +184,8 @@ impl<'o> Object<'o> {
     }
 }
 
-/// Walks JSON that is known to be well formed; on any other it ends with an error or with raw text that the
-/// check of the result refuses.
+/// Walks JSON that is known to be well formed. Other input gives an error, or raw text that fails the validation of
+/// the result.
 #[derive(Debug)]
 struct Cursor<'a> {
     text: &'a str,
@@ -205,7 +205,7 @@ impl<'a> Cursor<'a> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// The next byte that is not whitespace, without taking it.
+    /// Skips whitespace, and returns the next byte without consuming it.
     fn token(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.byte() {
             self.at += 1;
@@ -225,7 +225,7 @@ impl<'a> Cursor<'a> {
         self.text.get(start..self.at).ok_or_else(|| self.malformed())
     }
 
-    /// A string as spelled, with quotes.
+    /// Consumes a string, and returns its raw text with the quotes.
     fn string(&mut self) -> Result<&'a str, MergeError> {
         self.take(b'"')?;
         let start = self.at - 1;
@@ -241,7 +241,7 @@ impl<'a> Cursor<'a> {
         self.since(start)
     }
 
-    /// Any value as spelled.
+    /// Consumes any value, and returns its raw text.
     fn value(&mut self) -> Result<&'a str, MergeError> {
         self.token();
         let start = self.at;
@@ -271,7 +271,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Passes a number, `true`, `false` or `null`.
+    /// Skips a number, `true`, `false` or `null`.
     fn scalar(&mut self) -> Result<(), MergeError> {
         let start = self.at;
         while let Some(b'0'..=b'9' | b'a'..=b'z' | b'+' | b'-' | b'.' | b'E') = self.byte() {
@@ -280,7 +280,7 @@ impl<'a> Cursor<'a> {
         if self.at == start { Err(self.malformed()) } else { Ok(()) }
     }
 
-    /// Calls `member` with each name as spelled; it has to take the value.
+    /// Calls `member` with the raw text of each name. It must consume the value.
     fn object(
         &mut self,
         depth: usize,
@@ -347,7 +347,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The text of a string that is spelled `raw`, quotes included.
+/// Decodes the JSON string `raw`, which includes its quotes.
 fn unescaped(raw: &str) -> Option<Cow<'_, str>> {
     let inner = raw.strip_prefix('"')?.strip_suffix('"')?;
     if inner.contains('\\') {

@@ -1,9 +1,8 @@
 //! The pure state machine of a shard: (view, index, command) → (batch, reply).
 //!
-//! Apply reads no clock, no randomness and no map in hash order, so that replicas which apply the same log hold the
-//! same bytes (I5). Everything a log entry does (documents, expiry, idempotency, sessions, counters)
-//! leaves in one [`Batch`](crate::store::Batch), to which the caller adds the applied position (I4).
-//! It knows no Raft, no network and no engine: only [`View`], ordered bytes to read.
+//! Apply uses no clock, randomness or hash map order, so replicas that apply the same log hold the same bytes (I5).
+//! All effects of a log entry form one [`Batch`](crate::store::Batch), to which the caller adds the applied
+//! position (I4). This module knows nothing of Raft, the network or the engine: it only reads a [`View`].
 //!
 //! | prefix | key | value |
 //! |---|---|---|
@@ -71,13 +70,13 @@ pub use record::{CLAIM, Visibility, decode_document, visibility};
 pub use sessions::recorded_reply;
 pub use validate::{OPS_MAX, UNITS_MAX, validate};
 
-/// How far a session's sequences may reach beyond its watermark. A sender that leaves an older one unanswered
-/// for longer loses the outcome of that one: it is told *stale*, never applied again (I8, I9).
+/// How far a session's sequence numbers may run ahead of its watermark. The outcome of an older command is dropped
+/// even if it was not acknowledged. A resend of it is reported as *stale*, and never applied again (I8, I9).
 pub const SESSION_SPAN_MAX: u64 = 65_536;
-/// Sessions that a shard should hold at most. Apply cannot refuse, so whoever proposes does, by [`Header::sessions`] (I8).
+/// The most sessions in a shard. Apply cannot refuse an entry, so the proposer checks [`Header::sessions`] (I8).
 pub const SESSIONS_MAX: u64 = 16_384;
 
-/// Ordered bytes that apply and reads look at: an engine's space, or anything that behaves like one.
+/// The ordered keys and values that apply and reads use: an engine's space, or anything that behaves like one.
 pub trait View {
     /// # Errors
     /// [`StoreError`] of the engine.
@@ -97,7 +96,7 @@ impl<S: Space + ?Sized> View for S {
     }
 }
 
-/// What is known of a shard as a whole. The counters are exact.
+/// A shard's metadata. The counters are exact.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Header {
     /// The shard's time: the largest stamp applied, milliseconds since the Unix epoch.
@@ -106,7 +105,7 @@ pub struct Header {
     /// Added to log indexes in positions, which keeps them above restored versions. It never falls.
     #[prost(uint64, tag = "70")]
     pub lift: u64,
-    /// Documents held, expired ones that no sweep has removed yet included. Claims are not counted.
+    /// The number of documents, including expired ones that are not swept yet. Claims are not counted.
     #[prost(uint64, tag = "2")]
     pub documents: u64,
     /// Bytes of their ids, sort keys and bodies.
@@ -117,10 +116,10 @@ pub struct Header {
     /// Bytes of those records with their keys and index entries.
     #[prost(uint64, tag = "5")]
     pub idempotency_bytes: u64,
-    /// The part of them that is documents which may be dropped.
+    /// How many of those bytes are documents, which may be dropped early.
     #[prost(uint64, tag = "100")]
     pub idempotency_body_bytes: u64,
-    /// The stamp of the newest one that was evicted. Format 3.
+    /// The stamp of the newest idempotency record that was evicted. Format 3.
     #[prost(uint64, tag = "101")]
     pub keys_evicted_ms: u64,
     #[prost(uint64, tag = "6")]
@@ -203,7 +202,7 @@ pub fn load_header<V: View + ?Sized>(view: &V) -> Result<Header, StoreError> {
     }
 }
 
-/// Whether the shard remembers the session already.
+/// Whether the shard has a record of the session.
 ///
 /// # Errors
 /// [`StoreError`] of the engine.
@@ -211,7 +210,7 @@ pub fn has_session<V: View + ?Sized>(view: &V, session: u64) -> Result<bool, Sto
     Ok(view.get(&keys::session(session))?.is_some())
 }
 
-/// Bytes that this module did not write, or that were changed since (I10). The space is not known here: the caller adds it.
+/// The error for corrupt stored bytes (I10). The space's id is not known here.
 fn damaged(what: &str, detail: &dyn std::fmt::Display) -> StoreError {
     StoreError::Damaged { space: "of the shard".to_owned(), detail: format!("{what}: {detail}") }
 }

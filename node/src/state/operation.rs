@@ -151,7 +151,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 }
 
-/// No node proposes other keys (see `validate`), but the log is bytes too (I10).
+/// No node proposes other keys (see `validate`), but log entries are not trusted either (I10).
 pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
     u16::try_from(id.len()).is_ok() && sort != Some("")
 }
@@ -161,7 +161,7 @@ fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
     bytes_u64(key.len().saturating_sub(keys::BEFORE_ID) + body_bytes)
 }
 
-/// Why the precondition does not hold for what stands; `None` when it holds.
+/// The refusal if the precondition does not hold for the `live` record.
 fn refusal(precondition: &wire::Precondition, live: Option<&Record>) -> Option<wire::OpReply> {
     let version = live.map(|record| record.version);
     let among = |versions: &[u64]| version.is_some_and(|version| versions.contains(&version));
@@ -192,7 +192,7 @@ fn success(done: OpStatus, record: Option<&Record>) -> wire::OpReply {
     reply
 }
 
-/// A reply that says nothing but its status.
+/// A reply with only a status.
 pub fn status(status: OpStatus) -> wire::OpReply {
     wire::OpReply { status: status.into(), ..Default::default() }
 }

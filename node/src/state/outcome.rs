@@ -1,5 +1,6 @@
-//! How large a command's outcome gets: merged documents are part of it. It is kept with the sender's session and under the
-//! caller's key, where it must fit into one message when a snapshot carries it. Apply cannot refuse, so whoever proposes does (I8).
+//! Limits the size of a command's outcome, which includes merged documents. The outcome is stored in the sender's
+//! session and under the idempotency key, and must fit in one message of a snapshot. Apply cannot refuse an entry,
+//! so the proposer checks this (I8).
 
 use std::collections::HashMap;
 
@@ -10,15 +11,15 @@ use bytes::Bytes;
 use super::{View, keys};
 use crate::store::StoreError;
 
-/// Largest outcome, in bytes: what a message holds, but for what travels beside it.
+/// The largest outcome, in bytes: the message size limit, less room for the rest of the message.
 pub const OUTCOME_BYTES_MAX: usize = limits::MESSAGE_BYTES_MAX - (4 << 20);
-/// What an operation's reply has beside its document, and that of its unit.
+/// An upper bound on the size of an operation's reply and its unit's, without the document.
 const REPLY_BYTES: usize = 128;
-/// More than one field of an add can grow a document.
+/// An upper bound on how much one field of an add can grow a document.
 const ADD_FIELD_BYTES: usize = 512;
 
-/// Whether the outcome of `command` has at most [`OUTCOME_BYTES_MAX`], unless documents grow before it is applied. Reads those that
-/// it patches, if there are enough of them to matter.
+/// Whether the outcome of `command` fits in [`OUTCOME_BYTES_MAX`], unless documents grow before it is applied.
+/// Reads the patched documents only if there are enough of them to matter.
 ///
 /// # Errors
 /// [`StoreError`] of the engine.
@@ -32,7 +33,7 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
     if let Some(session) = &command.session
         && view.get(&keys::session_reply(session.id, session.sequence))?.is_some()
     {
-        // It was applied before, and is only answered again.
+        // A duplicate, which only gets its stored outcome.
         return Ok(true);
     }
     let mut documents = HashMap::new();
@@ -55,7 +56,7 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
     Ok(true)
 }
 
-/// What `op` adds to the outcome. `documents` are the sizes that the operations before it have left.
+/// The bytes that `op` adds to the outcome. `documents` holds the sizes after the earlier operations.
 fn merged_bytes<V: View + ?Sized>(
     view: &V,
     documents: &mut HashMap<Bytes, usize>,

@@ -1,6 +1,6 @@
 //! A view with the changes of this batch on top, so that later entries of a batch see earlier ones (I4).
 //!
-//! Inside a unit every change is journalled, and a unit that fails takes all of its changes back.
+//! Changes inside a unit are recorded in an undo log, so that a unit that fails can be rolled back.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
     /// Earlier states of keys that the current unit changed, oldest first.
     undo_log: Vec<(Bytes, Change)>,
     pub in_unit: bool,
-    /// While it is set, collects the keys that change, also those whose change is taken back.
+    /// While it is set, collects the changed keys, including those that are rolled back.
     pub changed: Option<Vec<Bytes>>,
 }
 
@@ -53,13 +53,13 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         }
     }
 
-    /// From here on changes can be taken back.
+    /// Starts a unit, whose changes can be rolled back.
     pub fn begin_unit(&mut self) {
         assert!(!self.in_unit, "a unit begins inside one with {} changes", self.undo_log.len());
         self.in_unit = true;
     }
 
-    /// Ends the unit: its changes stay, or all of them are taken back.
+    /// Ends the unit, and keeps or rolls back all of its changes.
     pub fn end_unit(&mut self, keep: bool) {
         assert!(self.in_unit, "a unit ends that has not begun");
         self.in_unit = false;
@@ -75,7 +75,7 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         }
     }
 
-    /// What `keep` makes of each of up to `limit` entries of `range`, in key order. `range` must not be inverted.
+    /// Maps the first `limit` entries of `range` with `keep`, in key order. `range` must not be inverted.
     pub fn first<T>(
         &self,
         range: KeyRange,

@@ -1,6 +1,6 @@
 //! Reads: one document, or a page of a collection or partition in key order.
 //!
-//! Time comes from the caller, who never lets it run backwards, so a document that was seen expired stays so.
+//! The caller supplies the time and never lets it go backwards, so a document that was seen to expire stays expired.
 
 use std::ops::Bound;
 
@@ -31,13 +31,13 @@ pub fn read<V: View + ?Sized>(
     Ok(Some(wire::Document { id: key.id.clone(), sort: key.sort.clone(), version, expires_ms, flags, body }))
 }
 
-/// Documents of a collection or partition that follow each other.
+/// Consecutive documents of a collection or partition.
 #[derive(Debug, Default)]
 pub struct Page {
     pub items: Vec<wire::Document>,
-    /// There is a visible one behind them.
+    /// Another visible document follows.
     pub more: bool,
-    /// Of the documents that were passed over because they had expired; 0 when there is none.
+    /// The latest deadline among the expired documents that were skipped, or 0.
     pub newest_deadline: u64,
 }
 
@@ -53,7 +53,8 @@ pub fn scan<V: View + ?Sized>(
     page(view, scan, now_ms).map(|page| (page.items, page.more))
 }
 
-/// The page that `scan` asks for. Limits of 0 mean the contract's, larger ones are cut to it.
+/// The page that `scan` asks for. A limit of 0 means the API's default, and one above the API's maximum is lowered
+/// to it.
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged` when a record cannot be read.
@@ -138,7 +139,7 @@ fn excluded_by(bound: &Bound<Bytes>, key: &Bytes, begins: bool) -> bool {
     }
 }
 
-/// Inverted ranges come from callers; engines need not accept them.
+/// Callers may send inverted ranges, which engines need not accept.
 pub(super) fn is_empty((from, to): &KeyRange) -> bool {
     match (from, to) {
         (Bound::Included(from), Bound::Included(to)) => from > to,

@@ -1,6 +1,7 @@
 //! The record of a document: format byte, flags, version, deadline if any, then the body as it was sent.
 //!
-//! Reading one copies nothing: body and record share their bytes. Cache and engine hold the same record (I7).
+//! Decoding copies nothing, because the body shares the record's buffer. The cache and the engine hold the same
+//! record (I7).
 
 use borough_proto::wire;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -19,11 +20,11 @@ const BEFORE_DEADLINE: usize = 1 + 1 + 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visibility {
     Visible,
-    /// Its deadline has come; for a reader it does not exist.
+    /// Its deadline has passed, so readers treat it as absent.
     Expired,
 }
 
-/// What a document with this deadline is at `now_ms`: it ends when its deadline is reached.
+/// The visibility at `now_ms` of a document with this deadline. It expires at the deadline itself.
 pub fn visibility(expires_ms: Option<u64>, now_ms: u64) -> Visibility {
     if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
         Visibility::Expired
@@ -47,11 +48,11 @@ impl Record {
         visibility(self.expires_ms, now_ms) == Visibility::Visible
     }
 
-    /// The one copy of the body that a write makes.
+    /// This is the only time that a write copies the body.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(BEFORE_DEADLINE + 8 + self.body.len());
         bytes.put_u8(FORMAT);
-        // The top bit is taken.
+        // The top bit is `HAS_DEADLINE`.
         let flags = u8::try_from(self.flags & 0x7f).unwrap_or_default();
         bytes.put_u8(if self.expires_ms.is_some() { flags | HAS_DEADLINE } else { flags });
         bytes.put_u64(self.version);
@@ -85,10 +86,10 @@ impl Record {
     }
 }
 
-/// The document that is kept under `key` as `record`, whether it has expired or not.
+/// Decodes the document stored under `key`, even if it has expired.
 ///
 /// # Errors
-/// `Damaged` when either was not written by apply.
+/// `Damaged` if the key or the record is malformed.
 pub fn decode_document(key: &[u8], record: &Bytes) -> Result<wire::Document, StoreError> {
     let (id, sort) = keys::parse_document_key(key)
         .ok_or_else(|| damaged("document key", &format_args!("invalid key of {} bytes", key.len())))?;

@@ -18,7 +18,7 @@ use crate::store::StoreError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Phase {
-    /// It has none, or none any more.
+    /// It has no part in one, or its part has ended.
     Idle = 0,
     Journaling = 1,
     /// The copy cannot be completed, because the journal reached its limit.
@@ -52,7 +52,8 @@ enum Owner {
     First,
 }
 
-/// `None` for what is not copied: it follows from the documents, is inherited at the end, or stays with the source.
+/// `None` for records that are not copied: they are derived from the documents, inherited at the end, or stay with
+/// the source.
 fn owner_of(key: &[u8]) -> Option<Owner> {
     match *key.first()? {
         keys::DOCUMENT => keys::parse_number(keys::unscoped(key)).map(Owner::Hash),

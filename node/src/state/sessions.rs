@@ -1,9 +1,10 @@
-//! Sessions of routers and clients: a resent command is recognised by (session, sequence) and answered, not applied, again.
+//! Sessions of routers and direct clients. A resent command is recognised by its session and sequence number, and
+//! gets its stored outcome instead of being applied again.
 //!
-//! Outcomes lie in pages of 64 sequences, so that a batch rewrites the few pages it adds to, however many outcomes an
-//! unacknowledged sequence keeps alive; a large outcome lies beside its page. A page goes as a whole, once the
-//! watermark has passed it. What a batch touched is encoded at its end, and a little of it stays decoded in memory for
-//! the next: a busy sender's record and newest pages would else be read, decoded and made anew for each command.
+//! Outcomes are stored in pages of 64 sequence numbers, so a batch rewrites only the few pages that it adds to,
+//! however many outcomes are unacknowledged. A large outcome has a key of its own. A page is removed once the
+//! watermark has passed all of it. Changed pages are encoded at the end of a batch. A few stay cached for the next
+//! one, or a busy sender's record and newest pages would be read and decoded for every command.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +17,19 @@ use super::{Header, SESSION_SPAN_MAX, View, damaged, keys};
 use crate::store::StoreError;
 
 const PAGE_SEQUENCES: u64 = 64;
-/// An outcome larger than this (a merged document, in practice) lies beside its page.
+/// A larger outcome, in practice one with a merged document, is stored outside its page.
 const INLINE_BYTES_MAX: usize = 256;
-/// Sessions that stay in memory between batches (I8).
+/// The most sessions that stay cached between batches (I8).
 const CACHED_SESSIONS_MAX: usize = 8;
-/// Pages of each that do: 32 kB at most, and mostly one.
+/// The most cached pages per session. That is at most 32 kB, and usually one page.
 const CACHED_PAGES_MAX: usize = 2;
 
-/// What is known of a command's sequence.
+/// The result of looking up a command's sequence number.
 #[derive(Debug, PartialEq)]
 pub(super) enum Lookup {
     New,
     Duplicate(wire::CommandReply),
-    /// At or below the watermark: applied or given up long ago.
+    /// At or below the watermark: it was applied or abandoned long ago.
     Stale,
 }
 
@@ -56,14 +57,14 @@ struct Page {
 struct Outcome {
     #[prost(uint64, tag = "1")]
     sequence: u64,
-    /// A `CommandReply`; empty when it lies apart.
+    /// An encoded `CommandReply`. Empty if it is `external`, which means stored under its own key.
     #[prost(bytes = "vec", tag = "2")]
     reply: Vec<u8>,
     #[prost(bool, tag = "3")]
     external: bool,
 }
 
-/// Sessions of one view, decoded: those that the batch under way has touched, and some that earlier ones did.
+/// The decoded sessions of one view: those that the current batch has used, and some cached from earlier batches.
 #[derive(Debug, Default)]
 pub struct Sessions {
     loaded: BTreeMap<u64, Loaded>,
@@ -73,16 +74,16 @@ pub struct Sessions {
 struct Loaded {
     record: SessionRecord,
     pages: BTreeMap<u64, LoadedPage>,
-    /// By the batch under way.
+    /// The current batch has used it.
     touched: bool,
 }
 
 #[derive(Debug, Default)]
 struct LoadedPage {
     page: Page,
-    /// The same, encoded.
+    /// The encoding of `page`.
     encoded: Vec<u8>,
-    /// The view has an earlier one.
+    /// The page has changed since it was last written.
     dirty: bool,
 }
 
@@ -105,7 +106,7 @@ pub fn recorded_reply<V: View + ?Sized>(
 }
 
 impl Sessions {
-    /// Whether the command was applied before. A session that was never seen begins here.
+    /// Finds out whether the command was applied before. Creates the session if it is new.
     pub(super) fn look_up<V: View + ?Sized>(
         &mut self,
         overlay: &mut Overlay<'_, V>,
@@ -138,7 +139,7 @@ impl Sessions {
             .map_err(|error| damaged("session outcome", &error))
     }
 
-    /// Keeps the outcome of a command that was just applied, and forgets what its sender has acknowledged.
+    /// Stores the outcome of a command that was just applied, and drops those that its sender has acknowledged.
     pub(super) fn record<V: View + ?Sized>(
         &mut self,
         overlay: &mut Overlay<'_, V>,
@@ -159,7 +160,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Puts what the batch touched into `overlay`.
+    /// Writes the sessions that the batch has used to `overlay`.
     pub(super) fn write_back<V: View + ?Sized>(&mut self, overlay: &mut Overlay<'_, V>) {
         for (id, loaded) in self.loaded.iter_mut().filter(|(_, loaded)| loaded.touched) {
             for (page, loaded) in loaded.pages.iter_mut().filter(|(_, loaded)| loaded.dirty) {
@@ -171,7 +172,7 @@ impl Sessions {
         }
     }
 
-    /// What the next batch on the same view begins with, once this one's changes are in it.
+    /// Trims the sessions to the cache for the next batch, which is valid once this batch is in the view.
     pub(super) fn into_cache(mut self) -> Self {
         if self.loaded.len() > CACHED_SESSIONS_MAX {
             self.loaded.retain(|_, loaded| loaded.touched);
@@ -188,7 +189,7 @@ impl Sessions {
         self
     }
 
-    /// Removes a session with everything kept for it. Only after [`Sessions::write_back`].
+    /// Removes a session with all its outcomes. [`Sessions::write_back`] must have run first.
     pub(super) fn drop_session<V: View + ?Sized>(
         &mut self,
         overlay: &mut Overlay<'_, V>,
@@ -234,7 +235,7 @@ impl Sessions {
 }
 
 impl Loaded {
-    /// A page that the record names.
+    /// Loads a page that the record lists.
     fn page<V: View + ?Sized>(
         &mut self,
         overlay: &Overlay<'_, V>,
@@ -308,7 +309,7 @@ impl LoadedPage {
         let mut replaced = None;
         let outcomes = &mut self.page.outcomes;
         if outcomes.last().is_none_or(|last| last.sequence < outcome.sequence) {
-            // A message's bytes are those of its repeated fields, one behind the other.
+            // Concatenating encoded messages appends to their repeated fields.
             let last = Page { outcomes: vec![outcome] };
             self.encoded.extend(last.encode_to_vec());
             outcomes.extend(last.outcomes);
@@ -330,7 +331,7 @@ fn page_of(sequence: u64) -> u64 {
 }
 
 /// # Errors
-/// `Damaged` when the bytes are no session.
+/// `Damaged` if the bytes are not a session record.
 pub(super) fn decode_session(bytes: Bytes) -> Result<SessionRecord, StoreError> {
     SessionRecord::decode(bytes).map_err(|error| damaged("session", &error))
 }

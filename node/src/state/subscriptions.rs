@@ -74,16 +74,16 @@ pub struct Queue {
     /// It was deleted, and its entries are being removed.
     #[prost(bool, tag = "11")]
     pub removed: bool,
-    /// Room beyond its limit, for the backlog that a merge or a restore gave it. The lowest `bytes` since then.
+    /// Extra room for the backlog that came with a merge or a restore. It shrinks to the lowest `bytes` since then.
     /// Format 3, like the fields below.
     #[prost(uint64, tag = "110")]
     extra_bytes: u64,
-    /// Entries that are also listed by time, and a time that none of them is before.
+    /// How many entries are also listed by time, and a lower bound on their times.
     #[prost(uint64, tag = "111")]
     listed: u64,
     #[prost(uint64, tag = "112")]
     listed_from_ms: u64,
-    /// During a seek: the entries before this event number and hash are not before its time.
+    /// During a seek: how far the scan for entries older than the seek's time has come.
     #[prost(uint64, tag = "113")]
     checked_event: u64,
     #[prost(uint64, tag = "114")]
@@ -160,7 +160,7 @@ pub struct Entry {
     hash: u64,
     #[prost(uint64, tag = "3")]
     stamp_ms: u64,
-    /// Of the record and this entry.
+    /// The size of the record and this entry.
     #[prost(uint64, tag = "4")]
     bytes: u64,
     /// The last lease; 0 if there was none.

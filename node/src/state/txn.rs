@@ -75,7 +75,7 @@ pub fn blocked(unit: &wire::Unit) -> wire::UnitReply {
     }
 }
 
-/// A reply that says only how the transaction stands.
+/// A reply with only the transaction's state.
 pub fn in_state(state: State) -> wire::UnitReply {
     let step = wire::StepReply { state: state.into(), ..Default::default() };
     wire::UnitReply { step: Some(Box::new(step)), ..Default::default() }
@@ -108,7 +108,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Ok(wire::UnitReply { ops: reject.replies.clone(), ..Default::default() })
             }
             Some(Kind::Rehearse(rehearse)) => self.confirm_refusal(rehearse, unit),
-            // Holds the place of a unit that this entry does not attempt.
+            // A placeholder for a unit that this entry does not attempt.
             None => Ok(blocked(unit)),
         }
     }

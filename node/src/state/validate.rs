@@ -1,6 +1,6 @@
-//! What a node refuses to propose: commands that arrive from outside and break the contract.
+//! Validates the commands of routers and clients before they are proposed.
 //!
-//! Whatever passes here can still fail when it is applied (preconditions, merges); it cannot be malformed.
+//! A valid command is well formed, but can still fail when it is applied, for example on a precondition.
 
 use borough_proto::document::{flags, inspect};
 use borough_proto::limits;
@@ -121,7 +121,7 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
             }
             Ok(())
         }
-        // Whether it can be applied depends on the document: that is an outcome, not a fault.
+        // Whether a patch applies depends on the document, so apply decides that.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
         Some(Action::Delete(_) | Action::Check(_)) => Ok(()),
         Some(Action::Add(add)) => borough_proto::add::validate(add).map_err(|invalid| invalid.to_string()),

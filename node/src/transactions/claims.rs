@@ -1,7 +1,7 @@
 //! Compares claims with their owners, and deletes stale ones.
 //!
-//! The document is the truth. A claim whose owner has released the value blocks nobody, because the next writer takes it
-//! over; deleting it only saves space.
+//! The document is authoritative. A claim whose owner has released the value blocks nobody, because the next writer
+//! takes it over. Deleting it only saves space.
 
 use std::collections::BTreeMap;
 

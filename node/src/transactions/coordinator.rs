@@ -25,7 +25,7 @@ use crate::state::txn::{self, locks_of};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 const COMMIT_WITHIN_MS: u64 = 120_000;
-/// Rounds without progress that follow at once. Learning a value and taking over its claim take that many.
+/// Rounds without progress that are retried without a pause. Learning a value and taking over its claim need that many.
 const IMMEDIATE_ROUNDS: u32 = 3;
 /// Later rounds wait for a random time, whose bound doubles up to this.
 const PAUSE_MS_MAX: u64 = 50;
@@ -45,7 +45,7 @@ pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Inst
     Box::pin(Coordinator::new(host, command, earlier, age_ms, deadline).run(age_ms > 0)).await
 }
 
-/// Whether one log entry will probably do. Apply has the last word.
+/// Whether one log entry will probably be enough. Apply checks again.
 fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
     let (locks, indexes) = (&host.machine().locks, host.machine().indexes.load());
     command.units.iter().all(|unit| {
@@ -262,7 +262,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         Ok(())
     }
 
-    /// Prepares the participants, and returns the turn for the documents here.
+    /// Prepares the participants, and returns the ticket for the documents in this shard.
     async fn lock(&mut self) -> Result<Ticket<'h>, Fault> {
         let home = self.host.id();
         let shards: BTreeSet<ShardId> =

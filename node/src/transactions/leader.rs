@@ -52,7 +52,7 @@ impl Leader {
         leaders
     }
 
-    /// What the caller hears when another shard fails. Nothing is applied before the commit.
+    /// The fault to report when another shard fails. Nothing is applied before the commit.
     fn remote_fault(&self, error: ForwardError) -> Fault {
         let fault =
             Fault::new(fault_code(error.why), format!("shard {}: {}", error.shard.get(), error.detail));
@@ -78,7 +78,7 @@ impl Leader {
                 FaultCode::DiskFull,
                 "the node's disk is full: it serves reads and refuses writes",
             );
-            // Nobody else would take it before another one leads.
+            // No other node can accept the write until leadership moves.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
         if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
@@ -90,7 +90,7 @@ impl Leader {
     }
 }
 
-/// The fault that stands for the failure of another shard.
+/// The fault code for the failure of another shard.
 pub fn fault_code(why: Why) -> FaultCode {
     match why {
         Why::Contended => FaultCode::Contended,
@@ -148,7 +148,7 @@ impl Host for Leader {
             return Err(late().with_outcome(Outcome::NotApplied));
         }
         match tokio::time::timeout_at(deadline, self.shard.group.propose_with(proposal, urgent)).await {
-            // I9: proposed and not answered in time is neither done nor failed.
+            // The entry was proposed, so its outcome is unknown (I9).
             Err(_) => Err(late()),
             Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(sealed()),
             Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
@@ -203,7 +203,7 @@ impl Host for Leader {
     }
 }
 
-/// Bytes of proposals not yet answered; given back when dropped (I8).
+/// Counts a proposal's bytes as in flight until it is dropped (I8).
 struct ProposedBytes<'a> {
     node: &'a Node,
     bytes: u64,
@@ -213,7 +213,7 @@ impl<'a> ProposedBytes<'a> {
     fn take(node: &'a Node, bytes: u64) -> Option<Self> {
         let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
         let taken = Self { node, bytes };
-        // One large command still passes when it is alone.
+        // A command above the limit is admitted if it is the only one.
         let fits = before == 0 || before + bytes <= node.config.limits.proposed_bytes_max;
         fits.then_some(taken)
     }
@@ -226,7 +226,7 @@ impl Drop for ProposedBytes<'_> {
     }
 }
 
-/// Apply cannot refuse, so a session that would be one too many is refused here (I8).
+/// Refuses a new session beyond the limit, because apply cannot refuse an entry (I8).
 fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     let Some(session) = &command.session else { return Ok(()) };
     if shard.machine.header().sessions < state::SESSIONS_MAX {
@@ -246,7 +246,7 @@ fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     }
 }
 
-/// Nor can it refuse an outcome that is too large to be kept.
+/// Refuses a command whose outcome would be too large to store, for the same reason.
 fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     match state::outcome_fits(&shard.group.state.space().space, command) {
         Ok(true) => Ok(()),

@@ -42,7 +42,7 @@ pub trait Host: Clone + Send + Sync + 'static {
 
     fn machine(&self) -> &ShardMachine;
 
-    /// What is applied here.
+    /// This replica's applied data.
     fn storage(&self) -> Arc<Generation>;
 
     /// The time at which an entry would be applied now.
@@ -104,7 +104,7 @@ pub fn unreadable(error: &StoreError) -> Fault {
     Fault::new(code, error.to_string()).with_outcome(wire::Outcome::NotApplied)
 }
 
-/// Reads more of the shard than a thread that serves requests should.
+/// Runs a long read of the shard on a blocking thread.
 pub(crate) async fn scan<T: Send + 'static>(
     host: &impl Host,
     read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,

@@ -44,7 +44,7 @@ pub(super) struct Attempt {
     pub txn: Txn,
     /// The entry for the coordinator's shard. Prepares fill in its commit.
     pub home: wire::Unit,
-    /// Those that were not sent yet.
+    /// The prepares that were not sent yet.
     pub prepares: BTreeMap<ShardId, wire::Unit>,
     /// Shards that may hold locks, with the log index of the prepare, or 0 while that is unknown.
     pub participants: BTreeMap<ShardId, u64>,
@@ -54,7 +54,7 @@ pub(super) struct Attempt {
     documents: BTreeMap<u32, Bytes>,
     /// It cannot commit.
     failed: bool,
-    /// It met a lock.
+    /// A lock blocked it.
     pub blocked: bool,
     pub committed: bool,
 }
@@ -235,12 +235,12 @@ impl Transaction {
         claims
     }
 
-    /// Takes a participant's reply to its prepare.
+    /// Records a participant's reply to its prepare.
     pub fn prepared(&mut self, shard: ShardId, entry: u64, mut reply: wire::UnitReply) {
         let (expected, positions) = (self.expected(shard), self.positions(shard).to_vec());
         let Some(attempt) = &mut self.attempt else { return };
         let Some(step) = reply.step else {
-            // It stays a participant: the lock that it met may be that of a duplicate of this prepare.
+            // It stays a participant: the lock that blocked it may be that of a duplicate of this prepare.
             (attempt.failed, attempt.blocked) = (true, true);
             return;
         };
@@ -294,7 +294,7 @@ impl Transaction {
         Some(wire::Unit { idempotency: self.unit.idempotency.clone(), ..reject })
     }
 
-    /// Takes the reply from the coordinator's shard.
+    /// Records the reply from the coordinator's shard.
     pub fn applied(&mut self, mut reply: wire::UnitReply) {
         if let Some(attempt) = &mut self.attempt {
             // A replayed success was committed with prepares of its own.

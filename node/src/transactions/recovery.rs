@@ -101,7 +101,8 @@ pub async fn inquire(host: &impl Host, coordinator: ShardId, orphans: &[Arc<Prep
     Ok(())
 }
 
-/// As the coordinator's shard: delivers the commits that nobody is delivering, and drops records that have served.
+/// As the coordinator's shard: delivers the commits that nobody is delivering, and drops the records that are no
+/// longer needed.
 ///
 /// # Errors
 /// When this replica no longer leads.

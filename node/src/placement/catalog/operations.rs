@@ -1,13 +1,14 @@
-//! Operations and their moves in the catalog: what may follow what.
+//! The state transitions of operations and their moves in the catalog.
 //!
-//! A move's step says what may have happened to the group's members, so a new meta leader knows where to go on: PENDING
-//! nothing, COPYING a learner and perhaps the changed membership, UNDOING the way back, MOVED and DROPPED nothing more.
+//! A move's step says what may have happened to the group's membership, so that a new meta leader can continue it.
+//! In PENDING nothing has. In COPYING there is a learner, and the voters may have changed. In UNDOING that is being
+//! reverted. MOVED and DROPPED are final.
 
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 
 use super::{changed, group_mut, refuse};
 
-/// Ended operations that are kept to be looked at.
+/// How many ended operations are kept for inspection.
 const ENDED_MAX: usize = 50;
 
 /// Why the catalog has no operation with this id.
@@ -133,7 +134,7 @@ pub(super) fn begin_move(catalog: &mut wire::Catalog, begin: &wire::BeginMove) -
         return wire::CatalogReply::default();
     }
     let held = |node: u64| group.replicas.iter().any(|replica| replica.node == node);
-    // The last voter only goes when another comes.
+    // The last voter is removed only in exchange for another.
     let last = step.to == 0 && group.replicas.len() < 2;
     if !open || last || (step.from != 0 && !held(step.from)) || (step.to != 0 && held(step.to)) {
         step.step = MoveStep::Dropped.into();
@@ -182,7 +183,7 @@ pub(super) fn undo_move(catalog: &mut wire::Catalog, undo: &wire::UndoMove) -> w
     if cancel_move(step) { changed() } else { wire::CatalogReply::default() }
 }
 
-/// The move goes no further.
+/// Drops a pending move, or starts to undo a running one. Returns whether that changed it.
 fn cancel_move(step: &mut wire::Move) -> bool {
     let to = match step.step() {
         MoveStep::Pending => MoveStep::Dropped,
@@ -193,7 +194,7 @@ fn cancel_move(step: &mut wire::Move) -> bool {
     true
 }
 
-/// The membership has become what a move in the step `at` wants: the map says so.
+/// Ends a move in the step `at`, once the group's membership has changed accordingly, and updates the map.
 fn record_membership(
     catalog: &mut wire::Catalog,
     id: u64,

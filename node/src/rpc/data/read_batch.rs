@@ -1,9 +1,9 @@
-//! Linearizable reads that came in one message, answered without a future or a timer for each.
+//! Serves the linearizable reads of one message as a batch, without a future or a timer for each.
 //!
-//! What they have in common is done once: the map is looked up, each group is asked once whether it leads (all of them
-//! arrived before it is asked), and one timer waits for the nearest deadline. As soon as a group has its answer its
-//! reads are served from the cache or the engine, whatever other groups do: the barrier before hits and misses alike is
-//! that answer (I7). A read that has to wait for anything else goes on alone, from where it stands.
+//! The reads share one map lookup, one timer for the nearest deadline, and one leadership confirmation per group,
+//! which starts after all of them have arrived. Once a group is confirmed, its reads are served from the cache or
+//! the engine without waiting for other groups. That confirmation is the read barrier for hits and misses alike
+//! (I7). A read that has to wait for anything else is detached from the batch, and continues on its own.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -33,13 +33,13 @@ pub(super) struct ReadBatch<'a> {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-/// A group that was asked whether it leads, and what is read of it.
+/// A group whose leadership is being confirmed, and its reads.
 struct PendingGroup<'a> {
     shard: Shard,
     id: u32,
     epoch: u64,
     leads: oneshot::Receiver<bool>,
-    /// What came of it.
+    /// The result of the confirmation, once it has arrived.
     confirmed: Option<bool>,
     reads: Vec<PendingRead<'a>>,
 }
@@ -48,11 +48,11 @@ struct PendingRead<'a> {
     call: u64,
     read: wire::Read,
     deadline: Instant,
-    /// Its place among the requests in flight (I8).
+    /// Counts it among the requests in flight (I8).
     permit: SemaphorePermit<'a>,
 }
 
-/// A read that goes on alone.
+/// A read that has left the batch and continues on its own.
 pub(super) struct Detached<'a> {
     shard: Shard,
     epoch: u64,
@@ -61,18 +61,18 @@ pub(super) struct Detached<'a> {
     next: Next,
 }
 
-/// What it has to wait for.
+/// What a detached read has to wait for.
 enum Next {
-    /// The question whether the group leads had no answer: the group's own messages ask it.
+    /// The confirmation failed, so heartbeats have to confirm the leader.
     Barrier,
     /// Another reader's load, or the shard's time.
     Read,
-    /// What was read, until all later reads see it, too.
+    /// The documents were read, but must not be returned until all later reads would see them too.
     Visible(Vec<wire::ReadItem>),
 }
 
 impl<'a> ReadBatch<'a> {
-    /// For the reads of a message that has arrived just now.
+    /// Starts a batch for a message that has just arrived.
     pub(super) fn new(node: &'a Node) -> Self {
         Self { node, map: node.map.get(), arrived: Instant::now(), groups: Vec::new(), timer: None }
     }
@@ -81,7 +81,7 @@ impl<'a> ReadBatch<'a> {
         self.groups.is_empty()
     }
 
-    /// Takes a request, or gives it back if it is no linearizable read or would be refused.
+    /// Adds a request to the batch. Returns it instead if it is not a linearizable read, or would be refused.
     pub(super) fn take(&mut self, request: wire::DataRequest) -> Option<wire::DataRequest> {
         let Some(Op::Read(read)) = &request.op else { return Some(request) };
         let allows_stale =
@@ -110,8 +110,8 @@ impl<'a> ReadBatch<'a> {
         None
     }
 
-    /// Adds to `ready` what can be answered now and to `detached` what has to wait for more than its group, until there are
-    /// [`READY_MAX`] of both. Below that the task is woken when there is more.
+    /// Adds finished reads to `ready`, and those that must wait for more than their group to `detached`, until the
+    /// two hold [`READY_MAX`] together. With fewer, the task is woken when there is more to do.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -141,7 +141,7 @@ impl<'a> ReadBatch<'a> {
         }
     }
 
-    /// Answers reads whose time is up, at most [`READY_MAX`].
+    /// Fails up to [`READY_MAX`] reads whose deadline has passed.
     fn expire(&mut self, cx: &mut Context<'_>, ready: &mut Vec<Completed<'a>>) {
         let waiting = self.groups.iter().flat_map(|pending| &pending.reads);
         let Some(nearest) = waiting.map(|waiting| waiting.deadline).min() else { return };
@@ -166,7 +166,7 @@ impl<'a> ReadBatch<'a> {
 }
 
 impl<'a> PendingGroup<'a> {
-    /// Serves reads after the group has said whether it leads.
+    /// Serves the group's reads once its confirmation has succeeded or failed.
     fn serve(
         &mut self,
         leads: bool,

@@ -32,7 +32,7 @@ pub(super) async fn serve(
         }
         let served = Box::pin(serve_here(node, &map, request.clone(), arrived, deadline)).await;
         let Answer::Fault(fault) = &served.answer else { return served };
-        // A caller that asks a target has heard of the commit, and this node is about to.
+        // A caller that addresses a target has seen the commit, and this node soon will.
         let Some(shard) = node.shard(id).filter(|_| fault.code() == FaultCode::Sealed || map.is_target(id))
         else {
             break served;

@@ -21,7 +21,7 @@ pub(super) async fn serve_write(
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
-    // First: what holds a follower back is nothing to the leader.
+    // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?;
     if format::must_rise(map, leader.id(), &command.units) {
         Box::pin(raise_format(node, deadline)).await?;
@@ -34,7 +34,7 @@ pub(super) async fn serve_write(
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let (mut reply, index) = transactions::write(&leader, command, deadline).await?;
     if several {
-        // Nobody shows them then, and together they may be more than the stream carries.
+        // Only a single patch returns its document. Several together could exceed the message size limit.
         reply.omit_merged_documents();
     }
     Ok((Answer::Write(reply), index))

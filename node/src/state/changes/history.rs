@@ -22,7 +22,7 @@ pub struct History {
     pub position: u64,
     #[prost(uint64, tag = "2")]
     pub time_ms: u64,
-    /// Of the records then. They do not count towards the size limit.
+    /// The size of the records at that time. They do not count towards the size limit.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
     /// In the order of their hashes.
@@ -30,7 +30,7 @@ pub struct History {
     parts: Vec<Part>,
 }
 
-/// Hashes with one history, and where it begins.
+/// A hash range that came from one source, and the start of its history.
 #[derive(Clone, PartialEq, Message)]
 struct Part {
     #[prost(message, required, tag = "1")]
@@ -56,7 +56,7 @@ impl Rule {
         self.starting_at(self.start().max(other.start()))
     }
 
-    /// Records what either does, from the earlier start.
+    /// A rule that records what either rule does, from the earlier start.
     fn join(self, other: Self) -> Self {
         Self { images: self.images.max(other.images), ..self }.starting_at(self.start().min(other.start()))
     }
@@ -83,7 +83,7 @@ impl Rules {
         (HashRange { last: range.last.min(part.hashes.last), ..range }, Arc::new(rules))
     }
 
-    /// The parts of a source within `hashes`. What only `joined` records begins for them at `now`.
+    /// The parts of a source within `hashes`. Collections that only `joined` records start at `now` in these parts.
     fn parts(self: &Arc<Self>, hashes: HashRange, trimmed: Rule, joined: &Self, now: Rule) -> Vec<Part> {
         let (mut parts, mut first) = (Vec::new(), Some(hashes.first));
         while let Some(rest) = first.and_then(|first| hashes.intersect(HashRange { first, last: u64::MAX })) {

@@ -10,7 +10,7 @@ use crate::fault::defect::{self, Defect};
 use crate::state::{Apply, Header, View};
 use crate::store::StoreError;
 
-/// Bytes of records that a page skips before it ends, and that apply reads at once.
+/// The most bytes of records that one page skips, and that apply reads at once.
 const SCANNED_BYTES_MAX: usize = 4 << 20;
 
 /// A validated read.
@@ -59,7 +59,7 @@ impl Query {
         Ok(oldest)
     }
 
-    /// The record as this read shows it, if it does.
+    /// The record as this read returns it, or `None` if it is filtered out.
     fn select(&self, rules: &Rules, mut record: ChangeRecord) -> Option<ChangeRecord> {
         let rule =
             if self.filter.all { rules.all.as_ref() } else { rules.collections.get(&record.collection) };

@@ -17,7 +17,7 @@ use crate::store::StoreError;
 // All replicas must agree on these two: they are part of the log's meaning.
 /// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
 const STEP_BYTES_MAX: u64 = 64 << 10;
-/// What one entry of the leader trims.
+/// The most bytes that one trim entry removes.
 const TRIM_BYTES_MAX: u64 = 512 << 10;
 
 /// The fields of a `ChangeRecord` that trimming needs.
@@ -117,7 +117,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if bytes / step == bytes_before / step {
             return Ok(());
         }
-        // More than was added, so that a backlog shrinks too.
+        // Trim more than was added, so that an existing excess shrinks too.
         self.trim(0, (bytes - bytes_before + step) * 2)
     }
 
@@ -136,7 +136,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let (key, value) = entry?;
             let (bytes, Age { position, stamp_ms }) =
                 (bytes_u64(key.len() + value.len()), decode(value.clone())?);
-            // The positions from before a merge are in no common order, so none of them goes before all are due.
+            // Positions from before a merge are not comparable, so none is removed until all are due.
             let history = self.rules.history.as_ref().filter(|history| position <= history.position);
             let too_old = history.map_or(stamp_ms, |history| history.time_ms) < before_ms;
             let inherited_bytes = history.map_or(0, |history| history.bytes);
@@ -152,7 +152,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 )
             };
             let spent = self.header.changes_bytes - header.changes_bytes >= budget;
-            // The records of one position go together.
+            // Records with the same position are removed together.
             if (spent || !due) && position != header.changes_trimmed {
                 break;
             }

@@ -24,7 +24,7 @@ pub struct Rule {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Rules {
-    /// Of the catalog's settings that `collections` follows.
+    /// The version of the catalog's settings that `collections` reflects.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(btree_map = "uint32, message", tag = "2")]

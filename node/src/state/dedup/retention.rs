@@ -15,9 +15,9 @@ use crate::state::expire::{SWEPT_BYTES_MAX, before};
 use crate::state::{Apply, Header, View, damaged, keys};
 use crate::store::StoreError;
 
-/// Most records that one sweep drops, and most documents. All replicas must agree on it: part of the log's meaning.
+/// The most records, and the most documents, that one sweep drops. All replicas must agree on it (I5).
 const KEYS_MAX: usize = 10_000;
-/// Records looked at in one go.
+/// Records read at a time.
 const KEYS_READ: usize = 100;
 /// The newest documents keep this fraction of the limit while there are old records to evict, because most retries
 /// come within seconds.
@@ -31,7 +31,7 @@ const SWEEP_LAG: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyLimits {
     pub bytes_max: u64,
-    /// Older records go.
+    /// Older records are removed.
     pub retention: Duration,
     /// Younger records stay, even above `bytes_max`. Needs format 3.
     pub age_min: Option<Duration>,
@@ -43,12 +43,12 @@ impl KeyLimits {
         Self { bytes_max, retention: limits::IDEMPOTENCY_RETENTION, age_min: None }
     }
 
-    /// Keeps the promised hour.
+    /// Keeps every record for the guaranteed hour.
     pub fn protecting(bytes_max: u64) -> Self {
         Self { age_min: Some(limits::IDEMPOTENCY_RETENTION_MIN), ..Self::evicting(bytes_max) }
     }
 
-    /// The same with both periods changed by `extend`.
+    /// These limits with both periods changed by `extend`.
     pub fn extended(self, extend: impl Fn(Duration) -> Duration) -> Self {
         Self { retention: extend(self.retention), age_min: self.age_min.map(extend), ..self }
     }
@@ -66,7 +66,7 @@ impl KeyLimits {
         (sweep.keys_before_ms, sweep.keys_bytes_max) = (before(now_ms, self.retention), self.bytes_max);
         let too_large = header.idempotency_bytes > self.bytes_max;
         if let Some(age_min) = self.age_min {
-            // Whole seconds, so that records that come of age one by one do not each get a sweep.
+            // Rounded to whole seconds, so that each record that reaches the age does not cause a sweep of its own.
             let keep_from_ms = before(now_ms, age_min) / 1000 * 1000;
             (sweep.keys_keep_from_ms, sweep.bodies_bytes_min) =
                 (Some(keep_from_ms), self.bytes_max / BODIES_PARTS);
@@ -146,7 +146,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Drops the records from before `before_ms`, and those from before `evict_before_ms` while there are more than
-    /// `bytes_max`. Returns whether it came to the end.
+    /// `bytes_max`. Returns whether it finished.
     fn drop_keys(
         &mut self,
         before_ms: u64,
@@ -179,7 +179,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Drops the oldest documents while the records have more than `bytes_max` and the documents more than `bytes_min`.
-    /// Returns whether it came to the end.
+    /// Returns whether it finished.
     fn drop_bodies(&mut self, bytes_max: u64, bytes_min: u64) -> Result<bool, StoreError> {
         let done = |header: &Header| {
             header.idempotency_bytes <= bytes_max || header.idempotency_body_bytes <= bytes_min

@@ -28,7 +28,7 @@ impl Digest {
     }
 }
 
-/// Takes all records of a shard at one point in time.
+/// Checks a shard's indexes. Feed it all of the shard's records as of one point in time.
 #[derive(Debug, Default)]
 pub struct Audit {
     indexes: Arc<Indexes>,

@@ -28,7 +28,7 @@ pub struct Cursor {
     entries: usize,
     bytes: u64,
     pub reply: wire::IndexScanReply,
-    /// Of the documents that were left out because they have expired; 0 if there is none.
+    /// The latest deadline among the expired documents that were skipped, or 0.
     pub newest_deadline: u64,
 }
 

@@ -20,14 +20,14 @@ use crate::state::subscriptions::Queues;
 use crate::state::{Apply, Header, View, dedup, keys};
 use crate::store::StoreError;
 
-/// A page ends with the record that passes this. Skipped records count for a part of their size.
+/// A page ends with the record that exceeds this size. Skipped records count for a fraction of their size.
 const PAGE_BYTES: usize = 64 << 10;
 /// Larger, because the copy of the journal has to outrun the writes.
 const JOURNAL_PAGE_BYTES: usize = 256 << 10;
 const SKIPPED_PER_PAGE_BYTE: usize = 8;
 /// Journal entries that one abort removes. All replicas must agree on it.
 const CLEARED_MAX: usize = 2000;
-/// No more of one id is read to find a large one.
+/// The search for a large id reads at most this much of each.
 const LARGE_BYTES_MAX: u64 = 32 << 20;
 /// The kinds of records that [`owner_of`] knows, in key order.
 const COPIED: [u8; 5] = [keys::CHANGE, keys::DOCUMENT, keys::RELEASED, keys::IDEMPOTENCY, keys::SUBSCRIPTION];
@@ -89,7 +89,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
 /// Reads the next page of a source for one target.
 pub struct Reader {
-    /// Of the source, and of the target.
+    /// The hashes of the source, and those of the target.
     pub own: HashRange,
     pub wanted: HashRange,
     pub header: Header,

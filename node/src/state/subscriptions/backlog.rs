@@ -127,7 +127,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Removes the entries before the seek's time that lie behind newer ones. Returns whether it has seen all entries.
+    /// Removes entries that are older than the seek's time but queued after newer ones. Returns whether it has
+    /// scanned all entries.
     fn remove_skipped(&mut self, queue: &mut Queue) -> Result<bool, StoreError> {
         if self.header.format < format::V3 || queue.info.seek_ms == 0 {
             return Ok(true);

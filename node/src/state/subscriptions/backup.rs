@@ -1,6 +1,6 @@
 //! Backlogs in backups: reads their events, and installs them in a restore.
 //!
-//! Pages list the entries while they change. Change records tell of every entry that was added or removed since the
+//! Pages list the entries while they change. Change records report every entry that was added or removed since the
 //! chain began, so applying them in order gives the backlog at the cut. Leases and attempts are not copied.
 
 use std::ops::{Bound, RangeInclusive};
@@ -41,7 +41,7 @@ pub fn page<V: View + ?Sized>(
     for stored in view.scan((Bound::Excluded(cursor), keys::after_prefix(FIRST_CURSOR)), false) {
         let (key, value) = stored?;
         bytes += key.len() + value.len();
-        // An event that has no record any more was removed just now, which a change record tells.
+        // An event without a record was removed just now, and a change record reports that.
         if let Some((_, subscription, event, hash)) =
             parse_key(&key).filter(|(.., hash)| hashes.contains(hash))
             && let Some(queue) =

@@ -116,7 +116,8 @@ impl Table {
         }
     }
 
-    /// Whether no transaction needs this shard any more. Abort records only keep its own commits out.
+    /// Whether no transaction needs this shard any more. Abort records do not count: they only block commits in
+    /// this shard.
     pub fn is_settled(&self) -> bool {
         self.prepared.is_empty() && self.decisions.values().all(|decision| decision.participants.is_empty())
     }
@@ -139,7 +140,7 @@ impl Table {
         self.locks.range::<Bytes, _>(range).flat_map(|(_, holders)| holders).copied().collect()
     }
 
-    /// Whether a lock keeps an operation away from the document.
+    /// Whether a lock on the document blocks an operation that reads it, or with `writes` one that writes it.
     pub fn conflicts(&self, key: &[u8], writes: bool) -> bool {
         self.holders(key).iter().any(|&(_, exclusive)| exclusive || writes)
     }
