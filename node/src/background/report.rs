@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::{NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
@@ -70,43 +71,37 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     if node.has_moved() {
         return;
     }
-    let map = node.map.get();
-    let members = map
-        .meta()
-        .iter()
-        .flat_map(|meta| &meta.replicas)
-        .map(|replica| NodeId(replica.node))
-        .collect::<Vec<_>>();
-    let local = node.meta().and_then(|meta| meta.leader_node());
-    let mut hint = local.or(heard.leader.take());
-    // The hint, where it points to, and then each member once.
-    let mut left = members.clone();
-    for _ in 0..members.len() + 2 {
-        let Some(target) = hint.take().or_else(|| left.pop()) else { return };
-        let reply = if target == node.node_id() {
-            take_report(node, report.clone())
-        } else {
-            let client = node.peers.client(target);
-            let Ok(mut client) = client else { continue };
-            match tokio::time::timeout(REPORT_EVERY * 2, client.report(report.clone())).await {
-                Ok(Ok(reply)) => reply.into_inner(),
-                Ok(Err(_)) | Err(_) => continue,
-            }
-        };
-        if reply.accepted {
-            node.meta_term.fetch_max(reply.term, Ordering::SeqCst);
-            if target != node.node_id() {
-                node.observed.lock().hear_of(reply.term, target, &reply.silences);
-            }
-            // What it had at the last report should have come by now.
-            if node.map.get().epoch() < heard.map_epoch {
-                node.newer_map.send_replace(Some(target));
-            }
-            *heard = Heard { leader: Some(target), map_epoch: reply.map_epoch };
-            return;
-        }
-        hint = (reply.leader_node != 0 && reply.leader_node != target.get())
-            .then_some(NodeId(reply.leader_node));
+    let hint = node.meta().and_then(|meta| meta.leader_node()).or(heard.leader.take());
+    // One round only, because the next report follows soon.
+    let members = |_| candidates(node.map.get().meta(), hint);
+    let sending = call_leader(Instant::now(), members, |target| send_to(node, target, report.clone()));
+    let Ok((leader, reply)) = Box::pin(sending).await else { return };
+    node.meta_term.fetch_max(reply.term, Ordering::SeqCst);
+    if leader != node.node_id() {
+        node.observed.lock().hear_of(reply.term, leader, &reply.silences);
+    }
+    // The map that the leader had at the last report should have arrived by now.
+    if node.map.get().epoch() < heard.map_epoch {
+        node.newer_map.send_replace(Some(leader));
+    }
+    *heard = Heard { leader: Some(leader), map_epoch: reply.map_epoch };
+}
+
+async fn send_to(
+    node: &Arc<Node>,
+    target: NodeId,
+    report: wire::NodeReport,
+) -> Result<(NodeId, wire::ReportReply), Failure> {
+    let reply = if target == node.node_id() {
+        take_report(node, report)
+    } else {
+        let mut client = node.peers.client(target).map_err(|error| Failure::NoReply(error.to_string()))?;
+        tokio::time::timeout(REPORT_EVERY * 2, client.report(report)).await??.into_inner()
+    };
+    if reply.accepted {
+        Ok((target, reply))
+    } else {
+        Err(Failure::Refused(wire::Fault::not_leader(Some(NodeId(reply.leader_node)))))
     }
 }
 
