@@ -21,7 +21,7 @@ pub use rules::{Rule, Rules};
 
 use super::apply::{Apply, bytes_u64};
 use super::record::{CLAIM, Record};
-use super::{Header, View, damaged, keys};
+use super::{View, damaged, keys};
 use crate::fault::defect::{self, Defect};
 use crate::store::{KeyRange, StoreError};
 

@@ -9,6 +9,7 @@ use borough_proto::wire::{ChangeFilter, ChangeTask, Images};
 use proptest::prelude::*;
 
 use super::*;
+use crate::state::Header;
 use crate::state::tests::{
     MemoryView, Shard, apply_group, command, delete, dump, log_strategy, merge, put, ttl, unit,
 };
