@@ -132,7 +132,9 @@ impl Report {
 
     fn check_evidence(&mut self, evidence: &Evidence) {
         match (&evidence.status, &evidence.diagnostics) {
-            (Err(first), Err(second)) if [first, second].iter().any(|it| it.contains(NODE_CERTIFICATE_EXPIRED)) => {
+            (Err(error), other)
+                if [Some(error), other.as_ref().err()].into_iter().flatten().any(|it| it.contains(NODE_CERTIFICATE_EXPIRED)) =>
+            {
                 self.add(
                     Level::Error,
                     "the router reaches no node, because node certificates have expired",

@@ -131,12 +131,13 @@ fn options() -> Options {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn for_one_node() -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
-    let mut cluster = Cluster::start(Options { nodes: 1, preload, ..options() }).await?;
+    let mut cluster = Cluster::start(Options { nodes: 1, replicas: 1, preload, ..options() }).await?;
     let operator = &Operator::at(cluster.router.http.base());
     let mut cases = Cases::new();
     cases.run("missing and failing backups", backups(&cluster, operator)).await;
     cases.run("settings that need a restart", settings(&mut cluster, operator)).await;
     cases.run("a wrong clock", clock(&cluster, operator)).await;
+    cases.run("more data than sled's cache", engine(&mut cluster, operator)).await;
     cases.run("tokens", tokens(operator)).await;
     cases.finish().with_context(|| cluster.logs(10))
 }
@@ -198,6 +199,20 @@ async fn clock(cluster: &Cluster, operator: &Operator) -> Result<()> {
     operator.finds("ahead of node 1").await?;
     shim.set(Word::WallOffsetNs, 0)?;
     operator.passes("clocks").await
+}
+
+async fn engine(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
+    restart(cluster, 1, &[("BOROUGH_ENGINE_CACHE_BYTES", "8388608")]).await?;
+    let fix = operator.finds("sled slows down").await?.fix;
+    ensure!(fix.contains("borough node --engine fjall"));
+    let mut node = cluster.another_node()?;
+    node.args.push("--engine=fjall".to_owned());
+    node.launch().await?;
+    cluster.nodes.push(node);
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    operator.follow(&fix, "cluster remove", &[]).await?;
+    operator.passes("engines").await?;
+    happened(cluster, &["was removed"]).await.map(drop)
 }
 
 async fn tokens(anonymous: &Operator) -> Result<()> {

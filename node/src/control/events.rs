@@ -31,7 +31,9 @@ impl Recorder {
             let cut_off = Kind::NO_QUORUM.error(subject, message, LOST_QUORUM_REMEDY);
             return node.observed.lock().events.raise(&[cut_off], now_ms);
         }
-        let Some(view) = node.meta().map(|meta| meta.view()).filter(|_| health::leads_meta(node)) else {
+        let Some(view) =
+            node.meta().map(|meta| meta.view()).filter(|view| view.is_leader && health::leads_meta(node))
+        else {
             return;
         };
         let mut events = before.map(|before| membership(&before, map.nodes(), now_ms)).unwrap_or_default();

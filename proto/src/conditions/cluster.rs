@@ -102,7 +102,6 @@ fn stuck(operation: &OperationStatus, now_ms: u64) -> Option<Condition> {
     };
     let remedy = match kind.as_str() {
         "repair" => first,
-        "index" => format!("{first}, or delete the index"),
         _ => format!("{first}, or run `borough cluster cancel {id}`"),
     };
     let message = format!("{kind} {id} has not finished after {hours} h: {reason}");

@@ -18,7 +18,9 @@ fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
         Kind::ENGINE_CACHE_SMALL.warning(
             format!("node {id}"),
             format!("node {id} holds {held}, and sled slows down beyond its cache of {cache}"),
-            "raise engine-cache-bytes, or replace it with `borough node --engine fjall`",
+            format!(
+"raise engine-cache-bytes and restart it, or add a node with `borough node --engine fjall` and run \
+                 `borough cluster remove {id}`"),
         )
     })
 }

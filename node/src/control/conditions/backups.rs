@@ -9,6 +9,9 @@ const BACK_UP: &str =
 const RETRY: &str = "remove the cause, then run `borough backup run --to LOCATION`";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
+    if facts.config.backup_age_max.is_zero() {
+        return Vec::new();
+    }
     let last_ms = facts.catalog.last_backup.as_ref().map(|last| last.time_ms);
     let failure = facts.observed.events.last_backup_failure().filter(|event| Some(event.time_ms) > last_ms);
     let failing = failure.map(|event| Kind::BACKUP_FAILING.warning("cluster", &event.message, RETRY));
@@ -16,10 +19,6 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
 }
 
 fn overdue(facts: &Facts<'_>, last_ms: Option<u64>) -> Option<Condition> {
-    let age_max = facts.config.backup_age_max;
-    if age_max.is_zero() {
-        return None;
-    }
     let Some(last_ms) = last_ms else {
         let message = "the cluster has never been backed up, so deleted or lost documents cannot be restored";
         let has_documents = facts.status.shards.iter().any(|shard| shard.keys > 0);
@@ -28,6 +27,6 @@ fn overdue(facts: &Facts<'_>, last_ms: Option<u64>) -> Option<Condition> {
     let age_ms = facts.now_ms.saturating_sub(last_ms);
     let age = text::duration(age_ms / 1000);
     let message = format!("the newest backup is {age} old, so later changes cannot be restored");
-    (u128::from(age_ms) > age_max.as_millis())
+    (u128::from(age_ms) > facts.config.backup_age_max.as_millis())
         .then(|| Kind::BACKUP_STALE.warning("cluster", message, BACK_UP))
 }
