@@ -69,6 +69,10 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
     pub backup_age_max: Duration,
+    /// How often the node reads all its data to find damage; 0s turns that off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub scrub_period: Duration,
     /// Mutual TLS between nodes, routers and direct clients.
     #[garde(skip)]
     pub cluster_tls: ClusterTlsConfig,
@@ -221,6 +225,7 @@ impl Default for Config {
             cache_bytes: None,
             engine_cache_bytes: None,
             backup_age_max: Duration::from_secs(48 * 3600),
+            scrub_period: Duration::from_secs(24 * 3600),
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),

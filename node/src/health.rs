@@ -7,14 +7,17 @@ use std::time::Duration;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
 use crate::node::Node;
-use crate::registry::Standing;
 
 const LOG_EVERY: Duration = Duration::from_secs(2);
 
 /// One phrase for each kind of problem; empty on a healthy node.
 pub fn warnings(node: &Node) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (what, count) in [("without a leader", leaderless(node).len()), ("being rebuilt", rebuilding(node))] {
+    for (what, count) in [
+        ("without a leader", leaderless(node).len()),
+        ("being rebuilt", rebuilding(node)),
+        ("damaged", node.registry.damaged().len()),
+    ] {
         if count > 0 {
             warnings.push(format!("replicas {what}: {count}"));
         }
@@ -95,15 +98,14 @@ pub fn leaderless(node: &Node) -> Vec<GroupId> {
     node.groups.all().iter().filter(|group| group.is_leaderless(limit)).map(|group| group.group).collect()
 }
 
-/// Replicas of this node that were discarded as damaged or are still being copied to it.
+/// Replicas of this node that were set aside as damaged or are still being copied to it.
 pub fn rebuilding(node: &Node) -> usize {
     let map = node.map.get();
     let replicas = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
     replicas
         .filter(|replica| replica.node == node.node_id().get())
         .filter(|replica| {
-            replica.role() == wire::ReplicaRole::Learner
-                || node.registry.standing(ReplicaId(replica.id)) == Standing::Removed
+            replica.role() == wire::ReplicaRole::Learner || node.has_lost(ReplicaId(replica.id))
         })
         .count()
 }

@@ -1,5 +1,7 @@
 //! The running node: what its services and loops share.
 
+pub(crate) mod damage;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -245,7 +247,9 @@ impl Node {
         for (replica, (group, first)) in wanted {
             if self.groups.replica(replica).is_none()
                 && self.registry.standing(replica) != Standing::Removed
-                && let Err(error) = self.open(group, replica, first.then_some(me), map.epoch()).await
+                && !self.groups.is_set_aside(replica)
+                && let Err(error) =
+                    self.open_or_set_aside(group, replica, first.then_some(me), map.epoch()).await
             {
                 failures.push(error.to_string());
             }

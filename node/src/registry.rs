@@ -4,6 +4,8 @@
 //! opened again as if it were new: a voter without memory helps to elect leaders that lack acknowledged writes.
 //! And a replica is only given up for a map that is as new as the one which gave it to this node: an older one, read from
 //! disk after a restart, does not know of it yet.
+//!
+//! Damaged replicas stay held, and are listed in a second file. Earlier releases ignore it and find the damage again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +17,23 @@ use crate::identity::{DataDir, DataDirError};
 
 /// File in the data directory.
 const FILE: &str = "replicas.json";
+const DAMAGED_FILE: &str = "damaged.json";
 /// Removed replicas that are remembered. Ids are never given out again; this only guards against maps from the past.
 const REMOVED_MAX: usize = 10_000;
 
 /// Every replica ever opened here.
 pub struct Registry {
     held: Mutex<BTreeMap<u64, Held>>,
+    damaged: Mutex<BTreeMap<u64, Damaged>>,
+}
+
+/// The record of a damaged replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Damaged {
+    /// `None` if the map did not list the replica.
+    pub(crate) group: Option<u32>,
+    /// What was found, and where.
+    pub(crate) detail: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +80,35 @@ impl Registry {
                 dir.error(format!("it has data format {needed}, which needs a newer version of Borough"))
             );
         }
-        Ok(Self { held: Mutex::new(held) })
+        // Losing this file is safe: the damage is found again, and a missing log is still refused.
+        let damaged = dir.read(DAMAGED_FILE)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let mut damaged: BTreeMap<u64, Damaged> = damaged.unwrap_or_default();
+        damaged.retain(|id, _| held.get(id).is_none_or(|held| !held.removed));
+        Ok(Self { held: Mutex::new(held), damaged: Mutex::new(damaged) })
+    }
+
+    /// The damaged replicas whose data is kept.
+    pub(crate) fn damaged(&self) -> Vec<(ReplicaId, Damaged)> {
+        self.damaged.lock().iter().map(|(&id, record)| (ReplicaId(id), record.clone())).collect()
+    }
+
+    pub(crate) fn is_damaged(&self, replica: ReplicaId) -> bool {
+        self.damaged.lock().contains_key(&replica.get())
+    }
+
+    /// Durably records that `replica` is damaged, until it is removed.
+    ///
+    /// # Errors
+    /// [`DataDirError`] if the record cannot be written. It then lasts until the process ends.
+    pub(crate) fn record_damage(
+        &self,
+        dir: &DataDir,
+        replica: ReplicaId,
+        record: Damaged,
+    ) -> Result<(), DataDirError> {
+        let mut damaged = self.damaged.lock();
+        damaged.entry(replica.get()).or_insert(record);
+        write_damaged(dir, &damaged)
     }
 
     /// Keeps versions that do not support `format` from opening the directory.
@@ -92,9 +133,13 @@ impl Registry {
 
     /// Replicas that are held and that `stored`, the log's, lacks.
     pub fn lost(&self, stored: &[ReplicaId]) -> Vec<ReplicaId> {
-        let held = self.held.lock();
-        let held = held.iter().filter(|(_, held)| !held.removed).map(|(&id, _)| ReplicaId(id));
-        held.filter(|replica| !stored.contains(replica)).collect()
+        let held = self.held().into_iter();
+        held.filter(|&replica| !stored.contains(&replica) && !self.is_damaged(replica)).collect()
+    }
+
+    /// The replicas that have not been removed.
+    pub(crate) fn held(&self) -> Vec<ReplicaId> {
+        self.held.lock().iter().filter(|(_, held)| !held.removed).map(|(&id, _)| ReplicaId(id)).collect()
     }
 
     /// Keeps, durably, that `replica` is held since the map of `epoch`. Call it when its log is durable and before it votes.
@@ -119,7 +164,9 @@ impl Registry {
             if !held.removed {
                 *held = Held { epoch: place, removed: true, ..*held };
             }
-        })
+        })?;
+        let mut damaged = self.damaged.lock();
+        if damaged.remove(&replica.get()).is_some() { write_damaged(dir, &damaged) } else { Ok(()) }
     }
 
     /// Forgets replicas above the bound that were given up first, but for those that `map`, the newest, still gives out: such
@@ -163,6 +210,10 @@ impl Registry {
         }
         Ok(())
     }
+}
+
+fn write_damaged(dir: &DataDir, damaged: &BTreeMap<u64, Damaged>) -> Result<(), DataDirError> {
+    dir.write(DAMAGED_FILE, &serde_json::to_vec(damaged).map_err(|error| dir.error(error.to_string()))?)
 }
 
 #[cfg(test)]
@@ -225,6 +276,21 @@ mod tests {
         registry.removed(&dir, ReplicaId(7)).unwrap();
         registry.forget(&dir, &map(&[1])).unwrap();
         assert_eq!(standings()[..3], [held, Standing::New, Standing::New]);
+    }
+
+    #[test]
+    fn a_damaged_replica_stays_held_until_it_is_removed() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path()).unwrap();
+        let (registry, replica) = (Registry::open(&dir).unwrap(), ReplicaId(7));
+        let record = Damaged { group: Some(1), detail: "bad checksum".to_owned() };
+        registry.opened(&dir, replica, 3).unwrap();
+        registry.record_damage(&dir, replica, record.clone()).unwrap();
+        let again = Registry::open(&dir).unwrap();
+        assert_eq!(again.damaged(), [(replica, record)]);
+        assert_eq!((again.standing(replica), again.lost(&[])), (Standing::Held { epoch: 3 }, Vec::new()));
+        again.removed(&dir, replica).unwrap();
+        assert_eq!(Registry::open(&dir).unwrap().damaged(), []);
     }
 
     #[test]

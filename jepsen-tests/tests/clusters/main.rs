@@ -31,6 +31,7 @@ mod slow {
     pub mod bounded_disk;
     pub mod chaos;
     pub mod cuts;
+    pub mod damage;
     pub mod defects;
     pub mod dev_startup;
     pub mod elastic;

@@ -1,6 +1,7 @@
 //! The node's background tasks, one file for each job.
 
 pub mod changes;
+pub(crate) mod damage;
 pub(crate) mod events;
 pub mod housekeeping;
 pub mod indexes;
@@ -10,6 +11,7 @@ pub mod peer_watch;
 pub mod raft_timers;
 pub mod recovery;
 pub mod report;
+pub(crate) mod scrub;
 pub mod subscriptions;
 
 use std::time::Duration;

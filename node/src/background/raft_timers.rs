@@ -33,7 +33,7 @@ pub async fn heartbeat_and_elect(node: Arc<Node>) {
             biased;
             () = node.stop.cancelled() => return,
             _ = heartbeats.tick() => {
-                for group in node.groups.all().into_iter().filter(|group| group.is_leader()) {
+                for group in node.groups.voters().into_iter().filter(|group| group.is_leader()) {
                     group.heartbeat(answers_due).await;
                 }
             }
@@ -44,7 +44,7 @@ pub async fn heartbeat_and_elect(node: Arc<Node>) {
                         || node.is_admitted()
                         || (started.elapsed() >= ADMISSION_WAIT && !node.has_moved());
                     // A copy must not elect itself (I11). The meta group is exempt: admission needs its leader.
-                    let groups = node.groups.all().into_iter();
+                    let groups = node.groups.voters().into_iter();
                     for group in groups.filter(|group| admitted || group.group.shard().is_none()) {
                         group.elect_if_silent(raft.election_timeout_max, ELECTION_RANK_PAUSE, disk_full).await;
                     }

@@ -15,7 +15,6 @@ use super::ticker;
 use crate::control::reports::take_report;
 use crate::node::Node;
 use crate::raft::Group;
-use crate::registry::Standing;
 use crate::shard::ShardMachine;
 use crate::state;
 
@@ -116,7 +115,10 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         let (reads_per_second, writes_per_second) =
             machine.map_or((0.0, 0.0), |machine| rates(counted, group.replica, machine, seconds));
         let header = machine.map(|machine| machine.header()).unwrap_or_default();
+        let (scrub_index, scrub_hash) = group.state.scrub.last.lock().clone();
         wire::ReplicaReport {
+            scrub_index,
+            scrub_hash,
             shard: group.group.shard().map_or(0, |shard| shard.get()),
             replica: group.replica.get(),
             leader: view.is_leader,
@@ -143,10 +145,16 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     let own = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
     let lost = own
         .filter(|replica| replica.node == node.node_id().get())
-        .filter(|replica| node.registry.standing(ReplicaId(replica.id)) == Standing::Removed)
+        .filter(|replica| node.has_lost(ReplicaId(replica.id)))
         .map(|replica| replica.id);
+    let damaged = node.registry.damaged().into_iter().map(|(replica, record)| wire::DamagedReplica {
+        replica: replica.get(),
+        detail: record.detail,
+        voting: node.groups.voter(replica).is_some(),
+    });
     wire::NodeReport {
         lost: lost.collect(),
+        damaged: damaged.collect(),
         node: node.node_id().get(),
         map_epoch: node.map.get().epoch(),
         disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),

@@ -61,6 +61,8 @@ pub fn lacks(wal: &Wal, registry: &Registry, acknowledged: &wire::Acknowledged) 
     let replica = ReplicaId(acknowledged.replica);
     match registry.standing(replica) {
         Standing::Removed => false,
+        // It never votes again.
+        _ if registry.is_damaged(replica) && !wal.groups().contains(&replica) => false,
         Standing::New => true,
         Standing::Held { .. } => wal.group(replica).is_ok_and(|log| {
             // The vote is read last: it is saved before the truncation that it allows.

@@ -21,16 +21,16 @@ use crate::config::{Config, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{runs, seeds};
-use crate::identity::{DataDir, Identity};
+use crate::identity::{DataDir, DataDirError, Identity};
 use crate::map::{self, MapCell};
-use crate::node::Node;
+use crate::node::{Node, damage};
 use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
-use crate::store::{BufferedEngine, Engine, open_engine};
+use crate::store::{BufferedEngine, Engine, move_aside, open_engine, salvage};
 use crate::traffic::Traffic;
-use crate::wal::{Options, Wal};
+use crate::wal::{Options, Wal, WalError};
 
 const LOG_DIR: &str = "log";
 const ENGINE_DIR: &str = "engine";
@@ -38,9 +38,6 @@ const ENGINE_DIR: &str = "engine";
 const SPACES_EXPECTED: usize = 33;
 /// Replicas that recover at the same time. sled reads all that was written since the last start.
 const OPENED_AT_ONCE: usize = 8;
-
-const RESTORE_OR_REPLACE: &str = "Put it back as it was (not an older copy), or remove this node from the \
-                                  cluster and start it with an empty directory";
 
 /// Opens the log and the engine. No replica runs and nothing listens yet.
 pub(crate) async fn build(
@@ -78,7 +75,7 @@ pub(crate) async fn build(
     let wal = recover_log(&dir, options, &registry, &stored).await?;
     let engine = match environment.engine {
         Some(engine) => engine,
-        None => recover_engine(&dir, &config, &wal).await?,
+        None => recover_engine(&dir, &config, &wal, &registry, &stored).await?,
     };
     let engine = Arc::new(BufferedEngine::new(engine, config.limits.engine_buffer_bytes_max));
     if let Some(opened) = environment.on_engine {
@@ -163,34 +160,82 @@ fn assemble(
     }))
 }
 
-/// Recovers the log and discards damaged replicas that their peers can rebuild.
+/// What to do about a part of the directory that is missing.
+fn restore_or_replace(registry: &Registry, map: &ClusterMap) -> String {
+    let otherwise = if has_only_copy(registry, map) {
+        "restore a backup into a new cluster. This node has the only copy of some data, so keep its directory"
+    } else {
+        "remove this node from the cluster and start it with an empty directory"
+    };
+    format!("Put it back as it was (not an older copy), or {otherwise}")
+}
+
+fn has_only_copy(registry: &Registry, map: &ClusterMap) -> bool {
+    registry.held().into_iter().any(|replica| damage::is_only_copy(map, replica))
+}
+
+/// Records that all replicas are damaged, and moves the directory `part` aside so that the node starts a new one.
+/// Refuses if the node has the only copy of a group.
+fn move_part_aside(
+    dir: &DataDir,
+    registry: &Registry,
+    map: &ClusterMap,
+    part: &str,
+    cause: &str,
+) -> Result<(), DataDirError> {
+    let cause = format!("{part}: {cause}");
+    if map.epoch() == 0 || has_only_copy(registry, map) {
+        return Err(
+            dir.error(format!("{cause}. This node has the only copy of some data. {}", damage::RECOVER))
+        );
+    }
+    for replica in registry.held() {
+        damage::record(dir, registry, map, replica, &cause)?;
+    }
+    move_aside(dir.path(), part).map_err(|error| dir.error(error.to_string()))
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, RunError> {
+    crate::blocking::spawn(work).await.map_err(|error| RunError::Failed(error.to_string()))
+}
+
+/// Recovers the log and records the replicas that are damaged in it.
 async fn recover_log(
     dir: &DataDir,
     options: Options,
     registry: &Registry,
     map: &ClusterMap,
 ) -> Result<Wal, RunError> {
-    let unusable = |cause: String| {
-        dir.error(format!(
-            "log: {cause}; start this node with an empty directory to rebuild it from its peers"
-        ))
+    let open = || {
+        let (path, options) = (dir.path().join(LOG_DIR), options.clone());
+        blocking(move || Wal::open_with(&path, options))
     };
-    let path = dir.path().join(LOG_DIR);
-    let opening = crate::blocking::spawn(move || Wal::open_with(&path, options)).await;
-    let opened = opening.map_err(|error| RunError::Failed(error.to_string()))?;
-    let (wal, recovered) = opened.map_err(|error| unusable(error.to_string()))?;
-    for damage in &recovered.damaged {
-        let replica = damage.replica.filter(|&replica| has_peers(map, replica));
-        let replica = replica.ok_or_else(|| unusable(damage.to_string()))?;
-        tracing::error!(%replica, %damage, "a replica is damaged: discarding it so that it is rebuilt from its peers");
-        registry.removed(dir, replica)?;
+    let opened = match open().await? {
+        // A missing file may yet be put back.
+        Err(WalError::Damaged(found)) if found.path.exists() => {
+            move_part_aside(dir, registry, map, LOG_DIR, &format!("damaged: {found}"))?;
+            open().await?
+        }
+        opened => opened,
+    };
+    let (wal, recovered) = opened.map_err(|error| match error {
+        WalError::Damaged(_) => dir.error(format!("log: {error}. {}", restore_or_replace(registry, map))),
+        _ => dir.error(format!("log: {error}")),
+    })?;
+    for found in &recovered.damaged {
+        if let Some(replica) =
+            found.replica.filter(|&replica| registry.standing(replica) != Standing::Removed)
+        {
+            damage::record(dir, registry, map, replica, &found.to_string())?;
+        }
     }
     let lost = registry.lost(&wal.groups());
     if !lost.is_empty() {
         let lost = lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let detail = format!(
             "{LOG_DIR} lacks replicas that this node holds ({lost}), so their votes and acknowledged writes \
-             are missing. {RESTORE_OR_REPLACE}"
+             are missing. {}",
+            restore_or_replace(registry, map)
         );
         return Err(dir.error(detail).into());
     }
@@ -198,127 +243,76 @@ async fn recover_log(
 }
 
 /// Opens the storage engine. A missing one is only created if the log can rebuild it.
-async fn recover_engine(dir: &DataDir, config: &Config, wal: &Wal) -> Result<Arc<dyn Engine>, RunError> {
+async fn recover_engine(
+    dir: &DataDir,
+    config: &Config,
+    wal: &Wal,
+    registry: &Registry,
+    map: &ClusterMap,
+) -> Result<Arc<dyn Engine>, RunError> {
     let path = dir.path().join(ENGINE_DIR);
     if crate::store::is_new(&path) {
-        let mut lost = Vec::new();
-        for replica in wal.groups() {
-            let log = wal.group(replica).map_err(|error| dir.error(format!("log: {error}")))?;
-            if log.state().purged.is_some() {
-                lost.push(replica.to_string());
-            }
-        }
+        let needs_engine = |replica: &ReplicaId| {
+            !registry.is_damaged(*replica)
+                && wal.group(*replica).is_ok_and(|log| log.state().purged.is_some())
+        };
+        let lost: Vec<_> = wal.groups().into_iter().filter(needs_engine).map(|id| id.to_string()).collect();
         if !lost.is_empty() {
-            let lost = lost.join(", ");
             let detail = format!(
-                "{ENGINE_DIR} is missing, and the log no longer has the entries to rebuild it ({lost}). \
-                 {RESTORE_OR_REPLACE}"
+                "{ENGINE_DIR} is missing, and the log no longer has the entries to rebuild it ({}). {}",
+                lost.join(", "),
+                restore_or_replace(registry, map)
             );
             return Err(dir.error(detail).into());
         }
     }
-    let (kind, cache_bytes) = (config.engine, config.effective_engine_cache_bytes());
-    let opening =
-        crate::blocking::spawn(move || open_engine(kind, &path, cache_bytes, SPACES_EXPECTED)).await;
-    let opened = opening.map_err(|error| RunError::Failed(error.to_string()))?;
+    let open = || {
+        let (path, kind, cache_bytes) = (path.clone(), config.engine, config.effective_engine_cache_bytes());
+        // Salvaging leaves out a damaged replica, which must stay where `borough recover` reads it.
+        let may_salvage = !has_only_copy(registry, map);
+        blocking(move || {
+            if may_salvage {
+                salvage(&path)?;
+            }
+            open_engine(kind, &path, cache_bytes, SPACES_EXPECTED)
+        })
+    };
+    let opened = match open().await? {
+        Err(error) if error.is_damage() => {
+            move_part_aside(dir, registry, map, ENGINE_DIR, &error.to_string())?;
+            open().await?
+        }
+        opened => opened,
+    };
     Ok(opened.map_err(|error| dir.error(format!("engine: {error}")))?)
 }
 
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.
 pub(crate) async fn open_stored(node: &Arc<Node>) -> Result<(), RunError> {
     let fail = |detail: String| RunError::DataDir(node.dir.error(detail));
-    // What was given up goes, also where that was interrupted.
-    for replica in node.wal.groups() {
-        if node.registry.standing(replica) == Standing::Removed {
-            node.groups.forget_log(replica).await.map_err(|error| fail(error.to_string()))?;
+    let logged = node.wal.groups();
+    // Finish interrupted removals.
+    for &replica in logged.iter().filter(|&&replica| node.registry.standing(replica) == Standing::Removed) {
+        node.groups.forget_log(replica).await.map_err(|error| fail(error.to_string()))?;
+    }
+    for (replica, _) in node.registry.damaged() {
+        // The only copy serves what it still can.
+        let may_open = damage::is_only_copy(&node.map.get(), replica)
+            && logged.contains(&replica)
+            && node.wal.group(replica).is_ok();
+        if !may_open {
+            node.groups.set_aside(replica).await;
         }
     }
     let stored = node.groups.stored().map_err(|error| fail(error.to_string()))?;
     node.groups.sweep_spaces().map_err(|error| fail(error.to_string()))?;
-    let mut damaged = false;
     node.share_engine_cache(&node.map.get());
-    let open =
-        |(replica, group)| node.open(group, replica, None, 0).map(move |opened| (replica, group, opened));
+    let open = |(replica, group)| {
+        node.open_or_set_aside(group, replica, None, 0).map(move |opened| opened.map(|()| replica))
+    };
     let opening: Vec<_> = stored.into_iter().map(open).collect();
-    for (replica, group, opened) in stream::iter(opening).buffered(OPENED_AT_ONCE).collect::<Vec<_>>().await {
-        match opened {
-            Ok(()) => {
-                node.behind.lock().insert(replica);
-            }
-            // Only what is proven, by a checksum or by the log: any other error may pass, and a replica that is given up is gone.
-            Err(error) if error.is_damage() && has_peers(&node.map.get(), replica) => {
-                tracing::error!(%group, %replica, %error, "a replica is damaged: discarding it so that it is rebuilt from its peers");
-                node.registry.removed(&node.dir, replica)?;
-                node.groups.forget_log(replica).await.map_err(|error| fail(error.to_string()))?;
-                damaged = true;
-            }
-            Err(error) => return Err(fail(error.to_string())),
-        }
-    }
-    if damaged {
-        node.groups.sweep_spaces().map_err(|error| fail(error.to_string()))?;
+    for opened in stream::iter(opening).buffered(OPENED_AT_ONCE).collect::<Vec<_>>().await {
+        node.behind.lock().insert(opened.map_err(|error| fail(error.to_string()))?);
     }
     Ok(())
-}
-
-/// Whether a quorum of the replica's group does without it, as far as this node's map knows; or the map does not give
-/// it to anybody any more.
-fn has_peers(map: &ClusterMap, replica: ReplicaId) -> bool {
-    let mut groups = map.shards().iter().chain(map.wire().targets()).chain(map.meta());
-    let group = groups.find(|group| group.replicas.iter().any(|member| member.id == replica.get()));
-    let Some(group) = group else { return map.epoch() > 0 };
-    let votes = |member: &&wire::ReplicaInfo| member.role() != wire::ReplicaRole::Learner;
-    let voters = group.replicas.iter().filter(votes).count();
-    let others = group.replicas.iter().filter(votes).filter(|member| member.id != replica.get()).count();
-    others > voters / 2
-}
-
-#[cfg(test)]
-mod tests {
-    use borough_proto::key;
-
-    use super::*;
-
-    #[test]
-    fn a_damaged_replica_is_given_up_only_where_a_quorum_does_without_it() {
-        use wire::ReplicaRole::{Learner, Leaving, Voter};
-        let (first, last) = key::ranges(1)[0];
-        let map = |roles: &[wire::ReplicaRole]| {
-            let replicas = roles.iter().zip(1..).map(|(&role, id)| wire::ReplicaInfo {
-                id,
-                node: id,
-                role: role.into(),
-            });
-            let replicas: Vec<_> = replicas.collect();
-            let nodes = replicas.iter().map(|replica| wire::NodeInfo {
-                id: replica.node,
-                state: wire::NodeState::Member.into(),
-                ..Default::default()
-            });
-            ClusterMap::try_from(wire::ClusterMap {
-                cluster_id: "c".to_owned(),
-                epoch: 1,
-                replication_factor: 3,
-                nodes: nodes.collect(),
-                shards: vec![wire::ShardInfo { id: 0, first, last, epoch: 1, replicas }],
-                ..Default::default()
-            })
-            .unwrap()
-        };
-        for (roles, given_up) in [
-            (&[Voter][..], false),
-            (&[Voter, Voter], false),
-            (&[Voter, Learner, Learner], false),
-            (&[Voter, Voter, Voter], true),
-            (&[Voter, Voter, Leaving], true),
-            (&[Voter, Voter, Learner], false),
-            (&[Learner, Voter], true),
-            (&[Voter; 4], true),
-            (&[Voter; 5], true),
-        ] {
-            assert_eq!(has_peers(&map(roles), ReplicaId(1)), given_up, "{roles:?}");
-        }
-        assert!(has_peers(&map(&[Voter]), ReplicaId(9)), "the map gives it to nobody");
-        assert!(!has_peers(&ClusterMap::default(), ReplicaId(9)), "there is no map to say so");
-    }
 }

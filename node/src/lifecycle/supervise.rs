@@ -8,7 +8,8 @@ use futures::{FutureExt, StreamExt};
 
 use super::RunError;
 use crate::background::{
-    changes, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, subscriptions,
+    changes, damage, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, scrub,
+    subscriptions,
 };
 use crate::control::drive;
 use crate::node::Node;
@@ -48,6 +49,8 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("subscription maintenance", subscriptions::run(shared()).map(Ok).boxed()),
         ("events", crate::background::events::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
+        ("damage", damage::run(shared()).map(Ok).boxed()),
+        ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),
         ("engine check", housekeeping::watch_engine(shared()).boxed()),

@@ -348,6 +348,18 @@ impl Observed {
         self.latest(node).is_some_and(|report| report.lost.contains(&replica))
     }
 
+    /// Whether the replica can count towards a quorum now. A damaged one may, as a witness.
+    pub(crate) fn votes(&self, replica: &wire::ReplicaInfo) -> bool {
+        let node = NodeId(replica.node);
+        self.is_up(node)
+            && (!self.has_lost(node, replica.id) || self.witnesses(node).any(|id| id == replica.id))
+    }
+
+    fn witnesses(&self, node: NodeId) -> impl Iterator<Item = u64> {
+        let damaged = self.latest(node).into_iter().flat_map(|report| &report.damaged);
+        damaged.filter(|damaged| damaged.voting).map(|damaged| damaged.replica)
+    }
+
     /// Whether the node has room on its disk for more replicas.
     pub fn has_room(&self, node: NodeId) -> bool {
         self.disk_space.has_room(node)
@@ -454,6 +466,7 @@ impl Observed {
                 leaving: self.is_leaving(node),
                 has_room: self.has_room(node),
                 lost: self.latest(node).map(|report| report.lost.clone()).unwrap_or_default(),
+                witnesses: self.witnesses(node).collect(),
             }
         };
         map.nodes.iter().map(standing).collect()
@@ -470,6 +483,7 @@ pub struct Standing {
     leaving: bool,
     has_room: bool,
     lost: Vec<u64>,
+    witnesses: Vec<u64>,
 }
 
 #[cfg(test)]

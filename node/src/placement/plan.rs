@@ -237,11 +237,12 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
     // Skip groups that are being moved, because the move may remove the lost replica anyway.
     let moving = moving_groups(catalog);
     let lost = lost_replicas(map, observed).filter(|step| !moving.contains(&GroupId(step.group)));
-    let of_catalog = members::moves(map, &cluster, unfinished(catalog).get(&GroupId::META.get()));
-    Missing {
-        moves: lost.chain(of_catalog).chain(shards).collect(),
-        blocked: blocked.into_iter().map(of_shard).collect(),
-    }
+    let mut others = members::moves(map, &cluster, unfinished(catalog).get(&GroupId::META.get()));
+    others.extend(shards);
+    // A group that is short of replicas grows first, or two damaged ones would leave a single voter.
+    let grows = |group: u32| others.iter().any(|step| step.group == group && step.from == 0);
+    let lost: Vec<_> = lost.filter(|step| !grows(step.group)).collect();
+    Missing { moves: [lost, others].concat(), blocked: blocked.into_iter().map(of_shard).collect() }
 }
 
 /// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
@@ -281,10 +282,16 @@ fn lost_replicas<'a>(
     let groups = meta.chain(map.shards.iter().map(|info| (GroupId::from(ShardId(info.id)), info)));
     groups.filter_map(|(group, info)| {
         let lost = |replica: &&wire::ReplicaInfo| observed.has_lost(NodeId(replica.node), replica.id);
-        let lost = info.replicas.iter().find(lost).filter(|_| info.replicas.len() > 1)?;
+        let lost = info.replicas.iter().filter(lost).find(|lost| has_quorum_without(info, lost, observed))?;
         let (group, step) = (group.get(), MoveStep::Pending.into());
         Some(wire::Move { group, from: lost.node, to: 0, bytes: 0, step, learner: 0 })
     })
+}
+
+/// Whether the other replicas can form a quorum of their own. If not, removing `replica` would stop the group.
+fn has_quorum_without(info: &wire::ShardInfo, replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
+    let others = info.replicas.iter().filter(|other| other.id != replica.id);
+    others.clone().filter(|other| observed.votes(other)).count() * 2 > others.count()
 }
 
 /// The shards as they will be once all recorded moves are made.
@@ -424,7 +431,7 @@ fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
         // Skip a group that is being moved, because its membership is about to change.
         info.replicas.iter().all(|replica| replica.role() == ReplicaRole::Voter).then_some(())?;
         let replica = info.replicas.iter().find(|replica| replica.node == node.get())?;
-        Some((info.epoch, ReplicaId(replica.id)))
+        (!observed.has_lost(node, replica.id)).then_some((info.epoch, ReplicaId(replica.id)))
     };
     let transfers = balance::spread_leaders(&cluster).into_iter();
     transfers

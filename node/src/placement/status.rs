@@ -102,8 +102,14 @@ fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> S
     let learners = with_role(wire::ReplicaRole::Learner);
     let shard = ShardId(info.id);
     let leader = leader(info, observed);
-    let live = voters.iter().filter(|&&node| observed.health(NodeId(node)) == Health::Up).count();
-    let state = if observed.is_leaderless(shard) || live * 2 <= voters.len() {
+    let up = info.replicas.iter().filter(|replica| {
+        replica.role() != wire::ReplicaRole::Learner && observed.health(NodeId(replica.node)) == Health::Up
+    });
+    let (lost, intact): (Vec<_>, Vec<_>) =
+        up.partition(|replica| observed.has_lost(NodeId(replica.node), replica.id));
+    let live = intact.len();
+    let voting = live + lost.into_iter().filter(|replica| observed.votes(replica)).count();
+    let state = if observed.is_leaderless(shard) || voting * 2 <= voters.len() {
         "unavailable"
     } else if !learners.is_empty() || !leaving.is_empty() {
         "moving"

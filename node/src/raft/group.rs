@@ -242,8 +242,10 @@ impl Group {
             self.state.deaf.send_if_modified(std::mem::take);
             let voters = || metrics.membership_config.membership().voter_ids();
             match voters().position(|voter| voter == self.replica.get()) {
-                Some(place) => rank(place, voters().count(), disk_full),
-                None => return,
+                Some(place) if self.state.may_lead() => {
+                    rank(place, voters().count(), disk_full || self.state.is_witness())
+                }
+                Some(_) | None => return,
             }
         };
         if !self.contact.is_due(Instant::now(), lease, rank_pause, rank) {

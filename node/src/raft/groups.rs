@@ -1,6 +1,8 @@
 //! All replicas of this node: opening, finding, purging and closing them.
 
-use std::collections::HashMap;
+mod set_aside;
+
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +91,8 @@ pub struct Groups {
     purge_after_bytes: u64,
     drains: Arc<Drains>,
     running: ArcSwap<Running>,
+    /// Damaged replicas whose data is kept, each with its witness if that runs.
+    set_aside: Mutex<BTreeMap<ReplicaId, Option<Arc<Group>>>>,
     growth: Mutex<HashMap<ReplicaId, Growth>>,
     /// Held while the set of running replicas changes.
     changing: Mutex<()>,
@@ -155,6 +159,7 @@ impl Groups {
                 threads => threads,
             })),
             running: ArcSwap::default(),
+            set_aside: Mutex::default(),
             growth: Mutex::default(),
             changing: Mutex::new(()),
         }))
@@ -166,7 +171,7 @@ impl Groups {
     /// [`OpenError`] when the log's note of one cannot be read.
     pub fn stored(&self) -> Result<Vec<(ReplicaId, GroupId)>, OpenError> {
         let mut stored = Vec::new();
-        for replica in self.wal.groups() {
+        for replica in self.wal.groups().into_iter().filter(|&replica| !self.is_set_aside(replica)) {
             let log = self.log(replica)?;
             match decode_note(&log.state().snapshot) {
                 Some(group) => stored.push((replica, group)),
@@ -186,13 +191,21 @@ impl Groups {
         let store = |source| OpenError::Store { replica: ReplicaId(0), source };
         let known = self.wal.groups();
         for space in self.engine.spaces().map_err(store)? {
+            if self.is_set_aside(space.replica) {
+                continue;
+            }
             let current = known.contains(&space.replica)
                 && self.log(space.replica)?.state().generation == space.generation;
             // A running replica looks after its own: what is not current may be a snapshot that is on its way in.
             let running = self.replica(space.replica).is_some();
             if !current && !running {
                 tracing::info!(%space, "removing unused replica storage");
-                self.engine.drop_space(space).map_err(store)?;
+                match self.engine.drop_space(space) {
+                    Err(error) if error.is_damage() => {
+                        tracing::warn!(%space, %error, "damaged files will be removed at the next start");
+                    }
+                    dropped => dropped.map_err(store)?,
+                }
             }
         }
         Ok(())
@@ -242,6 +255,16 @@ impl Groups {
             .await
             .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?
             .map_err(|source| OpenError::Store { replica, source })?;
+        let opened = self.start(state).await?;
+        self.change(|running| {
+            running.by_replica.insert(replica, Arc::clone(&opened));
+            running.by_group.insert(group, Arc::clone(&opened));
+        });
+        Ok(opened)
+    }
+
+    async fn start(&self, state: Arc<ReplicaState>) -> Result<Arc<Group>, OpenError> {
+        let replica = state.id;
         let network = NetworkFactory {
             peers: Arc::clone(&self.peers),
             state: Arc::clone(&state),
@@ -256,22 +279,22 @@ impl Groups {
             StateMachine(Arc::clone(&state)),
         )
         .await
-        .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?;
-        let opened = Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer)));
-        self.change(|running| {
-            running.by_replica.insert(replica, Arc::clone(&opened));
-            running.by_group.insert(group, Arc::clone(&opened));
-        });
-        Ok(opened)
+        .map_err(|error| match state.damage.get() {
+            // Raft has replayed the log.
+            Some(detail) => {
+                let source = StoreError::Damaged { space: replica.to_string(), detail: detail.to_owned() };
+                OpenError::Store { replica, source }
+            }
+            None => OpenError::Raft { replica, detail: error.to_string() },
+        })?;
+        Ok(Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer))))
     }
 
     /// Whether each of these leaders still leads as far as the replica here is concerned that is asked; not for one that does
     /// not run.
     pub fn confirm(&self, request: &wire::ConfirmRequest) -> wire::ConfirmReply {
-        let running = self.running.load();
         let asked = request.leaderships.iter().map(|leadership| {
-            let voter = running.by_replica.get(&ReplicaId(leadership.voter));
-            voter.is_some_and(|group| group.holds(leadership))
+            self.voter(ReplicaId(leadership.voter)).is_some_and(|group| group.holds(leadership))
         });
         wire::ConfirmReply { holds: asked.collect() }
     }
@@ -414,7 +437,15 @@ impl Groups {
 
     /// The first replica that stopped by itself, and why.
     pub fn failure(&self) -> Option<(GroupId, String)> {
-        self.all().into_iter().find_map(|group| group.failure().map(|failure| (group.group, failure)))
+        let failed = |group: Arc<Group>| {
+            let failure = group.failure()?;
+            if let Err(error @ WalError::Damaged(_)) = self.wal.group(group.replica) {
+                group.state.damage.set(&error);
+            }
+            // One that damage has stopped is set aside instead.
+            group.state.damage.get().is_none().then_some((group.group, failure))
+        };
+        self.all().into_iter().find_map(failed)
     }
 
     /// Stops a replica for good and removes its data.
@@ -423,6 +454,13 @@ impl Groups {
     /// [`OpenError`] from the engine; the log forgets the replica all the same.
     pub async fn remove(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
         let Some(group) = self.replica(replica) else { return Ok(()) };
+        self.stop(&group).await;
+        drop(group);
+        self.delete(replica).await
+    }
+
+    async fn stop(&self, group: &Group) {
+        let replica = group.replica;
         self.change(|running| {
             running.by_replica.remove(&replica);
             if running.by_group.get(&group.group).is_some_and(|current| current.replica == replica) {
@@ -432,8 +470,12 @@ impl Groups {
         group.shutdown().await;
         self.receiver.forget(replica);
         self.growth.lock().remove(&replica);
+    }
+
+    /// Deletes the log and the spaces of a replica that does not run.
+    pub(crate) async fn delete(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
         self.forget_log(replica).await?;
-        drop(group);
+        self.set_aside.lock().remove(&replica);
         let groups = Arc::clone(self);
         let swept = crate::blocking::spawn(move || groups.sweep_spaces()).await;
         swept.unwrap_or(Ok(()))
@@ -454,7 +496,7 @@ impl Groups {
 
     /// Stops all groups; their data stays.
     pub async fn shutdown(&self) {
-        let all = self.all();
+        let all = self.voters();
         futures::future::join_all(all.iter().map(|group| group.shutdown())).await;
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::state_machine::ReplicaState;
 use super::timeline::Stage;
 use super::types::{Entry, LogId, TypeConfig, Vote, encode_payload, entry, log_id, parts};
-use crate::wal::{Done, GroupLog, Record, VoteRecord, WalError};
+use crate::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
 
 /// The size limit for the entries of one append message. A larger entry is sent alone.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
@@ -36,16 +36,60 @@ impl LogStorage {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let records = self.log.read(range, bytes_max).map_err(io::Error::other)?;
-        records
-            .iter()
-            .map(|record| entry(record.term, record.index, &record.payload).map_err(io::Error::other))
-            .collect()
+        let records =
+            match self.log.read(range.clone(), bytes_max).and_then(|records| intact(&self.log, records)) {
+                Ok(records) => records,
+                Err(WalError::Damaged(_)) if self.state.is_witness() => {
+                    return self.read_around_damage(range, bytes_max);
+                }
+                Err(error) => {
+                    if matches!(error, WalError::Damaged(_)) {
+                        self.state.damage.set(&error);
+                    }
+                    return Err(io::Error::other(error));
+                }
+            };
+        records.iter().map(decode).collect()
+    }
+
+    /// For a witness: reads entry by entry, with a blank one in place of each that is damaged.
+    fn read_around_damage(&self, range: std::ops::Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let first = self.log.first_index().ok_or_else(|| io::Error::other("the log is damaged"))?;
+        for index in range.start.max(first)..range.end {
+            let Some(term) = self.log.term_of(index).filter(|_| bytes <= bytes_max) else { break };
+            match self.log.read(index..index + 1, 0).and_then(|records| intact(&self.log, records)) {
+                Ok(records) => {
+                    let Some(record) = records.first() else { break };
+                    bytes += record.payload.len() as u64;
+                    entries.push(decode(record)?);
+                }
+                Err(WalError::Damaged(_)) => {
+                    self.state.record_unreadable(index);
+                    entries.push(Entry { log_id: log_id(term, index), payload: EntryPayload::Blank });
+                }
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        Ok(entries)
     }
 }
 
+/// Refuses records whose payloads the log has dropped as damaged. No entry has an empty one.
+pub(crate) fn intact(log: &GroupLog, records: Vec<Record>) -> Result<Vec<Record>, WalError> {
+    let Some(Record { index, .. }) = records.iter().find(|record| record.payload.is_empty()) else {
+        return Ok(records);
+    };
+    let detail = format!("record {index} did not match its checksum when it was copied");
+    Err(WalError::Damaged(Damage { replica: Some(log.replica()), path: "log".into(), offset: 0, detail }))
+}
+
+fn decode(record: &Record) -> io::Result<Entry> {
+    entry(record.term, record.index, &record.payload).map_err(io::Error::other)
+}
+
 /// A callback for the log and a future for its outcome.
-fn durable() -> (Done, impl Future<Output = io::Result<()>>) {
+pub(super) fn durable() -> (Done, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel::<Result<(), WalError>>();
     let done: Done = Box::new(move |result| {
         // The waiter may be gone when its group is shut down.

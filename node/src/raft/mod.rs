@@ -25,6 +25,7 @@ pub mod timeline;
 pub mod types;
 
 pub use content_hash::ContentHashError;
+pub(crate) use content_hash::Scrub;
 pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};

@@ -180,6 +180,10 @@ impl Network {
 
     /// Sends the current state, which is at or after `flushed`, the index of Raft's own snapshot.
     async fn send_snapshot(&self, vote: Vote, flushed: u64) -> Result<Vote, SendError> {
+        if self.state.is_witness() {
+            let (space, detail) = (self.from.to_string(), "a witness has no data to send".to_owned());
+            return Err(crate::store::StoreError::Damaged { space, detail }.into());
+        }
         // Check that the peer is up first. An unreachable one must not take another's turn or hold the log,
         // which would grow for as long as the peer is down.
         self.peers.hear(self.node).await?;
@@ -259,6 +263,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if *self.state.deaf.borrow() {
             let silent = AnyError::error("the leader lost contact with its quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&silent)));
+        }
+        if rpc.entries.iter().any(|entry| self.state.is_unreadable(entry.log_id.index)) {
+            return Err(RPCError::Unreachable(Unreachable::new(&AnyError::error("an entry is damaged"))));
         }
         let mut entries: Vec<_> = rpc
             .entries

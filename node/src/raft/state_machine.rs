@@ -4,6 +4,8 @@
 //! A Raft snapshot here is just a flush of the engine, which allows the log up to it to be purged (I2). A
 //! peer receives a point-in-time scan taken at the time of sending.
 
+mod witness;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
@@ -21,6 +23,8 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::witness::Witness;
+use super::content_hash::Scrub;
 use super::drains::Drains;
 use super::timeline::{Stage, Timeline};
 use super::types::{
@@ -30,7 +34,7 @@ use super::types::{
 use crate::blocking::Adaptive;
 use crate::fault::crash;
 use crate::store::snapshot::{PointInTime, VersionedSpace};
-use crate::store::{Engine, Space, SpaceId, StoreError};
+use crate::store::{DamageLatch, Engine, Space, SpaceId, StoreError, Watched};
 use crate::wal::GroupLog;
 
 /// The prefix of Raft's own keys in a space. State machines must not touch them.
@@ -136,6 +140,10 @@ pub struct ReplicaState {
     /// leader.
     pub deaf: watch::Sender<bool>,
     pub timeline: Timeline,
+    /// Set by whatever meets damage in the replica's space or log.
+    pub(crate) damage: DamageLatch,
+    pub(crate) scrub: Scrub,
+    witness: Option<Witness>,
 }
 
 /// A replica's space and its generation number.
@@ -167,7 +175,9 @@ impl ReplicaState {
         drains: Arc<Drains>,
     ) -> Result<Arc<Self>, StoreError> {
         let generation = log.state().generation;
-        let space = VersionedSpace::new(engine.open_space(SpaceId { replica: id, generation })?);
+        let damage = DamageLatch::default();
+        let space = engine.open_space(SpaceId { replica: id, generation })?;
+        let space = VersionedSpace::new(Watched::wrap(space, &damage));
         let position = read_position(&space, id)?;
         machine.load(&space)?;
         let applied = position.applied.map_or(0, |applied| applied.index);
@@ -199,6 +209,9 @@ impl ReplicaState {
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
             timeline: Timeline::default(),
+            damage,
+            scrub: Scrub::default(),
+            witness: None,
         }))
     }
 
@@ -340,7 +353,7 @@ impl ReplicaState {
 
     fn apply_batch(&self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let Some((last, _)) = items.last() else { return Ok(()) };
-        let last = last.log_id;
+        let (ends_with_marker, last) = (Scrub::is_marker(last), last.log_id);
         let mut position = self.position.lock();
         let mut membership_after = None;
         let mut commands = Vec::with_capacity(items.len());
@@ -371,6 +384,9 @@ impl ReplicaState {
             *position = next;
         }
         drop(position);
+        if ends_with_marker && !self.is_witness() {
+            self.scrub.begin(self.begin_hash());
+        }
         for (entry, _) in &items {
             if let EntryPayload::Membership(membership) = &entry.payload
                 && self.group != GroupId::META
@@ -445,7 +461,7 @@ impl ReplicaState {
 
     async fn install(&self, meta: &SnapshotMeta, generation: u64) -> io::Result<()> {
         let id = SpaceId { replica: self.id, generation };
-        let space = self.engine.open_space(id).map_err(io::Error::other)?;
+        let space = Watched::wrap(self.engine.open_space(id).map_err(io::Error::other)?, &self.damage);
         space.flush().map_err(io::Error::other)?;
         let space = VersionedSpace::new(space);
         let staged = read_position(&space, self.id).map_err(io::Error::other)?;
@@ -536,10 +552,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let (mut items, mut bytes) = (Vec::<EntryResponder<TypeConfig>>::new(), 0);
         loop {
             // Batch the entries that are ready, up to the batch limits.
-            let full = items.len() >= BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES;
+            let full = items.len() >= BATCH_ENTRIES_MAX
+                || bytes >= BATCH_BYTES
+                || items.last().is_some_and(|(entry, _)| Scrub::is_marker(entry));
             let next = match items.is_empty() {
                 true => Some(entries.next().await),
                 false if full => None,

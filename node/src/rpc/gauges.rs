@@ -68,6 +68,7 @@ fn replicas(node: &Node) {
     gauge!("borough_leaders").set(groups.iter().filter(|group| group.is_leader()).count() as f64);
     let leaderless = health::leaderless(node).iter().filter_map(|group| group.shard()).count();
     gauge!("borough_replicas_leaderless").set(leaderless as f64);
+    gauge!("borough_replicas_damaged").set(node.registry.damaged().len() as f64);
     let behind = node.behind.lock().len();
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
     gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());

@@ -59,7 +59,7 @@ impl wire::raft_server::Raft for RaftService {
         let node = Arc::clone(&self.0);
         let tasks = node.tasks.clone();
         tasks.spawn(async move {
-            let refused = match node.groups.replica(ReplicaId(header.to)) {
+            let refused = match node.groups.voter(ReplicaId(header.to)) {
                 Some(group) if group.group.get() == header.group => {
                     let receiving =
                         node.groups.receiver.receive(&group, header, chunks, sender.clone(), &node.disk_full);
@@ -150,7 +150,7 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
         return wire::RaftFrame { from: to, to: from, ..frame };
     }
     // Replica ids are never reused: a frame for another replica of the group is not ours to answer.
-    let body = match node.groups.replica(ReplicaId(to)) {
+    let body = match node.groups.voter(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
             if node.disk_full.load(Ordering::Relaxed) {
                 let limit = node.config.limits.disk_free_bytes_min;

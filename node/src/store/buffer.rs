@@ -95,6 +95,10 @@ impl Engine for BufferedEngine {
         self.inner.check()
     }
 
+    fn verify(&self) -> super::Verification {
+        self.inner.verify()
+    }
+
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
         self.inner.share_cache(shares);
     }

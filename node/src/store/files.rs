@@ -11,6 +11,7 @@ use borough_proto::ReplicaId;
 use super::{SpaceId, StoreError};
 
 const TRASH_PREFIX: &str = "trash-";
+const ASIDE_PREFIX: &str = "damaged-";
 
 pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     move |source| StoreError::Io { operation, path: path.to_owned(), source }
@@ -84,9 +85,26 @@ pub(super) fn remove_dir(parent: &Path, name: &str) -> Result<(), StoreError> {
 
 /// Removes what earlier removals left behind.
 pub(super) fn empty_trash(dir: &Path) -> Result<(), StoreError> {
+    remove_prefixed(dir, TRASH_PREFIX)
+}
+
+/// Durably renames the directory `name` to `damaged-NAME-NUMBER`.
+pub(crate) fn move_aside(parent: &Path, name: &str) -> Result<(), StoreError> {
+    let mut names = (1..u32::MAX).map(|number| parent.join(format!("{ASIDE_PREFIX}{name}-{number}")));
+    let (from, to) = (parent.join(name), names.find(|path| !path.exists()).unwrap_or_default());
+    fs::rename(&from, to).map_err(failed("move aside", &from))?;
+    sync_dir(parent)
+}
+
+/// Removes what [`move_aside`] has left in `dir`.
+pub(crate) fn remove_moved_aside(dir: &Path) -> Result<(), StoreError> {
+    if dir.exists() { remove_prefixed(dir, ASIDE_PREFIX) } else { Ok(()) }
+}
+
+fn remove_prefixed(dir: &Path, prefix: &str) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
         let entry = entry.map_err(failed("list", dir))?;
-        if entry.file_name().to_str().is_some_and(|name| name.starts_with(TRASH_PREFIX)) {
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix)) {
             let path = entry.path();
             fs::remove_dir_all(&path).map_err(failed("remove", &path))?;
         }

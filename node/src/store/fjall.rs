@@ -8,9 +8,14 @@
 //! fjall truncates a corrupt journal and may reopen with older data, which a space's applied position reveals
 //! (I2). If it refuses a journal that a power loss has torn, `journal` truncates it. The journal never
 //! shrinks, so the database is deleted with its last space.
+//!
+//! A damaged table that several spaces share cannot be removed from a running database, and stops it once a
+//! compaction reads it. `salvage` then copies the intact spaces at the next start.
 
 mod journal;
 mod manifest;
+mod salvage;
+mod verify;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -25,6 +30,7 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
+pub(crate) use self::salvage::salvage;
 use super::damage::{catch_panic, is_damage};
 use super::files::{allocated_bytes, create_dir, empty_trash, failed, remove_dir, sync_dir};
 use super::slots::Slots;
@@ -88,6 +94,7 @@ impl FjallEngine {
         empty_trash(parent)?;
         let dir = parent.join(DATABASE);
         let store = if dir.exists() { Some(Arc::new(Store::open(&dir, cache_bytes)?)) } else { None };
+        store.as_deref().map_or(Ok(()), Store::finish_removals)?;
         let slots = Slots::default();
         let engine = Self { parent: parent.to_owned(), cache_bytes, store: RwLock::new(store), slots };
         engine.remove_if_empty()?;
@@ -110,6 +117,9 @@ impl FjallEngine {
 
     fn open_new(&self, id: SpaceId) -> Result<FjallSpace, StoreError> {
         let store = self.store()?;
+        if store.registered()?.contains(&(id, DROPPING)) {
+            store.remove(id)?;
+        }
         if !store.is_registered(id)? {
             // A precaution: there is nothing to clear unless fjall lost an earlier removal.
             store.clear(id)?;
@@ -189,6 +199,10 @@ impl Engine for FjallEngine {
         unsynced::mark_on_failure(&self.parent, store.run("check", || Ok(store.check()?)))
     }
 
+    fn verify(&self) -> super::Verification {
+        Box::new(self.store.read().as_ref().map(verify::tables).into_iter().flatten())
+    }
+
     fn takes_long_batches(&self) -> bool {
         true
     }
@@ -239,12 +253,15 @@ impl Store {
         sync_dir(dir)?;
         // fjall syncs the contents of a keyspace's directory, but not that directory's own entry (I3).
         sync_dir(&dir.join(KEYSPACES))?;
-        for (id, state) in store.registered()? {
-            if state == DROPPING {
-                store.remove(id)?;
-            }
-        }
         Ok(store)
+    }
+
+    /// Finishes interrupted removals, except those that damage prevents.
+    fn finish_removals(&self) -> Result<(), StoreError> {
+        for (id, _) in self.registered()?.into_iter().filter(|(_, state)| *state == DROPPING) {
+            self.remove(id).or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
+        }
+        Ok(())
     }
 
     fn run<T>(
@@ -290,7 +307,14 @@ impl Store {
 
     fn remove(&self, id: SpaceId) -> Result<(), StoreError> {
         self.register(id, DROPPING)?;
-        self.clear(id)?;
+        match self.clear(id) {
+            // The damaged table may hold only this space.
+            Err(error) if error.is_damage() => {
+                self.run("drop tables", || self.drop_tables(id))?;
+                self.clear(id).inspect_err(|_| salvage::request(&self.dir))?;
+            }
+            cleared => cleared?,
+        }
         self.run("drop", || {
             self.registry.remove(prefix(id))?;
             self.database.persist(PersistMode::SyncAll)?;
@@ -319,11 +343,15 @@ impl Store {
                 // Drop tables only after the tombstones are in the journal, or replaying it would bring their
                 // keys back. The dropped tables may hold tombstones that hid keys in other tables, so scan
                 // again afterwards.
-                let (low, high) = (prefix(id), next_prefix(id));
-                let high = high.map_or(Bound::Unbounded, Bound::Excluded);
-                self.data.tree.drop_range((Bound::Included(low), high)).map_err(fjall::Error::from)?;
+                self.drop_tables(id)?;
             }
         })
+    }
+
+    /// Drops the tables that hold only this space.
+    fn drop_tables(&self, id: SpaceId) -> Result<(), Fault> {
+        let high = next_prefix(id).map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(self.data.tree.drop_range((Bound::Included(prefix(id)), high)).map_err(fjall::Error::from)?)
     }
 
     /// Compacts the whole database if enough of it was removed and the disk has room for a second copy.
@@ -551,7 +579,13 @@ fn run<T>(
         }),
         Ok(Err(Fault::Fjall(
             error @ (fjall::Error::Poisoned | fjall::Error::Locked | fjall::Error::KeyspaceDeleted),
-        ))) => Err(StoreError::Engine { operation, space: space.to_string(), detail: error.to_string() }),
+        ))) => {
+            // fjall does not say why a background job failed. It may have read a damaged table.
+            if matches!(error, fjall::Error::Poisoned) {
+                salvage::request(dir);
+            }
+            Err(StoreError::Engine { operation, space: space.to_string(), detail: error.to_string() })
+        }
         Ok(Err(Fault::Fjall(error))) => Err(damaged(format!("{operation}: {error}"))),
         Ok(Err(Fault::Damaged(detail))) => Err(damaged(detail)),
         Err(panicked) => Err(damaged(format!("{operation}: {panicked}"))),

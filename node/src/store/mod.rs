@@ -20,6 +20,7 @@ pub mod snapshot;
 mod tests;
 mod unsynced;
 mod value;
+mod watched;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -32,13 +33,16 @@ use bytes::Bytes;
 
 pub use self::buffer::BufferedEngine;
 pub use self::fjall::FjallEngine;
+pub(crate) use self::fjall::salvage;
 pub use self::memory::MemoryEngine;
 pub use self::open::{is_new, open_engine};
 pub use self::sled::SledEngine;
 pub use self::snapshot::{PointInTime, VersionedSpace};
 #[cfg(test)]
 pub(crate) use self::tests::StopOnDrop;
+pub(crate) use self::watched::{DamageLatch, Watched};
 pub(crate) use damage::is_panic_contained;
+pub(crate) use files::{move_aside, remove_moved_aside};
 
 /// Identifies one replica's data. A snapshot is installed into the next generation, which then atomically
 /// replaces the current one, so a crash leaves one of them complete.
@@ -81,6 +85,10 @@ impl Batch {
 
 /// Keys and values in key order (or reverse).
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
+
+/// Steps that each verify a part of an engine's files. They yield the bytes read, or an error and the space that it
+/// concerns.
+pub type Verification = Box<dyn Iterator<Item = Result<usize, (SpaceId, StoreError)>> + Send>;
 
 /// A range of keys.
 pub type KeyRange = (Bound<Bytes>, Bound<Bytes>);
@@ -164,6 +172,11 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Verifies the checksums of the engine's files, reading past all caches. Each step blocks briefly.
+    fn verify(&self) -> Verification {
+        Box::new(std::iter::empty())
+    }
+
     /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep
     /// their size.
     fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
@@ -191,6 +204,11 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether the stored bytes are corrupt, so that only another replica can answer.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. })
+    }
+
     /// Whether the space was removed while it was in use, which is no failure of the engine.
     pub(crate) fn is_dropped(&self) -> bool {
         matches!(self, Self::Dropped { .. })

@@ -18,6 +18,7 @@ mod eviction;
 #[cfg(target_os = "linux")]
 mod fsync;
 mod parts;
+mod verify;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -118,6 +119,14 @@ impl Engine for SledEngine {
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
         allocated_bytes(&self.dir)
+    }
+
+    fn verify(&self) -> super::Verification {
+        // A directory that cannot be listed fails every other use of the engine too.
+        let spaces = self.spaces().unwrap_or_default().into_iter();
+        let open: Vec<_> = spaces.filter_map(|id| self.slots.enter(id).open()).collect();
+        let open: Vec<_> = open.iter().map(Arc::downgrade).collect();
+        Box::new(open.into_iter().flat_map(verify::segments))
     }
 
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {

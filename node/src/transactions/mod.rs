@@ -100,7 +100,8 @@ fn background_deadline() -> Instant {
 /// The engine cannot be read, and nothing was proposed. If the replica was moved away or replaced by a snapshot, the
 /// caller tries another one.
 pub fn unreadable(error: &StoreError) -> Fault {
-    let code = if error.is_dropped() { FaultCode::NotLeader } else { FaultCode::Internal };
+    let code =
+        if error.is_dropped() || error.is_damage() { FaultCode::NotLeader } else { FaultCode::Internal };
     Fault::new(code, error.to_string()).with_outcome(wire::Outcome::NotApplied)
 }
 

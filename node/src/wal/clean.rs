@@ -68,8 +68,8 @@ impl Cleaner {
         }
     }
 
-    /// Reads the next records to copy. If a replica has a corrupt record, pushes an operation onto `ops` that
-    /// marks the replica as damaged (I10).
+    /// Reads the next records to copy. If a record's header is corrupt, pushes an operation onto `ops` that
+    /// marks its replica as damaged (I10).
     pub fn plan(
         &mut self,
         ledger: &Ledger,
@@ -139,9 +139,18 @@ fn read(
 ) -> Result<(), WalError> {
     let mut records = Vec::with_capacity(found.len());
     for &(index, loc) in found {
-        segment.read_records(group.replica, index, &[loc], &mut records)?;
-        plan.bytes += u64::from(loc.len);
+        match segment.read_records(group.replica, index, &[loc], &mut records) {
+            Ok(()) => {}
+            // Keep its index and term, which the replica needs to vote.
+            Err(WalError::Damaged(damage)) => {
+                let Some(term) = segment.term_at(loc) else { return Err(WalError::Damaged(damage)) };
+                tracing::error!(%damage, "damaged log record; dropping its payload");
+                records.push(Record { index, term, payload: bytes::Bytes::new() });
+            }
+            Err(error) => return Err(error),
+        }
     }
+    plan.bytes += records.iter().map(|record| super::frame::frame_bytes(record.payload.len())).sum::<u64>();
     plan.moves.extend(records.into_iter().map(|record| Move { group: Arc::clone(group), record }));
     Ok(())
 }

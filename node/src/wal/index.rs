@@ -132,6 +132,11 @@ impl View {
         self.terms.back().map(|&(_, term)| (term, index))
     }
 
+    pub fn term_of(&self, index: u64) -> Option<u64> {
+        let run = self.terms.iter().rev().find(|&&(start, _)| start <= index);
+        run.map(|&(_, term)| term).filter(|_| (self.first..self.end).contains(&index))
+    }
+
     /// Frame bytes not yet purged.
     pub fn live_bytes(&self) -> u64 {
         self.durable.bytes + self.unflushed_bytes
@@ -340,7 +345,11 @@ impl Durable {
     pub fn relocate(&mut self, index: u64, to: Loc) -> Loc {
         let at = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         match at.and_then(|at| self.locs.get_mut(at)) {
-            Some(from) if from.len == to.len => std::mem::replace(from, to),
+            // The copy of a damaged record has no payload.
+            Some(from) if from.len == to.len || u64::from(to.len) == super::frame::frame_bytes(0) => {
+                self.bytes -= u64::from(from.len - to.len);
+                std::mem::replace(from, to)
+            }
             from => panic!("record {index} is moved from {from:?} to {to:?}"),
         }
     }

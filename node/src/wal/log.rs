@@ -24,6 +24,8 @@ use super::writer::{Turn, Writer};
 use super::{ReplicaId, WalError};
 use crate::config::LogConfig;
 
+const PAGE_BYTES: u32 = 4096;
+
 /// Called when the log can no longer keep I1: a flush failed or hung.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 /// Makes a file's bytes durable.
@@ -293,7 +295,7 @@ impl Wal {
     /// Returns a handle to a replica's log, creating an empty one if needed. All its handles share one state.
     ///
     /// # Errors
-    /// [`WalError::Damaged`] when the replica's records are damaged: remove it, rebuild it under a new id.
+    /// [`WalError::Damaged`] when the replica's state is damaged: remove it, rebuild it under a new id.
     /// [`WalError::Removed`] while its removal is under way.
     pub fn group(&self, replica: ReplicaId) -> Result<GroupLog, WalError> {
         let mut groups = self.inner.shared.groups.lock();
@@ -497,18 +499,75 @@ impl GroupLog {
             (first, locs, cached, segments)
         };
         let mut out = Vec::with_capacity(locs.len() + cached.len());
-        let mut index = first;
-        for run in locs.chunk_by(|a, b| a.segment == b.segment && a.offset + a.len == b.offset) {
-            let sequence = run.first().map_or(0, |loc| loc.segment);
-            let segment = segments.get(&sequence);
-            let Some(segment) = segment else {
-                panic!("{replica}: segment {sequence} of record {index} is gone")
-            };
-            segment.read_records(replica, index, run, &mut out)?;
-            index += run.len() as u64;
-        }
+        self.read_durable(first, &locs, &segments, &mut out)?;
         out.extend(cached);
         Ok(out)
+    }
+
+    /// Reads about `bytes_max` of the durable records from index `from` on, bypassing all caches. Blocks.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) fn read_from_disk(&self, from: u64, bytes_max: u64) -> Result<Vec<Record>, WalError> {
+        let (first, locs, segments) = {
+            let view = self.group.view.lock();
+            if let Some(error) = view.refusal(self.group.replica) {
+                return Err(error);
+            }
+            let first = from.max(view.durable.first);
+            let skipped = usize::try_from(first - view.durable.first).unwrap_or(usize::MAX);
+            let mut bytes = 0;
+            let fits = |loc: &Loc| {
+                let before = bytes;
+                bytes += u64::from(loc.len);
+                before < bytes_max
+            };
+            let locs: Vec<Loc> = view.durable.locs.iter().skip(skipped).copied().take_while(fits).collect();
+            let segments = self.segments_of(&locs);
+            (first, locs, segments)
+        };
+        for run in locs.chunk_by(|a, b| a.segment == b.segment && a.offset < b.offset) {
+            if let (Some(first), Some(last)) = (run.first(), run.last())
+                && let Some(segment) = segments.get(&first.segment)
+            {
+                // Only whole pages are dropped, so include those at both ends.
+                let start = first.offset.saturating_sub(PAGE_BYTES);
+                let bytes = (last.offset - start) as usize + last.len as usize + PAGE_BYTES as usize;
+                crate::disk::uncache(&segment.file, start.into(), bytes);
+            }
+        }
+        let mut out = Vec::with_capacity(locs.len());
+        self.read_durable(first, &locs, &segments, &mut out)?;
+        Ok(out)
+    }
+
+    /// The term of a record, which is known even if its payload is damaged.
+    pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
+        self.group.view.lock().term_of(index)
+    }
+
+    /// Calls `done` once all earlier submissions are durable.
+    pub(crate) fn when_durable(&self, done: Done) {
+        self.submit(done, |_| Change::Nothing);
+    }
+
+    fn read_durable(
+        &self,
+        mut index: u64,
+        locs: &[Loc],
+        segments: &HashMap<u64, Arc<Segment>>,
+        out: &mut Vec<Record>,
+    ) -> Result<(), WalError> {
+        let replica = self.group.replica;
+        for run in locs.chunk_by(|a, b| a.segment == b.segment && a.offset + a.len == b.offset) {
+            let sequence = run.first().map_or(0, |loc| loc.segment);
+            let Some(segment) = segments.get(&sequence) else {
+                panic!("{replica}: segment {sequence} of record {index} is gone")
+            };
+            segment.read_records(replica, index, run, out)?;
+            index += run.len() as u64;
+        }
+        Ok(())
     }
 
     fn segments_of(&self, locs: &[Loc]) -> HashMap<u64, Arc<Segment>> {

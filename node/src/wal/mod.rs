@@ -22,8 +22,9 @@
 //! - When idle, the writer adds an empty batch, the *seal*, after the last one. The seal is synced only at
 //!   close, and the next batch overwrites it. Without it, corruption of the last batch would look like a torn
 //!   tail.
-//! - Frame headers and payloads have separate checksums. A corrupt payload stops only its replica
-//!   ([`Recovered::damaged`]). A corrupt header cannot be attributed to a replica, so the whole log is
+//! - Frame headers and payloads have separate checksums. A corrupt payload affects only its replica
+//!   ([`Recovered::damaged`]). If it is a record's, only that record is unreadable, and cleaning copies it
+//!   forward with an empty payload. A corrupt header cannot be attributed to a replica, so the whole log is
 //!   refused ([`WalError::Damaged`]).
 //!
 //! # Reclaiming space

@@ -24,7 +24,8 @@ const SEARCH_BYTES: usize = 1 << 20;
 /// What was found when the log was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Replicas that are damaged: [`super::Wal::group`] refuses them until they are removed.
+    /// Replicas that are damaged. If only payloads of records are, reading those fails. Otherwise
+    /// [`super::Wal::group`] refuses the replica until it is removed.
     pub damaged: Vec<Damage>,
     /// Live records.
     pub records: u64,

@@ -92,8 +92,9 @@ impl Replay {
     pub fn finish(self, dir: &Path) -> (Vec<Group>, Vec<Damage>) {
         let (mut groups, mut damages) = (Vec::new(), Vec::new());
         for (replica, found) in self.replicas {
+            let unreadable = found.first_unreadable(dir).map(|damage| damage.of(replica));
             let (durable, terms) = found.finish(dir, replica);
-            damages.extend(durable.damage.clone());
+            damages.extend(durable.damage.clone().or(unreadable));
             if durable.is_live() {
                 groups.push(Group::new(replica, View::recovered(durable, terms.into_iter())));
             }
@@ -180,7 +181,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the durable side and the records' terms. A damaged replica keeps only its damage report.
+    /// Returns the durable side and the records' terms. A replica whose state is damaged keeps only its
+    /// damage report.
     fn finish(self, dir: &Path, replica: ReplicaId) -> (Durable, Vec<u64>) {
         let damage = self.find_damage(dir);
         if let Some(damage) = damage {
@@ -196,15 +198,17 @@ impl Replica {
         (durable, self.records.values().map(|found| found.term).collect())
     }
 
+    /// The first record with a corrupt payload. It keeps its place, because its index and term are intact.
+    fn first_unreadable(&self, dir: &Path) -> Option<Damage> {
+        let (index, bad) = self.records.iter().find(|(_, found)| !found.checksum_ok)?;
+        let detail = format!("record {index} does not match its checksum");
+        Some(Damage::new(&segment_path(dir, bad.loc.segment), bad.loc.offset.into(), detail))
+    }
+
     fn find_damage(&self, dir: &Path) -> Option<Damage> {
         // A corrupt state frame can make later frames look wrong too, so report it first.
         if let Some(damage) = self.state_fault.as_ref().or(self.damage.as_ref()) {
             return Some(damage.clone());
-        }
-        if let Some((index, bad)) = self.records.iter().find(|(_, found)| !found.checksum_ok) {
-            let path = segment_path(dir, bad.loc.segment);
-            let detail = format!("record {index} does not match its checksum");
-            return Some(Damage::new(&path, bad.loc.offset.into(), detail));
         }
         let missing = (self.first..self.end).zip(self.records.keys()).find(|(index, key)| index != *key);
         let missing = missing.map(|(index, _)| index).or_else(|| {

@@ -183,6 +183,13 @@ impl Segment {
         Ok(())
     }
 
+    /// The term of the record at `loc`, if its header is intact.
+    pub fn term_at(&self, loc: Loc) -> Option<u64> {
+        let mut header = [0; FRAME_HEADER];
+        self.file.read_exact_at(&mut header, loc.offset.into()).ok()?;
+        frame::parse_frame(&header, self.seed).map(|header| header.term)
+    }
+
     fn check(&self, bytes: &[u8], replica: ReplicaId, index: u64) -> Option<FrameHeader> {
         let header = frame::parse_frame(bytes, self.seed)?;
         let payload = bytes.get(FRAME_HEADER..)?;

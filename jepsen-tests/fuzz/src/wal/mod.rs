@@ -82,7 +82,8 @@ fn records(log: &GroupLog) -> BTreeMap<u64, (u64, Vec<u8>)> {
 }
 
 fn held(wal: &Wal) -> Held {
-    let one = |replica: ReplicaId| match wal.group(replica) {
+    let readable = |log: GroupLog| log.read(0..u64::MAX, u64::MAX).map(|_| log);
+    let one = |replica: ReplicaId| match wal.group(replica).and_then(readable) {
         Ok(log) => Ok(Replica { state: log.state(), records: records(&log) }),
         Err(WalError::Damaged(damage)) => {
             assert_eq!(damage.replica, Some(replica), "{damage}");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, NodeId, ReplicaId};
 
-use super::{Act, Step, groups_of, is_paused, owner_of, relocates, unfinished};
+use super::{Act, Step, groups_of, has_quorum_without, is_paused, owner_of, relocates, unfinished};
 use crate::placement::catalog::operations::{is_open, is_unfinished};
 use crate::placement::observe::{Health, Observed};
 
@@ -92,6 +92,7 @@ pub(super) fn moves(
                 {
                     Act::TakeBack
                 }
+                MoveStep::Pending if removes_needed_witness(step, info, observed) => Act::TakeBack,
                 // The group needs a repair, which must not wait for this operation to resume. The move is
                 // replanned when it does.
                 MoveStep::Pending
@@ -217,6 +218,16 @@ fn is_obsolete(
         && step.to != 0
         && observed.is_up(NodeId(step.from));
     lost(step.to, map, observed) || !observed.has_room(NodeId(step.to)) || back
+}
+
+/// Whether the move only removes a damaged replica, which the group's quorum has come to need.
+fn removes_needed_witness(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
+    step.to == 0
+        && info.replicas.iter().any(|replica| {
+            replica.node == step.from
+                && observed.has_lost(NodeId(replica.node), replica.id)
+                && !has_quorum_without(info, replica, observed)
+        })
 }
 
 /// Whether the replica is gone, because its node is down or has lost it.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use borough_proto::{NodeId, ReplicaId};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use rand::seq::IteratorRandom as _;
 
 use super::Group;
 use crate::fault::crash;
@@ -140,6 +141,18 @@ impl Group {
     /// The other voter with the longest log, which is the best next leader.
     pub fn best_follower(&self) -> Option<ReplicaId> {
         self.best_follower_of(|_| true)
+    }
+
+    /// A voter that has the whole log, chosen at random so that witnesses do not hand over in a circle.
+    pub(crate) fn any_current_follower(&self) -> Option<ReplicaId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let replication = metrics.replication.as_ref()?;
+        let matched = |voter: &u64| replication.get(voter).copied().flatten().map(|id| id.index);
+        let voters = metrics.membership_config.membership().voter_ids();
+        let current =
+            voters.filter(|voter| *voter != self.replica.get() && matched(voter) == metrics.last_log_index);
+        current.choose(&mut rand::rng()).map(ReplicaId)
     }
 
     fn best_follower_of(&self, may_lead: impl Fn(u64) -> bool) -> Option<ReplicaId> {

@@ -78,6 +78,9 @@ impl Group {
                 Ok(response) => vote_reply(&response),
                 Err(error) => refused(error),
             },
+            Body::Transfer(request) if request.to == self.replica.get() && !self.state.may_lead() => {
+                Body::TransferReply(wire::TransferReply { accepted: false })
+            }
             Body::Transfer(request) => {
                 let transfer = TransferLeaderRequest::new(
                     vote_from_wire(&request.from.unwrap_or_default()),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Fixture, Kind, batch, content, id, noise, open, put};
 use crate::config::EngineKind;
-use crate::store::StoreError;
+use crate::store::{StoreError, salvage};
 
 /// Fills a space with small and large values over several flushes and restarts, and returns its contents.
 fn filled(fixture: &mut Fixture) -> BTreeMap<Bytes, Bytes> {
@@ -169,4 +169,93 @@ fn sled_data_older_than_its_checkpoint_is_refused() {
     assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
     fixture.engine().drop_space(id(1, 0)).unwrap();
     assert!(content(&*fixture.space()).unwrap().is_empty(), "a quarantined space makes room for a new one");
+}
+
+/// Flips a bit wherever a file of the engine holds the start of `value`, except in fjall's journals.
+fn flip(dir: &Path, value: &[u8]) {
+    use std::os::unix::fs::FileExt as _;
+    let mut flips = 0;
+    for path in files(dir).iter().filter(|path| path.extension().is_none_or(|extension| extension != "jnl")) {
+        let Ok(data) = fs::read(path) else { continue };
+        for (at, _) in data.windows(32).enumerate().filter(|(_, window)| *window == &value[..32]) {
+            let file = fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[value[0] ^ 1], at as u64).unwrap();
+            flips += 1;
+        }
+    }
+    assert!(flips > 0, "no file holds the value");
+}
+
+/// An open engine with three spaces, all cached. One value of the second is damaged on the disk.
+fn damaged_while_open(kind: EngineKind) -> Fixture {
+    let fixture = Fixture::new(Kind::Disk(kind));
+    let value = |replica: u64, key: u64| noise(replica * 1000 + key, 3000);
+    for replica in 1..=3 {
+        let space = fixture.engine().open_space(id(replica, 0)).unwrap();
+        for key in 0..200 {
+            space.apply(batch([put(format!("{key:03}"), value(replica, key))])).unwrap();
+        }
+        space.flush().unwrap();
+    }
+    // This makes fjall write a table.
+    fixture.engine().reclaim().unwrap();
+    assert_eq!(content(&*fixture.engine().open_space(id(2, 0)).unwrap()).unwrap().len(), 200);
+    let bytes: usize = fixture.engine().verify().map(Result::unwrap).sum();
+    assert!(bytes > 3 * 200 * 3000, "{kind:?}: only {bytes} bytes were verified");
+    flip(fixture.dir.path(), &value(2, 100));
+    fixture
+}
+
+#[test]
+fn verification_reads_past_the_cache_and_names_the_space() {
+    for kind in [EngineKind::Sled, EngineKind::Fjall] {
+        let fixture = damaged_while_open(kind);
+        let found: Vec<_> = fixture.engine().verify().filter_map(Result::err).collect();
+        assert!(
+            matches!(found[..], [(space, StoreError::Damaged { .. })] if space == id(2, 0)),
+            "{kind:?}: {found:?}"
+        );
+    }
+}
+
+#[test]
+fn verification_finds_nothing_during_writes_and_after_restarts() {
+    for kind in [EngineKind::Sled, EngineKind::Fjall] {
+        let mut fixture = Fixture::new(Kind::Disk(kind));
+        for _ in 0..3 {
+            let space = fixture.space();
+            std::thread::scope(|scope| {
+                let writer = scope.spawn(|| {
+                    for step in 0..1500 {
+                        let value = noise(step, 100 + step as usize * 7 % 9000);
+                        space.apply(batch([put(format!("{}", step % 70), value)])).unwrap();
+                    }
+                });
+                while !writer.is_finished() {
+                    fixture.engine().verify().collect::<Result<Vec<_>, _>>().unwrap();
+                }
+            });
+            drop(space);
+            fixture.reopen();
+        }
+    }
+}
+
+#[test]
+fn a_damaged_table_of_fjall_costs_only_its_space() {
+    let mut fixture = damaged_while_open(EngineKind::Fjall);
+    fixture.reopen();
+    let spaces = |fixture: &Fixture| {
+        [1, 3].map(|replica| content(&*fixture.engine().open_space(id(replica, 0)).unwrap()).unwrap())
+    };
+    let expected = spaces(&fixture);
+    assert!(fixture.engine().drop_space(id(2, 0)).unwrap_err().is_damage());
+    fixture.reopen();
+    assert_eq!(fixture.engine().spaces().unwrap(), [id(1, 0), id(3, 0)]);
+    fixture.engine = None;
+    salvage(fixture.dir.path()).unwrap();
+    fixture.open();
+    assert!(spaces(&fixture) == expected);
+    assert!(fixture.engine().verify().all(|step| step.is_ok()));
+    assert!(fixture.dir.path().join("damaged-db-1").exists());
 }

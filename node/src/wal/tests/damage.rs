@@ -55,8 +55,9 @@ impl Left {
         }
         fs::write(&self.segment, bytes).unwrap();
         let (wal, recovered) = Wal::open_with(self.dir.path(), options(SEGMENT_BYTES))?;
-        let counts = [1, 2].map(|replica| match wal.group(ReplicaId(replica)) {
-            Ok(log) => read_all(&log).len(),
+        let read = |replica| wal.group(ReplicaId(replica))?.read(0..u64::MAX, u64::MAX);
+        let counts = [1, 2].map(|replica| match read(replica) {
+            Ok(records) => records.len(),
             Err(WalError::Damaged(damage)) => {
                 assert_eq!(damage.replica, Some(ReplicaId(replica)));
                 usize::MAX
@@ -226,25 +227,27 @@ fn corruption_at_the_end_of_an_earlier_segment_is_not_a_torn_tail() {
 }
 
 #[test]
-fn damage_of_one_replica_is_remembered_until_it_is_removed() {
+fn a_damaged_payload_costs_only_its_record() {
     let left = leave(true);
     let mut bytes = left.bytes.clone();
     // The last payload byte of the first batch of records: replica 2.
     bytes[left.ends[1] - 1] ^= 1;
     let (counts, _) = left.reopen(&bytes).unwrap();
     assert_eq!(counts, [3, usize::MAX]);
-    // The replica stays refused long after the corrupt segment has been freed.
     let (wal, recovered) = open(left.dir.path(), SEGMENT_BYTES);
     assert_eq!(recovered.damaged.len(), 1);
-    let log = wal.group(ReplicaId(1)).unwrap();
+    let (log, hit) = (wal.group(ReplicaId(1)).unwrap(), wal.group(ReplicaId(2)).unwrap());
+    assert_eq!((hit.term_of(1), hit.term_of(4), hit.last()), (Some(1), None, Some((1, 3))));
+    assert_eq!(hit.read(2..4, u64::MAX).unwrap().len(), 2);
     for index in 4..=100 {
         append(&log, index, 1, vec![0; 200]);
         wait(|done| log.purge((1, index), done)).unwrap();
     }
     wal.close();
     assert!(!left.segment.exists());
-    let (wal, recovered) = open(left.dir.path(), SEGMENT_BYTES);
-    assert_eq!(recovered.damaged[0].path, left.segment);
+    let (wal, _) = open(left.dir.path(), SEGMENT_BYTES);
+    let copied = read_all(&wal.group(ReplicaId(2)).unwrap());
+    assert_eq!(copied.iter().map(|record| record.payload.len()).collect::<Vec<_>>(), [0, 3, 5]);
     assert_eq!(wal.groups(), [ReplicaId(1), ReplicaId(2)]);
     wait(|done| wal.remove_group(ReplicaId(2), done)).unwrap();
     wal.close();
@@ -255,7 +258,7 @@ fn damage_of_one_replica_is_remembered_until_it_is_removed() {
 }
 
 #[test]
-fn damage_found_while_running_stops_the_replica_and_frees_its_space() {
+fn a_damaged_header_found_while_running_stops_the_replica_and_frees_its_space() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open_with(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
     let (hit, busy) = (wal.group(ReplicaId(1)).unwrap(), wal.group(ReplicaId(2)).unwrap());
@@ -264,7 +267,9 @@ fn damage_found_while_running_stops_the_replica_and_frees_its_space() {
     let bytes = fs::read(&path).unwrap();
     let at = bytes.windows(5).position(|window| window == b"to be").unwrap();
     let file = fs::File::options().write(true).open(&path).unwrap();
-    file.write_all_at(b"X", at as u64).unwrap();
+    assert_eq!(hit.read_from_disk(0, 100).unwrap().len(), 1);
+    file.write_all_at(b"X", at as u64 - 1).unwrap();
+    assert!(matches!(hit.read_from_disk(0, 100), Err(WalError::Damaged(_))));
     // Reads come from the cache until the writer evicts the record.
     let give_up = Instant::now() + Duration::from_secs(30);
     while hit.read(1..2, 100).is_ok() {

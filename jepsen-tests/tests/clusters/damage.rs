@@ -1,0 +1,256 @@
+//! Flipped bits in logs and engines: replicas are rebuilt where that is safe, and kept where it is not (I17).
+
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
+use jepsen_tests::replicas::compare;
+use jepsen_tests::wait::until;
+use rand::distr::{Alphanumeric, SampleString as _};
+use serde_json::json;
+
+const DAMAGED: &str = "borough_replicas_damaged";
+const FOUND: &str = "borough_damage_found_total";
+
+/// A document with a value that no engine compresses.
+struct Marked {
+    path: String,
+    value: String,
+}
+
+impl Marked {
+    /// Writes it to all replicas, and another document after it, so that it is not in a log's tail.
+    async fn write(cluster: &Cluster) -> Result<Self> {
+        let text = |length| Alphanumeric.sample_string(&mut rand::rng(), length);
+        let marked = Self { path: format!("/v1/users/{}", text(8)), value: text(64) };
+        for (path, value) in [(marked.path.as_str(), marked.value.as_str()), ("/v1/users/later", "")] {
+            let answer = cluster.http().put(path, &json!({"v": value})).send().await?;
+            ensure!(answer.status < 300, "{path}: {}", answer.status);
+            equal(cluster).await?;
+        }
+        Ok(marked)
+    }
+
+    async fn is_read(&self, cluster: &Cluster) -> Result<()> {
+        let http = cluster.http();
+        let found =
+            until(HEAL_LIMIT, "the document", || async { http.get(&self.path).expect(200).await?.json() });
+        check_eq!(found.await?.get("v"), Some(&json!(self.value)));
+        Ok(())
+    }
+
+    /// Flips a bit of every stored copy in a part of the node's directory.
+    fn flip(&self, node: &Node, part: &str) -> Result<()> {
+        ensure!(flip(&node.data_dir.join(part), self.value.as_bytes())? > 0, "the {part} lacks the document");
+        Ok(())
+    }
+}
+
+/// Flips a bit of each place below `path` that holds `bytes`. Returns their number.
+fn flip(path: &Path, bytes: &[u8]) -> Result<usize> {
+    if path.is_dir() {
+        return std::fs::read_dir(path)?.map(|entry| flip(&entry?.path(), bytes)).sum();
+    }
+    // fjall truncates a damaged journal, and the log then replays its writes.
+    if path.extension().is_some_and(|extension| extension == "jnl") {
+        return Ok(0);
+    }
+    let Ok(content) = std::fs::read(path) else { return Ok(0) };
+    let mut flips = 0;
+    for at in places(&content, bytes) {
+        let byte = content.get(at).context("no such byte")?;
+        std::fs::File::options().write(true).open(path)?.write_all_at(&[byte ^ 1], at as u64)?;
+        flips += 1;
+    }
+    Ok(flips)
+}
+
+fn places(content: &[u8], bytes: &[u8]) -> impl Iterator<Item = usize> {
+    content.windows(bytes.len()).enumerate().filter(move |(_, window)| *window == bytes).map(|(at, _)| at)
+}
+
+fn options(engine: &str, nodes: usize) -> Options {
+    let env = [("BOROUGH_ENGINE", engine), ("BOROUGH_LOG__SEGMENT_BYTES", "1048576")];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    Options { nodes, shards: 1, env, ..Options::default() }
+}
+
+async fn equal(cluster: &Cluster) -> Result<()> {
+    let report = compare(cluster).await?;
+    ensure!(report.is_valid() || cluster.nodes.len() == 1, "{report}");
+    Ok(())
+}
+
+async fn reports(node: &Node, series: &str, wanted: impl Fn(f64) -> bool) -> Result<()> {
+    until(HEAL_LIMIT, series, || async {
+        let value = node.metric(series).await?;
+        ensure!(value.is_some_and(&wanted), "{value:?} on {}", node.name());
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until the nodes have found damage, and until all replicas are whole and equal again.
+async fn heals(cluster: &mut Cluster, nodes: &[u64]) -> Result<()> {
+    for &id in nodes {
+        let node = cluster.node_mut(id)?;
+        reports(node, FOUND, |found| found > 0.0).await?;
+        reports(node, DAMAGED, |damaged| damaged < 1.0).await?;
+    }
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    equal(cluster).await?;
+    cluster.ends_are_explained()
+}
+
+async fn restart(node: &mut Node, scrub_period: &str) -> Result<()> {
+    node.terminate().await?;
+    node.args.retain(|arg| !arg.starts_with("--set=scrub-period="));
+    node.args.push(format!("--set=scrub-period={scrub_period}"));
+    node.launch().await
+}
+
+/// Restarts a node until the document is in the files that its engine does not read at a start.
+async fn age(node: &mut Node, marked: &Marked, scrub_period: &str) -> Result<()> {
+    restart(node, scrub_period).await?;
+    let engine = node.data_dir.join("engine");
+    until(HEAL_LIMIT, "the engine to store the document", || async { holds(&engine, &marked.value) }).await
+}
+
+fn holds(path: &Path, value: &str) -> Result<()> {
+    let found = if path.is_dir() {
+        std::fs::read_dir(path)?.flatten().any(|entry| holds(&entry.path(), value).is_ok())
+    } else {
+        path.extension().is_none() && places(&std::fs::read(path)?, value.as_bytes()).next().is_some()
+    };
+    ensure!(found, "not in {}", path.display());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_heals_on_sled() -> Result<()> {
+    let mut cluster = Cluster::start(options("sled", 3)).await?;
+    let mut cases = Cases::new();
+    cases.run("the scrub finds damage behind the caches", scrubbed(&mut cluster, "engine")).await;
+    cases.run("the scrub finds a damaged log record", scrubbed(&mut cluster, "log")).await;
+    cases.run("a read is answered by another replica", read(&mut cluster)).await;
+    cases.run("two logs are damaged in different records", two_logs(&mut cluster)).await;
+    cases.run("a log that cannot be opened is replaced", log_header(&mut cluster)).await;
+    cases.run("a replica that the quorum needs keeps voting", needed(&mut cluster)).await;
+    if cases.failed() {
+        println!("{}", cluster.logs(60));
+    }
+    cases.finish()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_heals_on_fjall() -> Result<()> {
+    let mut cluster = Cluster::start(options("fjall", 3)).await?;
+    let mut cases = Cases::new();
+    cases.run("the scrub finds damage behind the caches", scrubbed(&mut cluster, "engine")).await;
+    if cases.failed() {
+        println!("{}", cluster.logs(60));
+    }
+    cases.finish()
+}
+
+async fn scrubbed(cluster: &mut Cluster, part: &str) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    age(cluster.node_mut(1)?, &marked, "200ms").await?;
+    // This reads the document into the caches.
+    equal(cluster).await?;
+    marked.flip(cluster.node_mut(1)?, part)?;
+    heals(cluster, &[1]).await?;
+    restart(cluster.node_mut(1)?, "0s").await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    marked.is_read(cluster).await
+}
+
+async fn read(cluster: &mut Cluster) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    // A start reads the first and the last page.
+    for number in 0..40 {
+        for id in [format!("0-{number}"), format!("~-{number}")] {
+            cluster.http().put(&format!("/v1/users/{id}"), &json!({})).expect(201).await?;
+        }
+    }
+    age(cluster.node_mut(2)?, &marked, "0s").await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    let (http, node) = (cluster.http(), cluster.node_mut(2)?);
+    marked.flip(node, "engine")?;
+    let answers = until(HEAL_LIMIT, "a read to meet the damage", || async {
+        let answer = http.get(&marked.path).header("Cache-Control", "max-stale").send().await?;
+        ensure!(answer.status != 200 || node.metric(FOUND).await? > Some(0.0), "none has yet");
+        Ok(answer)
+    });
+    check_eq!(answers.await?.json()?.get("v"), Some(&json!(marked.value)));
+    heals(cluster, &[2]).await
+}
+
+async fn two_logs(cluster: &mut Cluster) -> Result<()> {
+    let marked = [Marked::write(cluster).await?, Marked::write(cluster).await?];
+    for (id, marked) in (2..).zip(&marked) {
+        let node = cluster.node_mut(id)?;
+        node.kill()?;
+        marked.flip(node, "log")?;
+    }
+    for id in [2, 3] {
+        let node = cluster.node_mut(id)?;
+        node.launch().await?;
+        let log = node.process()?.stderr();
+        ensure!(log.contains("a replica is damaged") && log.contains(" at offset "), "{log}");
+    }
+    heals(cluster, &[2, 3]).await?;
+    for marked in &marked {
+        marked.is_read(cluster).await?;
+    }
+    Ok(())
+}
+
+/// Stops the node and damages a batch header in its log.
+async fn break_log(node: &mut Node) -> Result<()> {
+    node.terminate().await?;
+    let mut segments: Vec<_> =
+        std::fs::read_dir(node.data_dir.join("log"))?.flatten().map(|file| file.path()).collect();
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
+    // The first batch follows the segment's header.
+    let file = std::fs::File::options().write(true).open(segments.iter().max().context("no segment")?)?;
+    Ok(file.write_all_at(b"X", 64)?)
+}
+
+async fn log_header(cluster: &mut Cluster) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    let node = cluster.node_mut(3)?;
+    break_log(node).await?;
+    node.launch().await?;
+    let moved = node.data_dir.join("damaged-log-1");
+    ensure!(moved.exists(), "the damaged log was not kept");
+    heals(cluster, &[3]).await?;
+    until(HEAL_LIMIT, "the damaged log to be deleted", || async {
+        ensure!(!moved.exists(), "it is still there");
+        Ok(())
+    })
+    .await?;
+    marked.is_read(cluster).await
+}
+
+async fn needed(cluster: &mut Cluster) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    let dead = cluster.node_mut(3)?;
+    dead.kill()?;
+    dead.retired = true;
+    let node = cluster.node_mut(2)?;
+    node.kill()?;
+    marked.flip(node, "log")?;
+    node.launch().await?;
+    // The record and the vote both survive a restart.
+    restart(node, "0s").await?;
+    reports(node, DAMAGED, |damaged| damaged > 0.0).await?;
+    marked.is_read(cluster).await?;
+    let http = cluster.http();
+    until(HEAL_LIMIT, "a write", || async { http.put("/v1/users/later", &json!({})).expect(200).await })
+        .await?;
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Takes damaged replicas out of service, keeps them voting, and deletes them once they are replaced (I17).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::ReplicaId;
+use tokio::time::Instant;
+
+use super::ticker;
+use crate::node::Node;
+use crate::node::damage::{group_of, is_only_copy};
+use crate::registry::Damaged;
+use crate::store::remove_moved_aside;
+
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The pause after starting a witness or asking it to hand over, before either is tried again.
+const WITNESS_PAUSE: Duration = Duration::from_millis(500);
+
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut ticks = ticker(CHECK_EVERY);
+    let mut paused_until = HashMap::new();
+    let mut may_have_moved_files = true;
+    while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        set_aside_damaged(&node).await;
+        let damaged = node.registry.damaged();
+        paused_until.retain(|_, until| Instant::now() < *until);
+        for (replica, record) in damaged.iter().filter(|(replica, _)| node.groups.is_set_aside(*replica)) {
+            if !paused_until.contains_key(replica) && tend(&node, *replica, record).await {
+                paused_until.insert(*replica, Instant::now() + WITNESS_PAUSE);
+            }
+        }
+        if may_have_moved_files && damaged.is_empty() {
+            remove_moved_files(&node).await;
+        }
+        may_have_moved_files = !damaged.is_empty();
+    }
+}
+
+async fn set_aside_damaged(node: &Node) {
+    let mut leaving = Vec::new();
+    for group in node.groups.all() {
+        if !node.registry.is_damaged(group.replica) {
+            let Some(damage) = group.state.damage.get() else { continue };
+            node.record_damage(group.replica, damage);
+        }
+        // The only copy serves what it still can. Every value that it reads is verified.
+        if group.failure().is_some() || !is_only_copy(&node.map.get(), group.replica) {
+            leaving.push(node.set_aside(group));
+        }
+    }
+    futures::future::join_all(leaving).await;
+}
+
+/// Takes the next step for a replica that is set aside. Returns whether the step needs time to take effect.
+async fn tend(node: &Node, replica: ReplicaId, record: &Damaged) -> bool {
+    let map = node.map.get();
+    let group = group_of(&map, replica).map(|(group, _)| group).filter(|_| !is_only_copy(&map, replica));
+    let result = match (group, node.groups.witness(replica)) {
+        (Some(group), None) => {
+            node.groups.start_witness(group, replica).await.map_err(|error| error.to_string())
+        }
+        // A witness leads only to pass on entries that the other voters lack.
+        (Some(_), Some(witness)) if witness.failure().is_none() => match witness.any_current_follower() {
+            Some(follower) => witness.transfer_leader(follower).await,
+            None => return false,
+        },
+        (_, Some(_)) => {
+            node.groups.stop_witness(replica).await;
+            return false;
+        }
+        (None, None) => node.delete_if_replaced(replica, record).await,
+    };
+    if let Err(error) = result {
+        tracing::warn!(%replica, %error, "failed to handle a damaged replica; retrying");
+    }
+    true
+}
+
+/// Deletes logs and engines that were moved aside whole.
+async fn remove_moved_files(node: &Node) {
+    let dir = node.dir.path().to_owned();
+    let removing = move || remove_moved_aside(&dir).and_then(|()| remove_moved_aside(&dir.join("engine")));
+    if let Ok(Err(error)) = crate::blocking::spawn(removing).await {
+        tracing::warn!(%error, "failed to delete damaged files");
+    }
+}
