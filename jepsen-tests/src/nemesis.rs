@@ -196,7 +196,7 @@ impl Nemesis {
             Self::FailingFsync => "fsync fails on some or all nodes, sometimes followed by power loss",
             Self::PowerLoss => "kill -9 of a node; unsynced writes are lost or torn",
             Self::PowerLossAll => "power loss on all nodes at once",
-            Self::BitFlip => "kill -9 of a node, and a bit of its log or engine flips",
+            Self::BitFlip => "a bit flips in the log or engine of one or two nodes, running or killed",
             Self::ClockJump => "the wall clocks of some nodes and routers jump by up to 3 h, and back",
             Self::ClockDrift => "the clocks of some nodes and routers run up to 10% slow or fast",
             Self::CutCallers => "client connections break during a request, after it, or during the response",

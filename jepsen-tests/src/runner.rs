@@ -250,8 +250,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         env.push(("BOROUGH_LIMITS__CHANGES_RETENTION".to_owned(), "1s".to_owned()));
     }
     if plan.nemeses.contains(&Nemesis::BitFlip) {
-        // A node that refuses its damaged directory is replaced within the run.
-        env.push(("BOROUGH_RAFT__DOWN_AFTER".to_owned(), "8s".to_owned()));
+        env.push(("BOROUGH_SCRUB_PERIOD".to_owned(), "1s".to_owned()));
     }
     if plan.workload.takes_backups() {
         env.push(("BOROUGH_LIMITS__CUT_HOLD_MAX".to_owned(), backups::CUT_HOLD_MAX.to_owned()));

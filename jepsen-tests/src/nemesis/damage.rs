@@ -1,4 +1,4 @@
-//! A bit that flips on a node's disk while the node is down.
+//! Bits that flip in the logs and engines of one or two nodes, running or stopped.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -16,15 +16,23 @@ use crate::cluster::{Cluster, Excuse, whole};
 use crate::replicas::{held, lists};
 use crate::wait::until;
 
-/// For the damage of before to be repaired: with two damaged replicas of three, data may be lost with every right.
-const REPAIR_LIMIT: Duration = Duration::from_secs(20);
-/// The fault's name, and how a node tells of damage that ends it or that it refuses.
-const EXCUSE: Excuse = Excuse {
-    fault: "bit-flip",
-    told_by: &["damaged", "checksum", "corrupt", "does not match", "belongs to the engine"],
-};
+/// How long earlier damage may take to be repaired. Each fault starts from a whole cluster.
+const REPAIR_LIMIT: Duration = Duration::from_secs(60);
+/// A compaction of fjall that reads a damaged table stops the node, which repairs the engine when it starts.
+const EXCUSE: Excuse = Excuse { fault: "bit-flip", told_by: &["Poisoned"] };
+/// The start of a JSON object, which in a log is inside the payload of a record.
+const DOCUMENT: &[u8] = b"{\"";
 
-/// Waits until the damage of before is repaired.
+/// Where a bit may flip.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Engine,
+    Log,
+    /// Only documents in the log. Damaged headers on two nodes leave no quorum, and need `borough recover`.
+    Records,
+}
+
+/// Waits until earlier damage is repaired.
 pub async fn repaired(field: &Field<'_>) -> anyhow::Result<()> {
     let (shards, replicas) = field.with(|cluster| (cluster.options().shards, cluster.options().replicas));
     let replicas = usize::try_from(replicas)?;
@@ -33,53 +41,98 @@ pub async fn repaired(field: &Field<'_>) -> anyhow::Result<()> {
         let voters = replicas.min(running);
         let status = field.status().await?;
         whole(&status, shards, voters, running)?;
-        let lists = field.with(|cluster| lists(cluster, false)).await?;
+        // Hashing reads all data, and so finds damage that nothing else has read yet.
+        let lists = field.with(|cluster| lists(cluster, true)).await?;
         held(&lists, status.shards.iter().map(|shard| shard.id), voters)
     })
     .await
 }
 
-/// Kills one of `awake` and flips a bit of its log or engine.
-pub async fn flip(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -> anyhow::Result<(usize, Value)> {
-    let at = *choose(rng, awake, 1)?.first().context("no node")?;
-    // Nobody starts it again before the bit has flipped.
-    let flipped = field.with(|cluster| kill_and_flip(cluster, at, rng));
-    if flipped.is_err() {
-        processes::launch(field, at).await?;
+/// Flips a bit on one or two of `awake`, each of which may be killed first. Returns those nodes.
+pub async fn flip(
+    field: &Field<'_>,
+    awake: &[usize],
+    rng: &mut StdRng,
+) -> anyhow::Result<(Vec<usize>, Value)> {
+    let count = if awake.len() >= 3 && rng.random_bool(1.0 / 3.0) { 2 } else { 1 };
+    let (nodes, mut flips) = (choose(rng, awake, count)?, Vec::new());
+    for (place, &at) in nodes.iter().enumerate() {
+        let log = if count == 1 { Part::Log } else { Part::Records };
+        let part = if rng.random_bool(0.5) { log } else { Part::Engine };
+        // Two nodes that stop together may hold the only copies of the last writes.
+        let kill = place + 1 == count && rng.random_bool(0.5);
+        match field.with(|cluster| flip_on(cluster, at, part, kill, rng)) {
+            Ok(flip) => flips.push(flip),
+            Err(error) => return launch(field, at).await.and(Err(error)),
+        }
     }
-    Ok((at, flipped?))
+    Ok((nodes, json!(flips)))
 }
 
-fn kill_and_flip(cluster: &mut Cluster, at: usize, rng: &mut StdRng) -> anyhow::Result<Value> {
+fn flip_on(
+    cluster: &mut Cluster,
+    at: usize,
+    part: Part,
+    kill: bool,
+    rng: &mut StdRng,
+) -> anyhow::Result<Value> {
     let node = cluster.nodes.get_mut(at).context("no such node")?;
-    node.kill()?;
+    if kill {
+        node.kill()?;
+    }
     node.excuse(EXCUSE);
-    let (path, offset, bit) = flip_below(&node.data_dir, rng)?;
+    let (path, offset, bit) = flip_below(&node.data_dir, part, rng)?;
     let path = path.strip_prefix(&node.data_dir).unwrap_or(&path).display().to_string();
-    Ok(json!({"node": node.name(), "file": path, "offset": offset, "bit": bit}))
+    Ok(json!({"node": node.name(), "running": !kill, "file": path, "offset": offset, "bit": bit}))
+}
+
+/// Starts the killed node, then restarts the others one by one. Some files are only read at a start, and their damage
+/// must not add up with that of later faults.
+pub async fn restart(field: &Field<'_>, nodes: &[usize]) -> anyhow::Result<()> {
+    for &at in nodes.iter().rev() {
+        if field.running().contains(&at) {
+            repaired(field).await?;
+            processes::restart(field, at, None).await?;
+        }
+        launch(field, at).await?;
+    }
+    Ok(())
 }
 
 /// Flips a random bit of what is in use in the log or the engine: no byte of zeros, of which segments have many.
-fn flip_below(data_dir: &Path, rng: &mut StdRng) -> anyhow::Result<(PathBuf, u64, u32)> {
+fn flip_below(data_dir: &Path, part: Part, rng: &mut StdRng) -> anyhow::Result<(PathBuf, u64, u32)> {
     let mut files = Vec::new();
-    let part = if rng.random_bool(0.5) { "log" } else { "engine" };
-    list(&data_dir.join(part), &mut files).context("list the files")?;
+    list(&data_dir.join(if part == Part::Engine { "engine" } else { "log" }), &mut files)
+        .context("list the files")?;
     files.sort_unstable();
     files.retain(|path| path.extension().is_none_or(|extension| extension != "spare"));
     while !files.is_empty() {
         let path = files.swap_remove(rng.random_range(0..files.len()));
-        let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-        let Some(last) = bytes.iter().rposition(|&byte| byte != 0) else { continue };
-        let from = rng.random_range(0..=last);
-        let found = bytes.iter().enumerate().skip(from).find(|(_, byte)| **byte != 0);
-        let (offset, byte) = found.context("no byte in use")?;
+        // A running node may have deleted the file.
+        let Ok(bytes) = std::fs::read(&path) else { continue };
+        let fits = |at: &usize| match part {
+            Part::Engine | Part::Log => bytes.get(*at).is_some_and(|byte| *byte != 0),
+            Part::Records => {
+                bytes.get(*at..).and_then(|rest| rest.strip_prefix(DOCUMENT)).is_some_and(starts_with_name)
+            }
+        };
+        let Some(last) = (0..bytes.len()).rfind(fits) else { continue };
+        let offset = (rng.random_range(0..=last)..=last).find(fits).unwrap_or(last);
+        let byte = bytes.get(offset).context("no byte in use")?;
         let (offset, bit) = (offset as u64, rng.random_range(0..8));
         let file = OpenOptions::new().write(true).open(&path);
         file.and_then(|file| file.write_all_at(&[byte ^ (1 << bit)], offset))
             .with_context(|| format!("flip a bit of {}", path.display()))?;
         return Ok((path, offset, bit));
     }
-    anyhow::bail!("nothing but zeros in the {part}")
+    anyhow::ensure!(part == Part::Records, "nothing but zeros in {part:?}");
+    flip_below(data_dir, Part::Engine, rng)
+}
+
+/// Whether a member's name and its colon follow, which tells a document from a header's checksum.
+fn starts_with_name(bytes: &[u8]) -> bool {
+    let length = bytes.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    bytes.get(length..).is_some_and(|rest| rest.starts_with(b"\":"))
 }
 
 fn list(dir: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
@@ -94,32 +147,13 @@ fn list(dir: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Starts a node again that was killed or that a fault has ended. Refuses it its directory as damaged, the node gets an empty
-/// one, as `docs/operate/incidents.md` advises. Returns its error message.
+/// Starts a node that was killed or that a fault has ended.
 ///
 /// # Errors
-/// When it ends for another reason, or without saying where the damage is.
-pub async fn launch(field: &Field<'_>, at: usize) -> anyhow::Result<Option<String>> {
+/// When it refuses its directory.
+pub async fn launch(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
     field.with(|cluster| cluster.nodes.get_mut(at).context("no such node")?.take_excused())?;
-    processes::launch(field, at).await?;
-    let Some((told, newcomer)) = field.with(|cluster| replace_refused(cluster, at))? else { return Ok(None) };
-    let name = field.name(at);
-    processes::launch(field, newcomer).await.with_context(|| format!("a new node in place of {name}"))?;
-    Ok(Some(told))
-}
-
-/// Gives up a node that has refused its directory; what it said, and where the one stands that is to replace it.
-fn replace_refused(cluster: &mut Cluster, at: usize) -> anyhow::Result<Option<(String, usize)>> {
-    let node = cluster.nodes.get_mut(at).context("no such node")?;
-    if !node.excused_by()?.contains(&EXCUSE.fault) {
-        return Ok(None);
-    }
-    let told = node.process()?.log_tail(30);
-    node.take_excused()?;
-    node.retired = true;
-    let newcomer = cluster.another_node()?;
-    cluster.nodes.push(newcomer);
-    Ok(Some((told, cluster.nodes.len() - 1)))
+    processes::launch(field, at).await
 }
 
 #[cfg(test)]
@@ -138,11 +172,13 @@ mod tests {
             std::fs::write(dir.path().join(part).join("1"), &content).unwrap();
             std::fs::write(dir.path().join(part).join("2.spare"), "not this").unwrap();
         }
-        let (path, offset, bit) = flip_below(dir.path(), &mut StdRng::seed_from_u64(5)).unwrap();
+        let (path, offset, bit) = flip_below(dir.path(), Part::Log, &mut StdRng::seed_from_u64(5)).unwrap();
         assert_eq!(offset, 150_000);
         let flipped = std::fs::read(&path).unwrap();
         assert_eq!(flipped[150_000], 0b1000 ^ (1 << bit));
         let differ = flipped.iter().zip(&content).filter(|(a, b)| a != b).count();
         assert_eq!(differ, 1, "{}", path.display());
+        std::fs::write(&path, br#"header{"?header{"key":1}header"#).unwrap();
+        assert_eq!(flip_below(dir.path(), Part::Records, &mut StdRng::seed_from_u64(5)).unwrap().1, 15);
     }
 }

@@ -57,8 +57,8 @@ enum Undo {
     /// Nodes of which an fsync failed; whatever it is that they do then, they are started again, by this seed without what
     /// they had not synced.
     Failing(Order, u64),
-    /// A node with a flipped bit.
-    Damaged(usize),
+    /// Nodes with a flipped bit.
+    Damaged(Vec<usize>),
 }
 
 /// What has been done so far.
@@ -282,7 +282,7 @@ impl Director {
                 self.took_effect(nemesis, effects.values().sum());
                 ended = met(machine::after_failed_syncs(field, &order.nodes(), seed).await?);
             }
-            Undo::Damaged(node) => ended = met(json!({"refused": damage::launch(field, node).await?})),
+            Undo::Damaged(nodes) => damage::restart(field, &nodes).await?,
         }
         self.record(nemesis.name(), ended, None);
         Ok(())
@@ -483,8 +483,8 @@ impl Director {
     ) -> anyhow::Result<(Option<Undo>, Value)> {
         if nemesis == Nemesis::BitFlip {
             damage::repaired(field).await?;
-            let (node, met) = damage::flip(field, &self.some_awake(field).await?, rng).await?;
-            return Ok((Some(Undo::Damaged(node)), met));
+            let (nodes, met) = damage::flip(field, &self.some_awake(field).await?, rng).await?;
+            return Ok((Some(Undo::Damaged(nodes)), met));
         }
         let awake = self.some_awake(field).await?;
         if matches!(nemesis, Nemesis::PowerLoss | Nemesis::PowerLossAll) {
