@@ -1,7 +1,7 @@
 //! A cluster of real processes on this machine, measured from outside: what it costs to be idle, what a request costs, what
 //! requests notice of a node that joins, what the client crate gains by going straight to the nodes, and a million documents. Needs the `borough` binary of the same profile: `cargo build --release -p borough` first.
 //!
-//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `split`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
+//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `scrub`, `split`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
 #[path = "cluster/backup.rs"]
@@ -16,6 +16,8 @@ mod growth;
 mod large;
 #[path = "cluster/overload.rs"]
 mod overload;
+#[path = "cluster/scrub.rs"]
+mod scrub;
 #[path = "cluster/split.rs"]
 mod split;
 #[path = "cluster/transactions.rs"]
@@ -130,6 +132,8 @@ enum Command {
     },
     /// Import rate, uniform reads and peak memory as the data grows, then recovery from `kill -9` of all nodes.
     Growth(growth::Args),
+    /// Latency of a steady load without a scrub and during one.
+    Scrub(scrub::Args),
     /// Repeated splits and merges under a steady PUT load (open loop). Starts with one shard, whatever `--shards` says.
     Split(split::Args),
     /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
@@ -254,6 +258,7 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Growth(growth) => {
                 growth::run(&mut cluster, &binary(args)?, &args.engine, growth).await?
             }
+            Command::Scrub(scrub) => Box::pin(scrub::run(&mut cluster, &binary(args)?, scrub)).await?,
             Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
             Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
             Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,

@@ -272,7 +272,7 @@ pub async fn page(node: &Server, path: &str) -> Result<(bool, String)> {
 }
 
 /// Waits until leaderships are spread again after restarts: a node's cache serves the shards that it leads.
-async fn even_leaders(cluster: &LocalCluster) -> Result<()> {
+pub async fn even_leaders(cluster: &LocalCluster) -> Result<()> {
     let begin = Instant::now();
     loop {
         let leaders: Vec<_> = cluster.status().await?.nodes.iter().map(|node| node.leaders).collect();
