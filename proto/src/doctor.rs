@@ -131,16 +131,14 @@ impl Report {
     }
 
     fn check_evidence(&mut self, evidence: &Evidence) {
+        let errors = [evidence.status.as_ref().err(), evidence.diagnostics.as_ref().err()];
+        let has_expired = errors.into_iter().flatten().any(|error| error.contains(NODE_CERTIFICATE_EXPIRED));
         match (&evidence.status, &evidence.diagnostics) {
-            (Err(error), other)
-                if [Some(error), other.as_ref().err()].into_iter().flatten().any(|it| it.contains(NODE_CERTIFICATE_EXPIRED)) =>
-            {
-                self.add(
-                    Level::Error,
-                    "the router reaches no node, because node certificates have expired",
-                    processes::renew("node"),
-                );
-            }
+            (Err(_), _) if has_expired => self.add(
+                Level::Error,
+                "the router reaches no node, because node certificates have expired",
+                processes::renew("node"),
+            ),
             (Err(error), Err(_)) => self.add(
                 Level::Error,
                 format!("cannot check the cluster: {error}"),

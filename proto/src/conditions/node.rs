@@ -15,13 +15,12 @@ pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
 fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
     (node.engine == "sled" && held_bytes > node.engine_cache_bytes).then(|| {
         let (id, held, cache) = (node.id, text::bytes(held_bytes), text::bytes(node.engine_cache_bytes));
-        Kind::ENGINE_CACHE_SMALL.warning(
-            format!("node {id}"),
-            format!("node {id} holds {held}, and sled slows down beyond its cache of {cache}"),
-            format!(
-"raise engine-cache-bytes and restart it, or add a node with `borough node --engine fjall` and run \
-                 `borough cluster remove {id}`"),
-        )
+        let message = format!("node {id} holds {held}, and sled slows down beyond its cache of {cache}");
+        let remedy = format!(
+            "raise engine-cache-bytes and restart it, or add a node with `borough node --engine fjall` \
+             and run `borough cluster remove {id}`"
+        );
+        Kind::ENGINE_CACHE_SMALL.warning(format!("node {id}"), message, remedy)
     })
 }
 
