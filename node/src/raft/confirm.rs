@@ -129,7 +129,8 @@ impl Round {
             if state.ended {
                 return None;
             }
-            state.open = state.open.saturating_sub(1);
+            assert!(state.open > 0, "{voter} answered a round that had not asked it: {:?}", self.leadership);
+            state.open -= 1;
             if holds {
                 state.holding.push(voter);
             }

@@ -271,11 +271,14 @@ impl Groups {
             snapshots: Arc::clone(&self.sender),
             acknowledged: HashMap::new(),
         };
+        let storage = LogStorage::open(Arc::clone(&state))
+            .await
+            .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?;
         let raft = Raft::new(
             replica.get(),
             Arc::clone(&self.settings),
             network,
-            LogStorage::new(Arc::clone(&state)),
+            storage,
             StateMachine(Arc::clone(&state)),
         )
         .await

@@ -8,11 +8,12 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, RaftLogReader};
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
 
-use super::state_machine::ReplicaState;
+use super::invariants::Positions;
+use super::state_machine::{ReplicaState, StateMachine};
 use super::timeline::Stage;
 use super::types::{Entry, LogId, TypeConfig, Vote, encode_payload, entry, log_id, parts};
 use crate::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
@@ -30,6 +31,31 @@ pub struct LogStorage {
 impl LogStorage {
     pub fn new(state: Arc<ReplicaState>) -> Self {
         Self { log: state.log().clone(), state }
+    }
+
+    /// Returns the log for Raft to run on, and starts checking the replica's invariants.
+    pub(super) async fn open(state: Arc<ReplicaState>) -> io::Result<Self> {
+        let mut machine = StateMachine(Arc::clone(&state));
+        let mut storage = Self::new(state);
+        let (applied, _) = machine.applied_state().await?;
+        let log = storage.get_log_state().await?;
+        // An entry can be applied before this node has synced it, so a crash can leave the engine ahead of the
+        // log. Raft then purges the log up to the engine's position, which must be durable first (I2).
+        if applied > log.last_log_id {
+            machine.get_snapshot_builder().await.build_snapshot().await?;
+        }
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+        let positions = Positions {
+            replica: storage.state.id,
+            vote: storage.read_vote().await?,
+            purged: index(log.last_purged_log_id),
+            flushed: index(log.last_purged_log_id).max(storage.state.flushed_index()),
+            applied: applied.map(|applied| applied.index),
+            committed: index(storage.read_committed().await?.max(applied)),
+            last: log.last_log_id.max(applied),
+        };
+        storage.state.invariants.start(positions);
+        Ok(storage)
     }
 
     fn read(&self, range: std::ops::Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
@@ -151,6 +177,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.state.invariants.check(|at| at.save_vote(*vote));
         let (done, outcome) = durable();
         let record = VoteRecord {
             term: vote.leader_id.term,
@@ -163,6 +190,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
+            self.state.invariants.check(|at| at.commit(committed.index));
             self.log.save_committed(parts(&committed));
         }
         Ok(())
@@ -194,6 +222,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 Record { index, term, payload: encode_payload(&entry.payload) }
             })
             .collect();
+        let ids = records.iter().map(|record| log_id(record.term, record.index));
+        self.state.invariants.check(|at| ids.for_each(|id| at.append(id)));
         let timed = self.state.timeline.begin(Stage::Flush, records.iter().map(|record| record.index));
         self.log.append(
             records,
@@ -206,6 +236,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        self.state.invariants.check(|at| at.truncate_after(last));
         let (done, outcome) = durable();
         self.log.truncate_after(last.map(|last| last.index), done);
         outcome.await
@@ -214,6 +245,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         // Purged entries are durably applied, because a purge follows a snapshot, which flushes the engine
         // (I2).
+        self.state.invariants.check(|at| at.purge(through.index));
         let (done, outcome) = durable();
         self.log.purge(parts(&through), done);
         outcome.await

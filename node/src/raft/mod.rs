@@ -12,6 +12,7 @@ mod drains;
 pub mod group;
 pub mod groups;
 mod hearing;
+mod invariants;
 pub mod log_storage;
 pub mod network;
 pub mod peers;
@@ -23,6 +24,7 @@ pub mod state_machine;
 pub mod tests;
 pub mod timeline;
 pub mod types;
+mod validate;
 
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::Scrub;

@@ -30,6 +30,7 @@ use super::types::{
     Member, TypeConfig, Vote, encode_payload, log_id_from_wire, log_id_to_wire, parts, vote_from_wire,
     vote_to_wire,
 };
+use super::validate;
 
 /// The delay between attempts to send a snapshot.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
@@ -278,7 +279,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let newcomer = !entries.is_empty() && self.is_newcomer();
         let committed = rpc.leader_commit.as_ref().map_or(0, |commit| parts(commit).1);
         let paced = if newcomer { self.keep_pace(&mut entries, committed).await } else { Paced::Whole };
-        let sent = rpc.entries.get(..entries.len()).and_then(<[_]>::last).map(|entry| entry.log_id);
+        let sent_entries = rpc.entries.get(..entries.len()).unwrap_or_default();
+        let sent = sent_entries.last().map(|entry| entry.log_id);
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
         let request = append_request(&rpc, entries);
         let term = rpc.vote.leader_id.term;
@@ -289,6 +291,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         match self.call(Body::Append(request), STALL).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
+                validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
+                    .map_err(|reason| RPCError::Unreachable(unreachable(&AnyError::error(reason))))?;
                 if newcomer {
                     self.arrived(bytes, paced);
                 }

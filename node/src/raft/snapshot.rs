@@ -31,6 +31,7 @@ use super::types::{
     SnapshotMeta, StoredMembership, Vote, log_id_from_wire, log_id_to_wire, membership_from_wire,
     membership_to_wire, vote_from_wire, vote_to_wire,
 };
+use super::validate;
 use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
 use crate::pace::Pacer;
@@ -376,6 +377,7 @@ impl SnapshotReceiver {
         acks: mpsc::Sender<Result<wire::SnapshotAck, Status>>,
         disk_full: &AtomicBool,
     ) -> Result<(), String> {
+        validate::snapshot(&header, group.replica)?;
         let meta = snapshot_meta(&header)?;
         let _receiving = self.begin(group.replica, header.snapshot).await;
         if disk_full.load(Ordering::Relaxed) {

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
+use super::invariants::Invariants;
 use super::timeline::{Stage, Timeline};
 use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
@@ -144,6 +145,7 @@ pub struct ReplicaState {
     pub(crate) damage: DamageLatch,
     pub(crate) scrub: Scrub,
     witness: Option<Witness>,
+    pub(super) invariants: Invariants,
 }
 
 /// A replica's space and its generation number.
@@ -212,6 +214,7 @@ impl ReplicaState {
             damage,
             scrub: Scrub::default(),
             witness: None,
+            invariants: Invariants::default(),
         }))
     }
 
@@ -355,6 +358,7 @@ impl ReplicaState {
         let Some((last, _)) = items.last() else { return Ok(()) };
         let (ends_with_marker, last) = (Scrub::is_marker(last), last.log_id);
         let mut position = self.position.lock();
+        self.invariants.check(|at| items.iter().for_each(|(entry, _)| at.apply(entry.log_id.index)));
         let mut membership_after = None;
         let mut commands = Vec::with_capacity(items.len());
         for (entry, _) in &items {
@@ -376,6 +380,7 @@ impl ReplicaState {
         let replies =
             self.machine.apply(&self.space.load().space, &commands, record).map_err(io::Error::other)?;
         drop(timed);
+        assert_eq!(replies.len(), commands.len(), "{}: replies to the commands up to {last}", self.id);
         position.applied = Some(last);
         if let Some(next) = membership_after {
             let voters = next.voters();
@@ -455,6 +460,7 @@ impl ReplicaState {
             return Ok(installed);
         }
         flushed.map_err(io::Error::other)?;
+        self.invariants.check(|at| at.flush(meta.last_log_id.map_or(0, |last| last.index)));
         *known = Some(meta.clone());
         Ok(meta)
     }
@@ -471,6 +477,12 @@ impl ReplicaState {
                 self.id, staged.applied, meta.last_log_id
             )));
         }
+        assert_ne!(
+            generation,
+            self.space.load().number,
+            "{}: a snapshot was staged in the live space",
+            self.id
+        );
         // Switch generations durably. Recovery finds the complete old space before this record, and the new
         // one after it.
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -487,6 +499,7 @@ impl ReplicaState {
         let index = meta.last_log_id.map_or(0, |last| last.index);
         let old = {
             let mut position = self.position.lock();
+            self.invariants.check(|at| at.install_snapshot(staged.applied));
             self.voters.store(Arc::new(staged.voters()));
             *position = staged;
             let old = self.space.swap(Arc::new(Generation { number: generation, space }));

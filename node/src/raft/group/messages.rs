@@ -14,6 +14,7 @@ use super::Group;
 use crate::raft::types::{
     TypeConfig, entry, is_blank, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
+use crate::raft::validate;
 
 /// How long the target of a leadership transfer waits for the rest of the log, and how often it checks.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(500);
@@ -61,6 +62,11 @@ impl Group {
     }
 
     async fn handle_rare(&self, body: Body) -> Body {
+        if let Body::Vote(request) | Body::PreVote(request) = &body
+            && let Err(reason) = validate::vote(request, self.replica)
+        {
+            return refused(reason);
+        }
         match body {
             Body::Vote(request) => {
                 let voting = self.contact.asked();
@@ -136,14 +142,8 @@ impl Group {
             Ok(entries) => entries,
             Err(error) => return refused(error),
         };
-        // Reject gaps from a peer here, because the log would panic on them (I10).
-        let first = request.previous.as_ref().map_or(Some(0), |previous| previous.index.checked_add(1));
-        let mut expected = first;
-        for entry in &request.entries {
-            if expected != Some(entry.index) {
-                return refused("log entries are not consecutive");
-            }
-            expected = entry.index.checked_add(1);
+        if let Err(reason) = validate::append(&request, self.replica) {
+            return refused(reason);
         }
         let rpc = AppendEntriesRequest {
             vote: vote_from_wire(&request.vote.unwrap_or_default()),

@@ -58,7 +58,7 @@ async fn start(
         snapshots: SnapshotSender::new(1 << 20, true),
         acknowledged: Default::default(),
     };
-    let log = LogStorage::new(Arc::clone(&state));
+    let log = LogStorage::open(Arc::clone(&state)).await.unwrap();
     let machine = StateMachine(Arc::clone(&state));
     let raft = Raft::new(1, Arc::new(settings.validate().unwrap()), network, log, machine).await.unwrap();
     if !raft.is_initialized().await.unwrap() {
@@ -358,6 +358,31 @@ fn engine_that_lacks_what_the_log_was_let_go_for_is_damaged() {
             let refused = try_open_replica(1, &engine, &wal).err();
             assert!(matches!(refused, Some(StoreError::Damaged { .. })), "{refused:?}");
         }
+        wal.close();
+    });
+}
+
+/// After a process crash, the engine may hold entries that the log lost, and may not have synced them.
+#[test]
+fn engine_ahead_of_the_log_is_flushed_before_the_log_is_purged() {
+    runtime().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = open_wal(dir.path());
+        let log = wal.group(ReplicaId(1)).unwrap();
+        let purged_at_flushes = Arc::new(Mutex::new(Vec::new()));
+        let (seen, watched) = (Arc::clone(&purged_at_flushes), log.clone());
+        let engine = hooked(move |_| {
+            seen.lock().push(watched.state().purged);
+            Ok(())
+        });
+        let entries: Vec<_> = (1..6).map(|n| normal(1, n, &wire::Command::default())).collect();
+        apply(&open_replica(1, &engine, &wal), &entries).await;
+        let groups = install::groups(&wal, &engine);
+        let machine = ShardMachine::new(ReplicaId(1), Arc::new(Cache::new(1 << 20)));
+        groups.open(GROUP, ReplicaId(1), machine).await.unwrap();
+        assert_eq!(log.state().purged, Some((1, 5)));
+        assert_eq!(purged_at_flushes.lock().first(), Some(&None));
+        groups.shutdown().await;
         wal.close();
     });
 }

@@ -457,8 +457,13 @@ fn members_do_not_change_for_an_older_term_or_another_epoch() {
 }
 
 /// Sends a node with one replica a snapshot that ends after `data`, until the last reply satisfies `enough`.
-/// Nothing may stay staged, and a refused snapshot must be removed `at_once`.
-fn send_broken_snapshot(data: &'static [u8], enough: impl Fn(&wire::SnapshotAck) -> bool, at_once: bool) {
+/// Nothing may stay staged, and a refused snapshot must be removed `at_once`. The sender leads in term 1.
+fn send_broken_snapshot(
+    last: Option<wire::LogId>,
+    data: &'static [u8],
+    enough: impl Fn(&wire::SnapshotAck) -> bool,
+    at_once: bool,
+) {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
         let tasks = TaskTracker::new();
@@ -473,6 +478,8 @@ fn send_broken_snapshot(data: &'static [u8], enough: impl Fn(&wire::SnapshotAck)
             to: map.shards[0].replicas[0].id,
             membership: Some(wire::Membership::default()),
             snapshot: 7,
+            vote: Some(wire::Vote { term: 1, voted_for: 99, committed: true }),
+            last,
             ..Default::default()
         };
         let data = Bytes::from_static(data);
@@ -500,12 +507,19 @@ fn send_broken_snapshot(data: &'static [u8], enough: impl Fn(&wire::SnapshotAck)
 #[test]
 fn malformed_snapshot_is_refused_and_leaves_nothing_staged() {
     let refused = |ack: &wire::SnapshotAck| ack.refused.contains("malformed");
-    send_broken_snapshot(&[0, 0, 0, 9, 1], refused, true);
+    send_broken_snapshot(None, &[0, 0, 0, 9, 1], refused, true);
+}
+
+/// A deposed leader can send one, and openraft would panic on it.
+#[test]
+fn snapshot_of_a_later_term_than_its_senders_is_refused() {
+    let refused = |ack: &wire::SnapshotAck| ack.refused.contains("cannot have written");
+    send_broken_snapshot(Some(wire::LogId { term: 2, index: 9 }), &[], refused, true);
 }
 
 /// The interrupted snapshot is at a position that the replica has already reached.
 #[test]
 fn a_broken_transfer_leaves_nothing_to_a_replica_that_is_further() {
     let taken = |ack: &wire::SnapshotAck| ack.next == 1;
-    send_broken_snapshot(&[0, 0, 0, 1, 9, 0, 0, 0, 1, 9], taken, false);
+    send_broken_snapshot(None, &[0, 0, 0, 1, 9, 0, 0, 0, 1, 9], taken, false);
 }

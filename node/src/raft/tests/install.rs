@@ -21,7 +21,7 @@ fn entries(ids: std::ops::Range<u64>) -> Vec<Entry> {
     .collect()
 }
 
-fn groups(wal: &Wal, engine: &Arc<dyn Engine>) -> Arc<Groups> {
+pub(super) fn groups(wal: &Wal, engine: &Arc<dyn Engine>) -> Arc<Groups> {
     let peers = Peers::new(
         Arc::new(MapCell::default()),
         ChannelSettings::default(),

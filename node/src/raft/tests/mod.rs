@@ -7,6 +7,7 @@ mod crash;
 mod full_disk;
 pub mod growth;
 mod install;
+mod malformed;
 mod maps;
 mod memory_loss;
 pub mod quorum;

@@ -227,7 +227,8 @@ impl Five {
             let (wal, _) = Wal::open_with(&dir.path().join(voter.to_string()), options).unwrap();
             let state = open_replica(voter, &engine(None, dir.path()), &wal);
             let network = Gated { from: voter, ..gated.clone() };
-            let (log, machine) = (LogStorage::new(Arc::clone(&state)), StateMachine(Arc::clone(&state)));
+            let log = LogStorage::open(Arc::clone(&state)).await.unwrap();
+            let machine = StateMachine(Arc::clone(&state));
             let raft = Raft::new(voter, Arc::clone(&settings), network, log, machine).await.unwrap();
             gated.rafts.lock().insert(voter, raft);
             wals.push(wal);
