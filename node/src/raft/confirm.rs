@@ -25,9 +25,9 @@ use wire::raft_frame::Body;
 use super::peers::Peers;
 
 /// The timeout for a reply. A live node replies sooner even when busy. After it, other voters are asked.
-const PATIENCE: Duration = Duration::from_millis(150);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a node that did not reply is asked last.
-const AVOIDED: Duration = Duration::from_secs(1);
+const AVOID_FOR: Duration = Duration::from_secs(1);
 
 /// A replica's claim to lead a group in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +49,13 @@ pub struct Electorate {
 impl Electorate {
     fn is_quorum(&self, holds: impl Fn(ReplicaId) -> bool) -> bool {
         self.configs.iter().all(|voters| {
-            let holding = voters.iter().filter(|voter| holds(**voter)).count();
-            holding > voters.len() / 2
+            let confirmed = voters.iter().filter(|voter| holds(**voter)).count();
+            confirmed > voters.len() / 2
         })
     }
 
     /// How many of `others` a quorum needs in addition to `leader`. All of them during a joint change.
-    fn asked_at_first(&self, leader: ReplicaId) -> usize {
+    fn initial_requests(&self, leader: ReplicaId) -> usize {
         match self.configs.as_slice() {
             [voters] => (voters.len() / 2 + 1).saturating_sub(usize::from(voters.contains(&leader))),
             _ => self.others.len(),
@@ -68,7 +68,7 @@ pub struct Round {
     leadership: Leadership,
     electorate: Electorate,
     /// Checks that the leader's own vote and the set of voters are unchanged.
-    own: Box<dyn Fn() -> bool + Send + Sync>,
+    leader_unchanged: Box<dyn Fn() -> bool + Send + Sync>,
     state: Mutex<State>,
 }
 
@@ -76,30 +76,30 @@ pub struct Round {
 struct State {
     waiting: Vec<oneshot::Sender<bool>>,
     /// Whether the round has been sent. Reads that arrive later need the next round.
-    left: bool,
-    holding: Vec<ReplicaId>,
+    sent: bool,
+    confirmed_by: Vec<ReplicaId>,
     /// How many voters from the start of `others` have been asked.
     asked: usize,
     /// How many of those have not replied yet.
-    open: usize,
+    pending: usize,
     ended: bool,
 }
 
 impl Round {
-    /// Creates a round that may ask any voter in `electorate.others`. `own` must check that the leader's own
-    /// vote and the set of voters are unchanged, because reads can join after the round was created.
+    /// Creates a round that may ask any voter in `electorate.others`. `leader_unchanged` must check that the
+    /// leader's own vote and the set of voters are unchanged, because reads can join after the round was created.
     pub fn new(
         leadership: Leadership,
         electorate: Electorate,
-        own: impl Fn() -> bool + Send + Sync + 'static,
+        leader_unchanged: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        Self { leadership, electorate, own: Box::new(own), state: Mutex::default() }
+        Self { leadership, electorate, leader_unchanged: Box::new(leader_unchanged), state: Mutex::default() }
     }
 
     /// Returns a receiver for this round's outcome, or `None` if the round has already been sent.
     pub fn join(&self) -> Option<oneshot::Receiver<bool>> {
         let mut state = self.state.lock();
-        if state.left {
+        if state.sent {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
@@ -108,9 +108,9 @@ impl Round {
     }
 
     /// Closes the round to further reads. Returns `false` if it already has an outcome.
-    fn leave(&self) -> bool {
+    fn mark_sent(&self) -> bool {
         let mut state = self.state.lock();
-        state.left = true;
+        state.sent = true;
         !state.ended
     }
 
@@ -118,7 +118,7 @@ impl Round {
     fn ask_another(&self, state: &mut State) -> Option<(NodeId, ReplicaId)> {
         let next = self.electorate.others.get(state.asked).copied()?;
         state.asked += 1;
-        state.open += 1;
+        state.pending += 1;
         Some(next)
     }
 
@@ -129,36 +129,40 @@ impl Round {
             if state.ended {
                 return None;
             }
-            assert!(state.open > 0, "{voter} answered a round that had not asked it: {:?}", self.leadership);
-            state.open -= 1;
+            assert!(
+                state.pending > 0,
+                "{voter} answered a round that had not asked it: {:?}",
+                self.leadership
+            );
+            state.pending -= 1;
             if holds {
-                state.holding.push(voter);
+                state.confirmed_by.push(voter);
             }
             if !self.has_quorum(&state) {
                 let next = if holds { None } else { self.ask_another(&mut state) };
-                if next.is_some() || state.open > 0 {
+                if next.is_some() || state.pending > 0 {
                     return next;
                 }
             }
             self.end(&mut state)
         };
-        self.tell(outcome, waiting);
+        self.notify(outcome, waiting);
         None
     }
 
     fn has_quorum(&self, state: &State) -> bool {
         let own = self.leadership.replica;
-        self.electorate.is_quorum(|voter| voter == own || state.holding.contains(&voter))
+        self.electorate.is_quorum(|voter| voter == own || state.confirmed_by.contains(&voter))
     }
 
     fn end(&self, state: &mut State) -> (bool, Vec<oneshot::Sender<bool>>) {
-        (state.ended, state.left) = (true, true);
+        (state.ended, state.sent) = (true, true);
         (self.has_quorum(state), std::mem::take(&mut state.waiting))
     }
 
-    fn tell(&self, quorum: bool, waiting: Vec<oneshot::Sender<bool>>) {
+    fn notify(&self, quorum: bool, waiting: Vec<oneshot::Sender<bool>>) {
         // Checked last, because the leader counts towards the quorum.
-        let outcome = quorum && (self.own)();
+        let outcome = quorum && (self.leader_unchanged)();
         for sender in waiting {
             // The read may have been cancelled.
             let _ = sender.send(outcome);
@@ -170,12 +174,12 @@ impl Round {
 pub struct Confirmer {
     peers: Arc<Peers>,
     /// Ordered by node id, for determinism.
-    asking: Mutex<BTreeMap<NodeId, Arc<Asking>>>,
+    queues: Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>,
     tasks: TaskTracker,
 }
 
 /// The confirmation requests for one node.
-struct Asking {
+struct PeerQueue {
     node: NodeId,
     state: Mutex<Queue>,
 }
@@ -192,13 +196,13 @@ struct Queue {
 impl Confirmer {
     /// Creates a confirmer that spawns its tasks on `tasks`.
     pub fn new(peers: Arc<Peers>, tasks: TaskTracker) -> Arc<Self> {
-        Arc::new(Self { peers, asking: Mutex::default(), tasks })
+        Arc::new(Self { peers, queues: Mutex::default(), tasks })
     }
 
-    fn asking(&self, node: NodeId) -> Arc<Asking> {
-        let mut asking = self.asking.lock();
-        let new = || Arc::new(Asking { node, state: Mutex::default() });
-        Arc::clone(asking.entry(node).or_insert_with(new))
+    fn queue(&self, node: NodeId) -> Arc<PeerQueue> {
+        let mut queues = self.queues.lock();
+        let new = || Arc::new(PeerQueue { node, state: Mutex::default() });
+        Arc::clone(queues.entry(node).or_insert_with(new))
     }
 
     /// Sorts voters into the order in which to ask them: responsive nodes first, in the same order for all
@@ -206,7 +210,7 @@ impl Confirmer {
     pub fn prefer(&self, own: NodeId, others: &mut [(NodeId, ReplicaId)]) {
         let now = Instant::now();
         others.sort_by_cached_key(|(node, replica)| {
-            let avoided = self.asking(*node).state.lock().avoided_until.is_some_and(|until| now < until);
+            let avoided = self.queue(*node).state.lock().avoided_until.is_some_and(|until| now < until);
             // Ring order starting after this node, so that each node prefers a different peer.
             (avoided, node.get().wrapping_sub(own.get()), replica.get())
         });
@@ -214,15 +218,15 @@ impl Confirmer {
 
     /// Asks as many of the round's voters as it needs.
     pub fn start(self: &Arc<Self>, round: &Arc<Round>) {
-        let count = round.electorate.asked_at_first(round.leadership.replica);
-        let (first, alone) = {
+        let count = round.electorate.initial_requests(round.leadership.replica);
+        let (first, outcome) = {
             let mut state = round.state.lock();
             let first: Vec<_> = (0..count).map_while(|_| round.ask_another(&mut state)).collect();
-            let alone = first.is_empty().then(|| round.end(&mut state));
-            (first, alone)
+            let outcome = first.is_empty().then(|| round.end(&mut state));
+            (first, outcome)
         };
-        if let Some((quorum, waiting)) = alone {
-            round.tell(quorum, waiting);
+        if let Some((quorum, waiting)) = outcome {
+            round.notify(quorum, waiting);
         }
         for (node, voter) in first {
             self.ask(node, Arc::clone(round), voter);
@@ -230,38 +234,38 @@ impl Confirmer {
     }
 
     fn ask(self: &Arc<Self>, node: NodeId, round: Arc<Round>, voter: ReplicaId) {
-        let asking = self.asking(node);
+        let peer = self.queue(node);
         {
-            let mut queue = asking.state.lock();
+            let mut queue = peer.state.lock();
             queue.waiting.push((round, voter));
             if std::mem::replace(&mut queue.busy, true) {
                 return;
             }
         }
         let this = Arc::clone(self);
-        self.tasks.spawn(async move { this.serve(&asking).await });
+        self.tasks.spawn(async move { this.serve(&peer).await });
     }
 
     /// Sends the queued requests, one message at a time, until the queue is empty.
-    async fn serve(self: &Arc<Self>, asking: &Asking) {
+    async fn serve(self: &Arc<Self>, peer: &PeerQueue) {
         loop {
             others_first().await;
             let mut batch = {
-                let mut queue = asking.state.lock();
+                let mut queue = peer.state.lock();
                 if queue.waiting.is_empty() {
                     queue.busy = false;
                     return;
                 }
                 std::mem::take(&mut queue.waiting)
             };
-            batch.retain(|(round, _)| round.leave());
+            batch.retain(|(round, _)| round.mark_sent());
             if batch.is_empty() {
                 continue;
             }
             let leaderships = batch.iter().map(|(round, voter)| claim(round.leadership, *voter)).collect();
             let confirm = Body::Confirm(wire::ConfirmRequest { leaderships });
             let frame = wire::RaftFrame { body: Some(confirm), ..Default::default() };
-            let answer = self.peers.call(asking.node, frame, Instant::now() + PATIENCE).await;
+            let answer = self.peers.call(peer.node, frame, Instant::now() + REPLY_TIMEOUT).await;
             let holds = match answer.map(|frame| frame.body) {
                 Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply.holds),
                 // An older node refuses the request.
@@ -269,27 +273,27 @@ impl Confirmer {
             };
             match holds {
                 Some(holds) => {
-                    asking.state.lock().avoided_until = None;
+                    peer.state.lock().avoided_until = None;
                     for ((round, voter), holds) in batch.into_iter().zip(holds) {
-                        self.told(round, voter, holds);
+                        self.record_reply(round, voter, holds);
                     }
                 }
                 None => {
                     // The queued requests would time out too, so fail them now.
-                    let behind = {
-                        let mut queue = asking.state.lock();
-                        queue.avoided_until = Some(Instant::now() + AVOIDED);
+                    let queued = {
+                        let mut queue = peer.state.lock();
+                        queue.avoided_until = Some(Instant::now() + AVOID_FOR);
                         std::mem::take(&mut queue.waiting)
                     };
-                    for (round, voter) in batch.into_iter().chain(behind) {
-                        self.told(round, voter, false);
+                    for (round, voter) in batch.into_iter().chain(queued) {
+                        self.record_reply(round, voter, false);
                     }
                 }
             }
         }
     }
 
-    fn told(self: &Arc<Self>, round: Arc<Round>, voter: ReplicaId, holds: bool) {
+    fn record_reply(self: &Arc<Self>, round: Arc<Round>, voter: ReplicaId, holds: bool) {
         if let Some((node, next)) = round.answered(voter, holds) {
             self.ask(node, round, next);
         }

@@ -30,8 +30,8 @@ pub struct Voting<'a>(&'a Contact);
 
 /// A voter's turn to start an election, from its position among the voters. A voter with a full disk comes
 /// after all others, because they could accept writes.
-pub fn rank(place: usize, voters: usize, disk_full: bool) -> u32 {
-    u32::try_from(if disk_full { voters + place } else { place }).unwrap_or(u32::MAX)
+pub fn rank(position: usize, voters: usize, disk_full: bool) -> u32 {
+    u32::try_from(if disk_full { voters + position } else { position }).unwrap_or(u32::MAX)
 }
 
 impl Contact {
@@ -114,7 +114,7 @@ mod tests {
     const PAUSE: Duration = Duration::from_millis(120);
 
     #[test]
-    fn silence_makes_elections_due_by_rank_and_again_later() {
+    fn elections_are_due_by_rank_and_repeat() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let contact = Contact::new(start);
@@ -129,15 +129,15 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_full_disk_asks_after_all_others() {
-        let ranks = |full: [bool; 3]| [0, 1, 2].map(|place| rank(place, 3, full[place]));
+    fn a_voter_with_a_full_disk_campaigns_last() {
+        let ranks = |full: [bool; 3]| [0, 1, 2].map(|position| rank(position, 3, full[position]));
         assert_eq!(ranks([false; 3]), [0, 1, 2]);
         assert_eq!(ranks([true, false, false]), [3, 1, 2]);
         assert_eq!(ranks([true; 3]), [3, 4, 5], "one of them has to");
     }
 
     #[test]
-    fn who_votes_for_another_gives_it_time() {
+    fn granting_a_vote_delays_the_next_election() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let contact = Contact::new(start);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn leading_counts_from_its_beginning() {
+    fn time_as_leader_counts_from_the_election() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let contact = Contact::new(start);

@@ -1,7 +1,7 @@
-//! When what the engines' buffers hold is written beside what goes on: by few at a time, and with rests.
+//! Schedules background drains of the write buffers: a few at a time, with pauses.
 //!
-//! Replicas that take as many writes as each other fill their buffers at the same moment. Written at once they would take most of the
-//! processors for seconds, and every request would wait for its turn on each thread that it passes.
+//! Replicas under equal load fill their buffers at the same moment. Draining them all at once would occupy
+//! most cores for seconds and delay every request.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use tokio::time::Instant;
 use crate::blocking;
 use crate::store::StoreError;
 
-/// A rest is so many times as long as what was written before it took.
-const REST_TIMES: u32 = 3;
-/// However slow the disk is: buffers fill meanwhile.
-const REST_MAX: Duration = Duration::from_millis(200);
+/// The pause after a drain, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 3;
+/// Caps the pause on a slow disk, because buffers keep filling.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// The node's turns to write.
+/// Limits the node's concurrent drains.
 pub(super) struct Drains {
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 impl Drains {
-    /// For a node that serves with so many threads: half as many write at most.
+    /// Allows one drain for every two of the node's `threads`.
     pub(super) fn new(threads: usize) -> Self {
-        Self { turns: Semaphore::new(threads.div_ceil(2).max(1)) }
+        Self { permits: Semaphore::new(threads.div_ceil(2).max(1)) }
     }
 
-    /// Runs `drain`, which answers how many layers it has written, when it is its turn, and has the next one wait for a rest.
+    /// Waits for a permit, runs `drain`, and keeps the permit for a pause. `drain` returns how many layers it wrote.
     ///
     /// # Errors
     /// Those of `drain`.
@@ -35,19 +35,19 @@ impl Drains {
         &self,
         drain: impl FnOnce() -> Result<u64, StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        // Nobody closes it.
-        let _turn = self.turns.acquire().await;
-        let begun = Instant::now();
+        // The semaphore is never closed.
+        let _permit = self.permits.acquire().await;
+        let started = Instant::now();
         let layers = blocking::spawn(drain).await.unwrap_or(Ok(0))?;
-        tokio::time::sleep(rest(begun.elapsed(), layers)).await;
+        tokio::time::sleep(pause(started.elapsed(), layers)).await;
         Ok(())
     }
 }
 
-/// After writing so many layers in the time `took`.
-fn rest(took: Duration, layers: u64) -> Duration {
-    // Who has filled another layer before the turn came is behind, and soon applies would have to wait (I8).
-    if layers > 1 { Duration::ZERO } else { (took * REST_TIMES).min(REST_MAX) }
+/// The pause after a drain that wrote `layers` in `took`.
+fn pause(took: Duration, layers: u64) -> Duration {
+    // Several layers mean that drains are falling behind, and applies would soon have to wait (I8).
+    if layers > 1 { Duration::ZERO } else { (took * PAUSE_FACTOR).min(PAUSE_MAX) }
 }
 
 #[cfg(test)]
@@ -63,11 +63,11 @@ mod tests {
 
     const WORK: Duration = Duration::from_millis(5);
 
-    /// What six drains take, and how many of them wrote at once at most.
-    fn six(threads: usize) -> (Duration, usize) {
+    /// Returns the total time of six drains, and the most that ran at once.
+    fn run_six(threads: usize) -> (Duration, usize) {
         let (drains, now, most) =
             (Drains::new(threads), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let begun = Instant::now();
+        let started = Instant::now();
         let all = (0..6).map(|_| {
             let (now, most) = (Arc::clone(&now), Arc::clone(&most));
             drains.run(move || {
@@ -78,22 +78,22 @@ mod tests {
             })
         });
         runtime().block_on(join_all(all)).into_iter().for_each(|result| result.unwrap());
-        (begun.elapsed(), most.load(Ordering::SeqCst))
+        (started.elapsed(), most.load(Ordering::SeqCst))
     }
 
     #[test]
-    fn few_write_at_once_and_rest_between() {
-        let (took, at_once) = six(1);
+    fn drains_are_limited_and_pause() {
+        let (took, at_once) = run_six(1);
         assert_eq!(at_once, 1);
-        assert!(took >= 6 * WORK * (1 + REST_TIMES), "only {took:?}");
-        let (_, at_once) = six(4);
+        assert!(took >= 6 * WORK * (1 + PAUSE_FACTOR), "only {took:?}");
+        let (_, at_once) = run_six(4);
         assert!(at_once <= 2, "{at_once} at once");
     }
 
     #[test]
-    fn who_is_behind_has_no_rest_and_a_slow_disk_no_long_one() {
-        assert_eq!(rest(WORK, 1), WORK * REST_TIMES);
-        assert_eq!(rest(WORK, 2), Duration::ZERO);
-        assert_eq!(rest(Duration::from_secs(9), 1), REST_MAX);
+    fn the_pause_is_capped_and_skipped_when_behind() {
+        assert_eq!(pause(WORK, 1), WORK * PAUSE_FACTOR);
+        assert_eq!(pause(WORK, 2), Duration::ZERO);
+        assert_eq!(pause(Duration::from_secs(9), 1), PAUSE_MAX);
     }
 }

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::barrier::WriteBarrier;
+use super::check_quorum::CheckQuorum;
 use super::confirm::{Confirmer, Round};
 use super::contact::{Contact, rank};
-use super::hearing::Hearing;
 use super::peers::Peers;
 use super::state_machine::{ReplicaState, SnapshotData, StateMachine};
 use super::types::{Member, Proposal, Reply, SnapshotMeta, TypeConfig, Vote, parts};
@@ -51,7 +51,7 @@ pub struct Group {
     proven: Mutex<Option<(Instant, u64)>>,
     contact: Contact,
     /// Whether a quorum answers, while this replica leads.
-    hearing: Mutex<Hearing<InstantOf<TypeConfig>>>,
+    check_quorum: Mutex<CheckQuorum<InstantOf<TypeConfig>>>,
     /// Held by `reconfigure`, so that one membership change runs at a time.
     reconfiguring: tokio::sync::Mutex<()>,
 }
@@ -110,7 +110,7 @@ impl Group {
             round: Mutex::new(None),
             proven: Mutex::new(None),
             contact: Contact::new(Instant::now()),
-            hearing: Mutex::default(),
+            check_quorum: Mutex::default(),
             reconfiguring: tokio::sync::Mutex::default(),
         }
     }
@@ -158,14 +158,14 @@ impl Group {
             Box::pin(self.barrier.opened()).await;
         }
         // Without a quorum the proposal would wait until its deadline, while another replica may be leading.
-        let mut deaf = self.state.deaf.subscribe();
-        if *deaf.borrow_and_update() {
+        let mut quorum_lost = self.state.deaf.subscribe();
+        if *quorum_lost.borrow_and_update() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         let written = tokio::select! {
             biased;
             written = self.raft.client_write(proposal) => written,
-            _ = deaf.changed() => return Err(ProposeError::Unknown(NO_QUORUM.to_owned())),
+            _ = quorum_lost.changed() => return Err(ProposeError::Unknown(NO_QUORUM.to_owned())),
         };
         match written {
             Ok(response) => Ok((response.log_id.index, response.data)),
@@ -238,7 +238,7 @@ impl Group {
             }
             self.contact.follows();
             // Reset the quorum check, so that it starts afresh if this replica leads again.
-            self.hearing.lock().reset();
+            self.check_quorum.lock().reset();
             self.state.deaf.send_if_modified(std::mem::take);
             let voters = || metrics.membership_config.membership().voter_ids();
             match voters().position(|voter| voter == self.replica.get()) {
@@ -264,35 +264,35 @@ impl Group {
     }
 
     /// As leader, sends heartbeats. Raft skips followers that have had a recent message. Once a quorum has
-    /// left `answers_due` heartbeats unanswered, the leader stops sending so that the others can elect a new
-    /// one.
-    pub async fn heartbeat(&self, answers_due: u32) {
-        let deaf = {
+    /// left `unanswered_max` heartbeats unanswered, the leader stops sending so that the others can elect a
+    /// new one.
+    pub async fn heartbeat(&self, unanswered_max: u32) {
+        let suspended = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let mut hearing = self.hearing.lock();
+            let mut check_quorum = self.check_quorum.lock();
             if metrics.state != ServerState::Leader
                 || metrics.membership_config.membership().voter_ids().count() < 2
             {
-                hearing.reset();
+                check_quorum.reset();
                 false
             } else {
                 let acknowledged = metrics.last_quorum_acked.map(|sent| sent.into_inner());
-                let was_lost = hearing.has_lost_quorum(answers_due);
-                let deaf = hearing.is_deaf(acknowledged, answers_due);
-                match (was_lost, hearing.has_lost_quorum(answers_due)) {
+                let was_lost = check_quorum.has_lost_quorum(unanswered_max);
+                let suspended = check_quorum.suspends_heartbeat(acknowledged, unanswered_max);
+                match (was_lost, check_quorum.has_lost_quorum(unanswered_max)) {
                     (false, true) => {
                         tracing::warn!(group = %self.group, "leader lost contact with its quorum; heartbeats suspended");
                     }
                     (true, false) => tracing::info!(group = %self.group, "leader regained its quorum"),
                     (false, false) | (true, true) => {}
                 }
-                deaf
+                suspended
             }
         };
-        let deaf = deaf && !defect::has(Defect::ReadWithoutQuorum);
-        self.state.deaf.send_if_modified(|held| std::mem::replace(held, deaf) != deaf);
-        if deaf {
+        let suspended = suspended && !defect::has(Defect::ReadWithoutQuorum);
+        self.state.deaf.send_if_modified(|current| std::mem::replace(current, suspended) != suspended);
+        if suspended {
             return;
         }
         if let Err(error) = self.raft.trigger().heartbeat().await {

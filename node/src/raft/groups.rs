@@ -27,20 +27,20 @@ use crate::pace::Pacer;
 use crate::store::{Engine, StoreError};
 use crate::wal::{GroupLog, Wal, WalError};
 
-/// Part of `log.purge-after-bytes` that is kept behind a flush, so that a follower that was away for a moment needs no snapshot.
-const KEEP_PARTS: u64 = 4;
-/// The same of a log that rests, which need not wait for its bound: what a burst of writes has left there is let go.
-const KEEP_PARTS_RESTING: u64 = 32;
-/// A log rests that nothing was appended to for so long.
-pub(super) const REST: Duration = Duration::from_secs(10);
-/// How long a flush of one replica is waited for before the next one has its turn.
-const FLUSH_MAX: Duration = Duration::from_secs(10);
-/// Entries of one append message, besides its bound in bytes.
+/// Compaction keeps `log.purge-after-bytes` divided by this, so that a briefly absent follower needs no snapshot.
+const KEEP_DIVISOR: u64 = 4;
+/// The same for an idle log, which is compacted even below the limit to free what a burst of writes left.
+const KEEP_DIVISOR_IDLE: u64 = 32;
+/// A log is idle after this long without an append.
+pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// How long compaction waits for one replica's flush before it moves on to the next.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most entries in one append message, which also has a size limit.
 const APPEND_ENTRIES_MAX: u64 = 1024;
-/// What writes may change while a snapshot is scanned, in bytes, before the scan gives up.
+/// How many overwritten bytes a snapshot scan may keep before it fails.
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;
-/// First byte of the log's note of a replica's group.
-const NOTE_VERSION: u8 = 1;
+/// The first byte of the metadata in a replica's log, which names its group.
+const METADATA_VERSION: u8 = 1;
 
 /// Why a replica cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether bytes of the replica are not what was written, which no second try makes better (I10).
+    /// Whether the replica's data is corrupt, so that retrying cannot help (I10).
     pub fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -68,14 +68,14 @@ impl OpenError {
     }
 }
 
-/// How a replica's log has grown, in bytes that were ever appended.
+/// Readings of the total bytes appended to a replica's log.
 #[derive(Debug)]
 struct Growth {
     /// At the last compaction.
     compacted: u64,
-    /// When it was last looked at.
+    /// At the last check.
     seen: u64,
-    /// When that last was more than before.
+    /// When a check last found an increase.
     grew: Instant,
 }
 
@@ -106,7 +106,7 @@ struct Running {
 
 impl Groups {
     /// # Errors
-    /// A text when the Raft timing contradicts itself.
+    /// A message if the Raft timing settings are inconsistent.
     pub fn new(
         config: &Config,
         wal: Wal,
@@ -121,23 +121,23 @@ impl Groups {
             election_timeout_min: millis(config.raft.election_timeout_min),
             election_timeout_max: millis(config.raft.election_timeout_max),
             enable_pre_vote: Some(true),
-            // A tick of its own wakes every idle group twenty times a second; the node's one loop does what it would do:
-            // heartbeats of the groups led here, elections where a leader has fallen silent.
+            // Raft's tick would wake every idle group twenty times a second. One loop per node sends heartbeats
+            // and starts elections instead.
             enable_tick: false,
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // Snapshots follow the log's bytes, not its entries: see `compact_where_due`.
+            // Snapshots are triggered by log size, not by entry count: see `compact_where_due`.
             snapshot_policy: SnapshotPolicy::Never,
             purge_batch_size: 1,
-            // A follower gets the log as long as there is one.
+            // Send a snapshot only if the entries that a follower needs were purged.
             replication_lag_threshold: 1 << 40,
-            // A leader that restarts must win an election before it leads again. Its engine is behind what it had
-            // committed, its commit position was never fsynced, and nothing else would tell it so: it would serve stale reads.
+            // A leader that restarts must win an election before it leads again. Its engine may be behind what
+            // it had committed, and the commit index is not fsynced, so it could serve stale reads.
             enable_leader_restore: Some(false),
-            // A follower that lost entries is told so first (see `network`). If it stays, it is sent them again.
+            // A follower that lost entries is notified first (see `network`). If it keeps running, they are resent.
             allow_log_reversion: Some(true),
-            // What is kept is decided in bytes: see `compact`.
+            // `Group::compact` decides how much log to keep, in bytes.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // The transfer bounds itself; this is only the outer limit.
+            // The transfer has its own timeouts, so this is only a backstop.
             install_snapshot_timeout: 3_600_000,
             ..RaftSettings::default()
         };
@@ -165,15 +165,15 @@ impl Groups {
         }))
     }
 
-    /// Replicas that this node's log knows, with their groups: what has to be opened after a restart.
+    /// The replicas in this node's log, with their groups. A restart must open them.
     ///
     /// # Errors
-    /// [`OpenError`] when the log's note of one cannot be read.
+    /// [`OpenError`] if a replica's metadata cannot be read.
     pub fn stored(&self) -> Result<Vec<(ReplicaId, GroupId)>, OpenError> {
         let mut stored = Vec::new();
         for replica in self.wal.groups().into_iter().filter(|&replica| !self.is_set_aside(replica)) {
             let log = self.log(replica)?;
-            match decode_note(&log.state().snapshot) {
+            match decode_metadata(&log.state().snapshot) {
                 Some(group) => stored.push((replica, group)),
                 // The replica was created and the process died before its first record was durable.
                 None if log.state().snapshot.is_empty() => {}
@@ -183,7 +183,7 @@ impl Groups {
         Ok(stored)
     }
 
-    /// Removes spaces that belong to no replica, or to an older or unfinished generation of one that does not run.
+    /// Removes the spaces of unknown replicas, and the old or unfinished generations of stopped ones.
     ///
     /// # Errors
     /// [`OpenError`] from the engine or the log.
@@ -196,7 +196,7 @@ impl Groups {
             }
             let current = known.contains(&space.replica)
                 && self.log(space.replica)?.state().generation == space.generation;
-            // A running replica looks after its own: what is not current may be a snapshot that is on its way in.
+            // A running replica's other generations may hold an incoming snapshot, so it removes them itself.
             let running = self.replica(space.replica).is_some();
             if !current && !running {
                 tracing::info!(%space, "removing unused replica storage");
@@ -215,7 +215,7 @@ impl Groups {
         self.wal.group(replica).map_err(|source| OpenError::Log { replica, source })
     }
 
-    /// Makes a new replica's log exist, durably: a restart must know what it was before it can answer anybody.
+    /// Creates a new replica's log durably, so that a restart finds every replica that has answered a peer.
     ///
     /// # Errors
     /// [`OpenError`] of the log.
@@ -226,7 +226,7 @@ impl Groups {
             let done = Box::new(move |result| {
                 let _ = sender.send(result);
             });
-            log.set_generation(0, encode_note(group), None, done);
+            log.set_generation(0, encode_metadata(group), None, done);
             let result = receiver.await.unwrap_or(Ok(()));
             result.map_err(|source| OpenError::Log { replica, source })?;
         }
@@ -236,7 +236,7 @@ impl Groups {
     /// Opens a replica, new or stored, and starts its group.
     ///
     /// # Errors
-    /// [`OpenError`]; nothing runs then.
+    /// [`OpenError`]; the group is then not started.
     pub async fn open(
         &self,
         group: GroupId,
@@ -293,8 +293,7 @@ impl Groups {
         Ok(Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer))))
     }
 
-    /// Whether each of these leaders still leads as far as the replica here is concerned that is asked; not for one that does
-    /// not run.
+    /// For each claim, whether the named voter runs here and its current vote is for that leader.
     pub fn confirm(&self, request: &wire::ConfirmRequest) -> wire::ConfirmReply {
         let asked = request.leaderships.iter().map(|leadership| {
             self.voter(ReplicaId(leadership.voter)).is_some_and(|group| group.holds(leadership))
@@ -326,9 +325,9 @@ impl Groups {
         all
     }
 
-    /// Removes what broken transfers of snapshots have left and nobody needs any more.
+    /// Removes the staged data of interrupted snapshot transfers that will not be resumed.
     pub async fn discard_useless_snapshots(&self) {
-        // Mostly there is none, and this is asked often.
+        // This is called often, and there is usually nothing to remove.
         if self.receiver.has_partial() {
             for group in self.all() {
                 self.receiver.discard_useless(&group).await;
@@ -336,25 +335,26 @@ impl Groups {
         }
     }
 
-    /// Lets logs go that have grown past their bound, or that rest: flushes the replica's engine, then purges what the flush covers (I2).
-    /// A log that rests waits for `has_room`: the flush takes space before the purge gives any, and on a full disk it would end the node.
+    /// Compacts oversized and idle logs: flushes the replica's engine, then purges the flushed entries (I2).
+    /// An idle log waits for `has_room`, because the flush needs disk space before the purge frees any, and a
+    /// failed flush stops the node.
     pub async fn compact_where_due(&self, has_room: impl Fn() -> bool) {
         self.compact_as_of(Instant::now(), &has_room).await;
     }
 
     pub(super) async fn compact_as_of(&self, now: Instant, has_room: &impl Fn() -> bool) {
         for group in self.all() {
-            // While a snapshot is on its way, Raft's own must not move on under it. On a full disk it begins anew instead.
+            // Do not advance Raft's snapshot during a transfer. On a full disk, the transfer restarts instead.
             let held = group.state.purgeable() != u64::MAX;
             if held && has_room() {
                 continue;
             }
-            let Some(keep_parts) = self.compaction_due(&group, now, has_room) else { continue };
+            let Some(keep_divisor) = self.compaction_due(&group, now, has_room) else { continue };
             if held {
                 group.state.release_all();
             }
             let flushing =
-                tokio::time::timeout(FLUSH_MAX, group.compact(self.purge_after_bytes / keep_parts));
+                tokio::time::timeout(FLUSH_TIMEOUT, group.compact(self.purge_after_bytes / keep_divisor));
             match flushing.await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log compaction failed"),
@@ -362,20 +362,20 @@ impl Groups {
                     tracing::warn!(group = %group.group, "the engine flush is slow; postponing log compaction")
                 }
             }
-            if keep_parts == KEEP_PARTS_RESTING
+            if keep_divisor == KEEP_DIVISOR_IDLE
                 && let Some(growth) = self.growth.lock().get_mut(&group.replica)
             {
-                // Nothing may ever come that would make it due again: it is, after another rest.
+                // An idle log may never grow again, so retry after another idle period.
                 (growth.compacted, growth.grew) = (0, now);
             }
         }
     }
 
-    /// Whether the replica's log is to be compacted now, and to which part of its bound.
+    /// If the replica's log is due for compaction, the divisor for how much of the limit to keep.
     fn compaction_due(&self, group: &Group, now: Instant, has_room: &impl Fn() -> bool) -> Option<u64> {
         let log = group.state.log();
-        // A replica that is away keeps the log from going: then only growth is worth another flush. Growth is counted in what
-        // was appended, since what is left tells nothing of it while a purge is still under way.
+        // An unreachable replica can prevent a purge, so flush again only after the log has grown. Growth is
+        // measured in appended bytes, because the live size is misleading while a purge is in progress.
         let (live, appended) = (log.live_bytes(), log.appended_bytes());
         let mut growth = self.growth.lock();
         let growth =
@@ -385,21 +385,21 @@ impl Groups {
         }
         let grown = appended.saturating_sub(growth.compacted);
         let bound = self.purge_after_bytes;
-        let kept = bound / KEEP_PARTS_RESTING;
-        let keep_parts = if live > bound && grown > bound / 2 {
-            KEEP_PARTS
+        let kept = bound / KEEP_DIVISOR_IDLE;
+        let keep_divisor = if live > bound && grown > bound / 2 {
+            KEEP_DIVISOR
         } else if live > 2 * kept
             && grown > kept
-            && now - growth.grew >= REST
+            && now - growth.grew >= IDLE_AFTER
             && group.is_followed()
             && has_room()
         {
-            KEEP_PARTS_RESTING
+            KEEP_DIVISOR_IDLE
         } else {
             return None;
         };
         growth.compacted = appended;
-        Some(keep_parts)
+        Some(keep_divisor)
     }
 
     /// The pacer of all background work on this node.
@@ -422,15 +422,15 @@ impl Groups {
         self.sender.share()
     }
 
-    /// Whether the engine still works, also where nobody writes. Blocks.
+    /// Checks that the engine still works, even without writes. Blocks.
     ///
     /// # Errors
-    /// [`StoreError`] when it does not: the node must end, as after a write that failed.
+    /// [`StoreError`] if it does not. The node must then exit, as after a failed write.
     pub fn check_engine(&self) -> Result<(), StoreError> {
         self.engine.check()
     }
 
-    /// Lets the engine win back what removed replicas have left. Blocks, maybe for minutes.
+    /// Reclaims the disk space of removed replicas. Blocks, possibly for minutes.
     ///
     /// # Errors
     /// [`StoreError`] from the engine.
@@ -454,7 +454,7 @@ impl Groups {
     /// Stops a replica for good and removes its data.
     ///
     /// # Errors
-    /// [`OpenError`] from the engine; the log forgets the replica all the same.
+    /// [`OpenError`] from the engine; the replica's log is removed anyway.
     pub async fn remove(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
         let Some(group) = self.replica(replica) else { return Ok(()) };
         self.stop(&group).await;
@@ -484,7 +484,7 @@ impl Groups {
         swept.unwrap_or(Ok(()))
     }
 
-    /// Drops the log of a replica that does not run. Its space goes with the next [`Self::sweep_spaces`].
+    /// Removes the log of a stopped replica. The next [`Self::sweep_spaces`] removes its space.
     ///
     /// # Errors
     /// [`OpenError`] of the log.
@@ -504,15 +504,15 @@ impl Groups {
     }
 }
 
-fn encode_note(group: GroupId) -> Vec<u8> {
-    let mut note = vec![NOTE_VERSION];
-    note.extend_from_slice(&group.get().to_be_bytes());
-    note
+fn encode_metadata(group: GroupId) -> Vec<u8> {
+    let mut metadata = vec![METADATA_VERSION];
+    metadata.extend_from_slice(&group.get().to_be_bytes());
+    metadata
 }
 
-fn decode_note(note: &[u8]) -> Option<GroupId> {
-    let (version, group) = note.split_first()?;
-    if *version != NOTE_VERSION {
+fn decode_metadata(metadata: &[u8]) -> Option<GroupId> {
+    let (version, group) = metadata.split_first()?;
+    if *version != METADATA_VERSION {
         return None;
     }
     Some(GroupId(u32::from_be_bytes(group.try_into().ok()?)))

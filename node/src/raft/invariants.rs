@@ -91,7 +91,7 @@ impl Positions {
 
     pub fn install_snapshot(&mut self, last: Option<LogId>) {
         let index = last.map(|last| last.index);
-        assert!(index > self.applied, "a snapshot at {index:?} is not ahead of the replica: {self:?}");
+        assert!(index >= self.applied, "a snapshot at {index:?} is behind the replica: {self:?}");
         self.applied = index;
         self.flushed = index.unwrap_or(0);
         self.committed = self.committed.max(self.flushed);
@@ -163,6 +163,6 @@ mod tests {
         stops("applied: Some(41)", |at| (31..=41).for_each(|index| at.apply(index)));
         stops("flushed: 31", |at| at.flush(31));
         stops("purged: 21", |at| at.purge(21));
-        stops("not ahead", |at| at.install_snapshot(Some(log_id(2, 30))));
+        stops("is behind", |at| at.install_snapshot(Some(log_id(2, 29))));
     }
 }

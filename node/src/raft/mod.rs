@@ -1,17 +1,20 @@
 //! Raft for every group of the node: the only place that names openraft.
 //!
-//! `types` are the type parameters and their wire forms, `runtime` is what Raft's tasks run on, `log_storage` and `state_machine` adapt the shared
-//! log and the engine, `peers` and `network` carry messages, `snapshot` streams a replica, `group` is one
-//! running replica, `confirm` asks whether it still leads, `content_hash` tells what it holds, and `groups` all of them.
+//! - `group` is one running replica, and `groups` holds them all.
+//! - `types` and `runtime` are openraft's type parameters and async runtime.
+//! - `log_storage` and `state_machine` adapt the shared log and the engine. `invariants` asserts their order.
+//! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones.
+//! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
+//!   for reads.
 
 pub mod barrier;
+mod check_quorum;
 mod confirm;
 mod contact;
 mod content_hash;
 mod drains;
 pub mod group;
 pub mod groups;
-mod hearing;
 mod invariants;
 pub mod log_storage;
 pub mod network;

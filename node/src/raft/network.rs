@@ -36,7 +36,7 @@ use super::validate;
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The leader's term and the highest index that a follower has acknowledged in it.
-type HighWater = Arc<Mutex<Option<(u64, u64)>>>;
+type HighWaterMark = Arc<Mutex<Option<(u64, u64)>>>;
 
 /// Makes the connections of one replica.
 pub struct NetworkFactory {
@@ -44,7 +44,7 @@ pub struct NetworkFactory {
     pub state: Arc<ReplicaState>,
     pub snapshots: Arc<SnapshotSender>,
     /// By follower; shared by its replication and heartbeat connections.
-    pub acknowledged: HashMap<u64, HighWater>,
+    pub acknowledged: HashMap<u64, HighWaterMark>,
 }
 
 /// A connection from one replica to another of its group.
@@ -52,7 +52,7 @@ pub struct Network {
     peers: Arc<Peers>,
     state: Arc<ReplicaState>,
     snapshots: Arc<SnapshotSender>,
-    acknowledged: HighWater,
+    acknowledged: HighWaterMark,
     group: GroupId,
     from: ReplicaId,
     to: ReplicaId,
@@ -67,11 +67,11 @@ pub struct Network {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Paced {
     /// All are sent, and do not count against the rate limit.
-    Whole,
+    Exempt,
     /// All are sent, and count against the rate limit.
     All,
     /// Only a prefix is sent, and counts against the rate limit.
-    Piece,
+    Prefix,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -117,9 +117,9 @@ impl Network {
         }
     }
 
-    async fn call(&self, body: Body, patience: Duration) -> Result<Body, RPCError<TypeConfig>> {
+    async fn call(&self, body: Body, timeout: Duration) -> Result<Body, RPCError<TypeConfig>> {
         let frame = self.frame(body);
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let answer = self
             .peers
             .call(self.node, frame, deadline)
@@ -140,7 +140,7 @@ impl Network {
 
     /// Whether the target is a new replica that does not vote yet. Meta group replicas never count as new and
     /// so are not throttled: the catalog is small, and every move waits for that group.
-    fn is_newcomer(&mut self) -> bool {
+    fn is_new_replica(&mut self) -> bool {
         self.to_voter = self.to_voter || self.group == GroupId::META || self.state.is_voter(self.to);
         !self.to_voter
     }
@@ -148,14 +148,14 @@ impl Network {
     /// If the entries belong to a new replica's initial backlog, waits for the rate limit and truncates them
     /// to one piece. Later entries are not throttled, or the replica could never catch up with writers that
     /// exceed the rate.
-    async fn keep_pace(&mut self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
-        let Some(first) = entries.first() else { return Paced::Whole };
+    async fn throttle(&mut self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
+        let Some(first) = entries.first() else { return Paced::Exempt };
         let backlog = *self.backlog.get_or_insert_with(|| {
             self.state.owes(self.to, committed);
             committed
         });
         if first.index > backlog {
-            return Paced::Whole;
+            return Paced::Exempt;
         }
         self.snapshots.pacer.wait(0).await;
         let (piece, mut bytes) = (self.snapshots.pacer.piece(), 0);
@@ -168,13 +168,13 @@ impl Network {
         let fits = fits.count();
         let cut = fits < entries.len();
         entries.truncate(fits);
-        if cut { Paced::Piece } else { Paced::All }
+        if cut { Paced::Prefix } else { Paced::All }
     }
 
     /// Accounts for entries that reached a new replica, whether or not it accepted them.
-    fn arrived(&self, bytes: usize, paced: Paced) {
+    fn charge(&self, bytes: usize, paced: Paced) {
         metrics::counter!(MOVED_BYTES, "way" => "log").increment(u64::try_from(bytes).unwrap_or(u64::MAX));
-        if paced != Paced::Whole {
+        if paced != Paced::Exempt {
             self.snapshots.pacer.spend(bytes);
         }
     }
@@ -188,12 +188,12 @@ impl Network {
         // Check that the peer is up first. An unreachable one must not take another's turn or hold the log,
         // which would grow for as long as the peer is down.
         self.peers.hear(self.node).await?;
-        let mut held = Held::new(&self.state, flushed);
+        let mut hold = LogHold::new(&self.state, flushed);
         if self.state.flushed_index() > flushed {
             return Err(SendError::Outdated);
         }
         let vote = self.snapshots.send(&self.peers, &self.state, self.to, self.node, vote).await?;
-        held.installed = true;
+        hold.installed = true;
         Ok(vote)
     }
 
@@ -215,19 +215,19 @@ impl Network {
 
 /// Keeps the log entries that a replica needs after its snapshot, until the transfer fails or shortly after
 /// the snapshot is installed.
-struct Held {
+struct LogHold {
     state: Arc<ReplicaState>,
     hold: u64,
     installed: bool,
 }
 
-impl Held {
+impl LogHold {
     fn new(state: &Arc<ReplicaState>, index: u64) -> Self {
         Self { state: Arc::clone(state), hold: state.hold_log(index), installed: false }
     }
 }
 
-impl Drop for Held {
+impl Drop for LogHold {
     fn drop(&mut self) {
         self.state.release_log(self.hold, self.installed);
     }
@@ -276,9 +276,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 wire::LogEntry { term, index, payload: encode_payload(&entry.payload) }
             })
             .collect();
-        let newcomer = !entries.is_empty() && self.is_newcomer();
+        let new_replica = !entries.is_empty() && self.is_new_replica();
         let committed = rpc.leader_commit.as_ref().map_or(0, |commit| parts(commit).1);
-        let paced = if newcomer { self.keep_pace(&mut entries, committed).await } else { Paced::Whole };
+        let paced = if new_replica { self.throttle(&mut entries, committed).await } else { Paced::Exempt };
         let sent_entries = rpc.entries.get(..entries.len()).unwrap_or_default();
         let sent = sent_entries.last().map(|entry| entry.log_id);
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
@@ -293,8 +293,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 use wire::append_reply::Kind;
                 validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
                     .map_err(|reason| RPCError::Unreachable(unreachable(&AnyError::error(reason))))?;
-                if newcomer {
-                    self.arrived(bytes, paced);
+                if new_replica {
+                    self.charge(bytes, paced);
                 }
                 if reply.kind() == Kind::Success {
                     let mut mark = self.acknowledged.lock();
@@ -307,7 +307,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 }
                 match reply.kind() {
                     // Raft sends the rest in later appends.
-                    Kind::Success if paced == Paced::Piece => Ok(AppendEntriesResponse::PartialSuccess(sent)),
+                    Kind::Success if paced == Paced::Prefix => {
+                        Ok(AppendEntriesResponse::PartialSuccess(sent))
+                    }
                     Kind::Success => Ok(AppendEntriesResponse::Success),
                     Kind::Partial => Ok(AppendEntriesResponse::PartialSuccess(
                         reply.matching.as_ref().map(log_id_from_wire),

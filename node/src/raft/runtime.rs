@@ -197,15 +197,15 @@ pub struct Receiver<T> {
 impl<T> Receiver<T> {
     /// Consumes a pending change. Returns an error if the channel is closed, and `None` if there is no change
     /// yet.
-    fn told(&mut self) -> Option<Result<(), RecvError>> {
+    fn take_change(&mut self) -> Option<Result<(), RecvError>> {
         // Read `senders` first, so that the last sender's change is reported before the channel's closing.
-        let ended = self.shared.senders.load(Ordering::SeqCst) == 0;
+        let closed = self.shared.senders.load(Ordering::SeqCst) == 0;
         let version = self.shared.version.load(Ordering::SeqCst);
         if version != self.seen {
             self.seen = version;
             return Some(Ok(()));
         }
-        ended.then_some(Err(RecvError(())))
+        closed.then_some(Err(RecvError(())))
     }
 }
 
@@ -223,16 +223,16 @@ impl<T> Drop for Receiver<T> {
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<Watched, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
-        if let Some(told) = self.told() {
-            return told;
+        if let Some(change) = self.take_change() {
+            return change;
         }
         let shared = Arc::clone(&self.shared);
         let _waiting = Waiting::new(&shared.waiting);
         loop {
             // Created before checking the version, so that no notification is missed.
             let changed = shared.changed.notified();
-            if let Some(told) = self.told() {
-                return told;
+            if let Some(change) = self.take_change() {
+                return change;
             }
             changed.await;
         }

@@ -10,21 +10,21 @@ use tokio_util::task::TaskTracker;
 use super::{Runtime, Watched};
 
 #[test]
-fn it_is_a_runtime_as_openraft_means_it() {
+fn passes_openrafts_runtime_suite() {
     Suite::<Runtime>::test_all();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nobody_misses_a_change() {
+async fn no_receiver_misses_a_change() {
     const CHANGES: u64 = 20_000;
     let (sender, receiver) = Watched::channel(0u64);
     let tasks = TaskTracker::new();
-    let (told, mut all_told) = tokio::sync::mpsc::unbounded_channel();
+    let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
     for _ in 0..4 {
-        let (mut receiver, told) = (receiver.clone(), told.clone());
+        let (mut receiver, report) = (receiver.clone(), report.clone());
         tasks.spawn(async move {
             while receiver.changed().await.is_ok() {
-                told.send(*receiver.borrow_and_update()).expect("the test waits for it");
+                report.send(*receiver.borrow_and_update()).expect("the test waits for it");
             }
         });
     }
@@ -33,7 +33,7 @@ async fn nobody_misses_a_change() {
     for value in 1..=CHANGES {
         sender.send(value).expect("there are receivers");
         for _ in 0..4 {
-            let seen = tokio::time::timeout(Duration::from_secs(60), all_told.recv()).await;
+            let seen = tokio::time::timeout(Duration::from_secs(60), reports.recv()).await;
             assert_eq!(seen.expect("nobody has missed it"), Some(value));
         }
     }
@@ -44,21 +44,21 @@ async fn nobody_misses_a_change() {
 }
 
 #[tokio::test]
-async fn a_wait_that_is_given_up_is_not_counted() {
+async fn a_cancelled_wait_is_not_counted() {
     let (sender, mut receiver) = Watched::channel(1);
-    let given_up = tokio::time::timeout(Duration::from_millis(5), receiver.changed()).await;
-    assert!(given_up.is_err());
+    let cancelled = tokio::time::timeout(Duration::from_millis(5), receiver.changed()).await;
+    assert!(cancelled.is_err());
     assert_eq!(receiver.shared.waiting.load(Ordering::SeqCst), 0);
     assert!(sender.send_if_modified(|value| {
         *value = 2;
         true
     }));
-    receiver.changed().await.expect("it was told");
+    receiver.changed().await.expect("the change was announced");
     assert_eq!(*receiver.borrow_watched(), 2);
 }
 
 #[tokio::test]
-async fn what_is_not_told_is_still_seen_and_the_end_comes_last() {
+async fn silent_changes_are_visible_and_closing_is_reported_last() {
     let (sender, mut receiver) = Watched::channel(1);
     assert!(!sender.send_if_modified(|value| {
         *value = 2;
@@ -74,7 +74,7 @@ async fn what_is_not_told_is_still_seen_and_the_end_comes_last() {
 }
 
 #[test]
-fn sending_to_nobody_fails() {
+fn sending_without_a_receiver_fails() {
     let (sender, receiver) = Watched::channel(1);
     drop(receiver);
     assert_eq!(sender.send(2).expect_err("nobody receives").0, 2);

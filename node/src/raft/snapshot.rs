@@ -1,10 +1,11 @@
-//! Snapshots on the wire: a point in time of one replica, streamed to another.
+//! Streams a point-in-time scan of one replica to another.
 //!
-//! On a connection of its own, in chunks with a crc32 each, acknowledged one by one, at a bounded rate. A
-//! transfer that broke is resumed where the receiver stands. The receiver stages into the next
-//! generation of its space and installs it at the end, so an unfinished transfer leaves nothing behind.
-//! What writes replace in front of the scan is sent at once instead of remembered, as the order is all the same there:
-//! so a large replica can be sent while it is written.
+//! A transfer has its own connection and a rate limit. Each chunk has a CRC-32 and is acknowledged, so an
+//! interrupted transfer resumes at the receiver's position. The receiver stages the data in a new generation
+//! of its space and installs it at the end.
+//!
+//! When a write overwrites a key that the scan has not reached, the old value is sent early instead of kept in
+//! memory. The receiver accepts keys in any order, so a large replica can be sent under heavy writes.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -39,7 +40,7 @@ use crate::store::snapshot::PointInTime;
 use crate::store::{Batch, Space, StoreError};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// Keys and values that go into one engine batch when a chunk is staged.
+/// The size of the engine batches in which a chunk is staged.
 const STAGED_BATCH_BYTES: usize = 32 << 10;
 /// Chunks sent and not yet acknowledged.
 const WINDOW: usize = 8;
@@ -48,10 +49,10 @@ const SENDS_MAX: usize = 2;
 /// Without an acknowledgement for this long a transfer counts as broken.
 const STALL: Duration = Duration::from_secs(20);
 const ATTEMPTS_MAX: u32 = 5;
-/// How long a resumed transfer waits for the receiver of the broken connection to let go.
-const LET_GO_MAX: Duration = Duration::from_secs(10);
+/// How long a resumed transfer waits for the broken connection's handler to end.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a node refuses snapshots that it would take otherwise.
+/// The refusal of a node whose disk is full.
 const FULL: &str = "the disk is full";
 
 /// Counts the bytes of data that this node has sent to new replicas.
@@ -68,7 +69,7 @@ pub enum SendError {
     Refused(String),
     #[error("the transfer failed: {0}")]
     Broken(Status),
-    /// The log behind it may have been let go before anybody held it.
+    /// The entries after it may have been purged before the transfer held the log.
     #[error("a newer snapshot exists")]
     Outdated,
     #[error("no acknowledgement for {STALL:?}")]
@@ -80,7 +81,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    fn worth_resuming(&self) -> bool {
+    fn is_resumable(&self) -> bool {
         match self {
             Self::Broken(_) | Self::Stalled | Self::Closed => true,
             Self::Peer(_) | Self::Outdated | Self::Store(_) | Self::Refused(_) | Self::Task(_) => false,
@@ -99,49 +100,49 @@ struct Transfer {
     header: wire::SnapshotHeader,
     /// Chunks sent and not acknowledged, with their sequence.
     unacknowledged: VecDeque<(u64, Sent)>,
-    /// So many chunks are acknowledged.
+    /// The number of acknowledged chunks.
     acknowledged: u64,
-    /// Last key that the scan gave in them.
+    /// The last scanned key in those chunks.
     scanned: Option<Bytes>,
-    /// Taken chunks that went with a connection.
+    /// Chunks of overwritten values that were lost with a connection.
     lost: VecDeque<Bytes>,
 }
 
 /// A chunk that may have to be sent again.
 enum Sent {
-    /// The scan can go back for it. This is its last key.
+    /// The scan can read it again. This is its last key.
     Scanned(Bytes),
-    /// What writes had replaced, and the scan has forgotten.
-    Taken(Bytes),
+    /// Overwritten values, which the scan no longer has.
+    Overwritten(Bytes),
 }
 
-/// As how many bytes a chunk waits while `share` of the rate is used. It gives way only as far as the scan has room, which the writers
-/// fill that it gives way to.
-fn counted(bytes: usize, share: f64, filled: f64) -> usize {
+/// The bytes to charge for a chunk while the pacer runs at `share` of its rate. The discount grows as writes
+/// fill the scan's overlay (`filled`, from 0 to 1), because a slow transfer would let it overflow.
+fn charged_bytes(bytes: usize, share: f64, filled: f64) -> usize {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "a fraction of `bytes` is non-negative and fits"
     )]
-    let counted = (bytes as f64 * share / share.max(filled)) as usize;
-    counted
+    let charged = (bytes as f64 * share / share.max(filled)) as usize;
+    charged
 }
 
 impl SnapshotSender {
-    /// Sends at most that much; less while requests are slow, if it `gives_way`.
+    /// Limits transfers to `bytes_per_second`. With `gives_way`, they slow down while requests are slow.
     pub fn new(bytes_per_second: u64, gives_way: bool) -> Arc<Self> {
         Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer: Pacer::new(bytes_per_second, gives_way) })
     }
 
-    /// Part of the rate that is used now; below 1 it gives way.
+    /// The fraction of the rate limit that is allowed now.
     pub fn share(&self) -> f64 {
         self.pacer.share()
     }
 
-    /// Sends a point in time of `state`; done when it is installed there.
+    /// Sends a snapshot of `state`, and returns when the receiver has installed it.
     ///
     /// # Errors
-    /// [`SendError`]; the receiver then stands where it stood.
+    /// [`SendError`].
     pub async fn send(
         &self,
         peers: &Peers,
@@ -180,7 +181,7 @@ impl SnapshotSender {
                     tracing::info!(group = %state.group, %to, bytes, ms = started.elapsed().as_millis(), "snapshot installed");
                     return Ok(vote);
                 }
-                Err(error) if error.worth_resuming() && attempt < ATTEMPTS_MAX => {
+                Err(error) if error.is_resumable() && attempt < ATTEMPTS_MAX => {
                     tracing::info!(group = %state.group, %to, %error, "resuming snapshot transfer");
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
@@ -216,7 +217,7 @@ impl SnapshotSender {
                 ended = data.is_none();
                 let data = data.unwrap_or_default();
                 let (share, filled) = (self.pacer.share(), transfer.scan.lock().filled());
-                self.pacer.wait(counted(data.len(), share, filled)).await;
+                self.pacer.wait(charged_bytes(data.len(), share, filled)).await;
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
@@ -245,29 +246,29 @@ impl Transfer {
     /// The next chunk, which then counts as sent; `None` at the end.
     async fn next_chunk(&mut self, sequence: u64) -> Result<Option<Bytes>, SendError> {
         if let Some(lost) = self.lost.pop_front() {
-            self.unacknowledged.push_back((sequence, Sent::Taken(lost.clone())));
+            self.unacknowledged.push_back((sequence, Sent::Overwritten(lost.clone())));
             return Ok(Some(lost));
         }
         let scan = Arc::clone(&self.scan);
         let read = move || {
             let mut scan = scan.lock();
-            let taken = scan.take_replaced(CHUNK_BYTES)?;
-            let scanned = if taken.is_none() { scan.next_chunk(CHUNK_BYTES)? } else { None };
-            Ok::<_, StoreError>((taken, scanned))
+            let overwritten = scan.take_replaced(CHUNK_BYTES)?;
+            let scanned = if overwritten.is_none() { scan.next_chunk(CHUNK_BYTES)? } else { None };
+            Ok::<_, StoreError>((overwritten, scanned))
         };
-        let (taken, scanned) = crate::blocking::spawn(read).await??;
+        let (overwritten, scanned) = crate::blocking::spawn(read).await??;
         let last = scanned.as_ref().and_then(|pairs| pairs.last()).map(|(key, _)| key.clone());
-        let Some(mut pairs) = taken.or(scanned) else { return Ok(None) };
+        let Some(mut pairs) = overwritten.or(scanned) else { return Ok(None) };
         if defect::has(Defect::ForgetRequests) {
             pairs.retain(|(key, _)| !crate::state::is_memory_of_requests(key));
         }
         let data = encode_pairs(&pairs);
-        let sent = last.map_or_else(|| Sent::Taken(data.clone()), Sent::Scanned);
+        let sent = last.map_or_else(|| Sent::Overwritten(data.clone()), Sent::Scanned);
         self.unacknowledged.push_back((sequence, sent));
         Ok(Some(data))
     }
 
-    /// All chunks below `next` are staged: the scan need not remember what lies behind them.
+    /// Records that all chunks below `next` are staged, so the scan can drop the old values of their keys.
     fn acknowledge(&mut self, next: u64) {
         while let Some((_, sent)) = self.unacknowledged.pop_front_if(|(sequence, _)| *sequence < next) {
             self.acknowledged += 1;
@@ -280,17 +281,17 @@ impl Transfer {
         }
     }
 
-    /// Goes back to where the receiver stands.
+    /// Rewinds to the receiver's position.
     fn resume(&mut self, next: u64) -> Result<u64, SendError> {
         self.acknowledge(next);
         if self.acknowledged != next {
-            let stands = self.acknowledged;
+            let position = self.acknowledged;
             return Err(SendError::Refused(format!(
-                "the receiver is at chunk {next}, but the sender is at {stands}"
+                "the receiver is at chunk {next}, but the sender is at {position}"
             )));
         }
         self.lost.extend(self.unacknowledged.drain(..).filter_map(|(_, sent)| match sent {
-            Sent::Taken(data) => Some(data),
+            Sent::Overwritten(data) => Some(data),
             Sent::Scanned(_) => None,
         }));
         self.scan.lock().resume_from(self.scanned.clone())?;
@@ -308,7 +309,7 @@ pub(crate) fn encode_pairs(pairs: &[(Bytes, Bytes)]) -> Bytes {
     data.freeze()
 }
 
-/// Reads what [`encode_pairs`] made; `None` for anything else (I10).
+/// The inverse of [`encode_pairs`]; `None` for malformed bytes (I10).
 pub(crate) fn decode_pairs(mut data: Bytes) -> Option<Batch> {
     let mut part = move || -> Option<Option<Bytes>> {
         if data.is_empty() {
@@ -331,13 +332,13 @@ pub(crate) fn decode_pairs(mut data: Bytes) -> Option<Batch> {
 /// Receives snapshots for the replicas of this node.
 #[derive(Default)]
 pub struct SnapshotReceiver {
-    /// What broken transfers have left, one for each replica: it waits to go on, until the replica is where it leads.
+    /// Each replica's interrupted transfer. It is kept until it resumes or the replica reaches its index.
     partial: Mutex<HashMap<ReplicaId, Partial>>,
-    /// Transfers under way, one for each replica: which snapshot, and cancelled when it has ended.
+    /// Each replica's running transfer: the snapshot's id, and a token that is cancelled when it ends.
     receiving: Mutex<HashMap<ReplicaId, (u64, CancellationToken)>>,
 }
 
-/// A transfer under way.
+/// A guard for a running transfer.
 struct Receiving<'a> {
     receiver: &'a SnapshotReceiver,
     replica: ReplicaId,
@@ -348,7 +349,7 @@ impl Drop for Receiving<'_> {
     fn drop(&mut self) {
         self.ended.cancel();
         let mut receiving = self.receiver.receiving.lock();
-        // A later transfer, which has not ended, may have taken the place.
+        // The entry may belong to a later transfer that is still running.
         if receiving.get(&self.replica).is_some_and(|(_, ended)| ended.is_cancelled()) {
             receiving.remove(&self.replica);
         }
@@ -357,8 +358,8 @@ impl Drop for Receiving<'_> {
 
 struct Partial {
     snapshot: u64,
-    /// The log index at which the snapshot stands.
-    stands: u64,
+    /// The last log index that the snapshot includes.
+    last_index: u64,
     next: u64,
     generation: u64,
     space: Arc<dyn Space>,
@@ -368,7 +369,7 @@ impl SnapshotReceiver {
     /// Receives one snapshot for `group`; `chunks` are those after the header.
     ///
     /// # Errors
-    /// A text for the sender; what was staged stays for a resumed transfer.
+    /// A message for the sender. After a damaged chunk, the staged data is kept so that the transfer can resume.
     pub async fn receive(
         &self,
         group: &Group,
@@ -383,12 +384,12 @@ impl SnapshotReceiver {
         if disk_full.load(Ordering::Relaxed) {
             let staged = self.partial.lock().remove(&group.replica);
             if let Some(staged) = staged {
-                give_up(&group.state, staged).await;
+                discard(&group.state, staged).await;
             }
             return Err(FULL.to_owned());
         }
-        let stands = meta.last_log_id.as_ref().map_or(0, |last| last.index);
-        let mut partial = self.take(group, header.snapshot, stands).await?;
+        let last_index = meta.last_log_id.as_ref().map_or(0, |last| last.index);
+        let mut partial = self.resume_or_stage(group, header.snapshot, last_index).await?;
         let hello = wire::SnapshotAck { next: partial.next, ..Default::default() };
         let mut alive = acks.send(Ok(hello)).await.is_ok();
         while alive {
@@ -397,7 +398,7 @@ impl SnapshotReceiver {
                 Ok(None) | Err(_) => break,
             };
             if disk_full.load(Ordering::Relaxed) {
-                give_up(&group.state, partial).await;
+                discard(&group.state, partial).await;
                 return Err(FULL.to_owned());
             }
             if chunk.sequence != partial.next || crc32fast::hash(&chunk.data) != chunk.crc32 {
@@ -410,7 +411,7 @@ impl SnapshotReceiver {
                 let vote = vote_from_wire(&header.vote.unwrap_or_default());
                 let installed = group.install_snapshot(vote, meta, data).await;
                 if group.state.space().number != partial.generation {
-                    give_up(&group.state, partial).await;
+                    discard(&group.state, partial).await;
                 }
                 let vote = installed?;
                 crash::reached("snapshot-installed");
@@ -420,17 +421,17 @@ impl SnapshotReceiver {
                     vote: Some(vote_to_wire(&vote)),
                     ..Default::default()
                 };
-                // The sender asks again when it did not hear; the snapshot stays installed.
+                // If this is lost, the sender retries, and the snapshot stays installed.
                 let _ = acks.send(Ok(done)).await;
                 return Ok(());
             }
             let arrived = chunk.data.len() as u64;
             let space = Arc::clone(&partial.space);
             let staging = move || match decode_pairs(chunk.data) {
-                // In short batches: nobody reads it before it is whole.
+                // The chunk need not be atomic, because the space is not read before it is installed.
                 Some(batch) => batch
                     .split(STAGED_BATCH_BYTES)
-                    // What is due is written here and now: nobody else applies to it, or asks.
+                    // Drain here, because a staged space has no background drain.
                     .try_for_each(|batch| {
                         space.apply(batch)?;
                         if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
@@ -440,8 +441,8 @@ impl SnapshotReceiver {
             };
             let staged = crate::blocking::spawn(staging).await.map_err(|error| error.to_string());
             if let Err(error) = staged.flatten() {
-                // What was staged may lack a part of this chunk, and a full disk needs the room.
-                give_up(&group.state, partial).await;
+                // The staged data may lack part of this chunk, and a full disk needs the space.
+                discard(&group.state, partial).await;
                 return Err(format!("stage chunk {}: {error}", chunk.sequence));
             }
             partial.next += 1;
@@ -454,71 +455,76 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Waits until an earlier connection that carried the same snapshot has let go of what it staged: its end may be
-    /// noticed here later than at the sender, which would then have to begin anew.
+    /// Waits until an earlier connection for the same snapshot has released its staged data. The sender may
+    /// notice a broken connection first, and would otherwise have to start over.
     async fn begin(&self, replica: ReplicaId, snapshot: u64) -> Receiving<'_> {
         let before = self.receiving.lock().get(&replica).cloned();
         if let Some((_, ended)) = before.filter(|(other, _)| *other == snapshot) {
-            // If it hangs on, the transfer begins anew, in a space of its own.
-            let _ = tokio::time::timeout(LET_GO_MAX, ended.cancelled()).await;
+            // After the timeout, the transfer starts over in a new space.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, ended.cancelled()).await;
         }
         let ended = CancellationToken::new();
         self.receiving.lock().insert(replica, (snapshot, ended.clone()));
         Receiving { receiver: self, replica, ended }
     }
 
-    /// Keeps what was staged, for the transfer to go on.
+    /// Keeps the staged data so that the transfer can resume.
     async fn keep(&self, group: &Group, partial: Partial) {
         let replaced = self.partial.lock().insert(group.replica, partial);
-        // Of a connection that hung while another transfer began.
+        // Two transfers overlap if a connection hung while the next one started.
         if let Some(replaced) = replaced {
-            give_up(&group.state, replaced).await;
+            discard(&group.state, replaced).await;
         }
     }
 
-    /// Whether a broken transfer has left anything.
+    /// Whether any interrupted transfer has staged data.
     pub fn has_partial(&self) -> bool {
         !self.partial.lock().is_empty()
     }
 
-    /// Removes what a broken transfer has left to a replica that has since come as far by its log, or by a snapshot of another
-    /// leader: nobody would go on with it.
+    /// Removes an interrupted transfer's staged data if the replica has since reached its index, through the
+    /// log or another leader's snapshot.
     pub async fn discard_useless(&self, group: &Group) {
         let useless = {
             let mut all = self.partial.lock();
             let applied = group.state.applied();
-            let useless = all.get(&group.replica).is_some_and(|partial| partial.stands <= applied);
+            let useless = all.get(&group.replica).is_some_and(|partial| partial.last_index <= applied);
             if useless { all.remove(&group.replica) } else { None }
         };
         if let Some(useless) = useless {
-            give_up(&group.state, useless).await;
+            discard(&group.state, useless).await;
         }
     }
 
-    async fn take(&self, group: &Group, snapshot: u64, stands: u64) -> Result<Partial, String> {
+    async fn resume_or_stage(
+        &self,
+        group: &Group,
+        snapshot: u64,
+        last_index: u64,
+    ) -> Result<Partial, String> {
         let old = self.partial.lock().remove(&group.replica);
         if let Some(old) = old {
             if old.snapshot == snapshot {
                 return Ok(old);
             }
-            give_up(&group.state, old).await;
+            discard(&group.state, old).await;
         }
         group.state.staged_bytes.store(0, Ordering::Relaxed);
         let state = Arc::clone(&group.state);
         let staged = crate::blocking::spawn(move || state.stage()).await;
         let (generation, space) =
             staged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        Ok(Partial { snapshot, stands, next: 0, generation, space })
+        Ok(Partial { snapshot, last_index, next: 0, generation, space })
     }
 
-    /// Forgets what was staged for a replica that goes away.
+    /// Forgets the interrupted transfer of a removed replica.
     pub fn forget(&self, replica: ReplicaId) {
         self.partial.lock().remove(&replica);
     }
 }
 
-/// Removes what was staged.
-async fn give_up(state: &Arc<ReplicaState>, partial: Partial) {
+/// Removes the staged data.
+async fn discard(state: &Arc<ReplicaState>, partial: Partial) {
     let state = Arc::clone(state);
     let removing = move || {
         drop(partial.space);
@@ -526,7 +532,7 @@ async fn give_up(state: &Arc<ReplicaState>, partial: Partial) {
             tracing::warn!(group = %state.group, %error, "failed to remove a staged snapshot; will retry at the next start");
         }
     };
-    // Only a runtime that ends keeps it from being done.
+    // This fails only if the runtime is shutting down.
     let _ = crate::blocking::spawn(removing).await;
 }
 
@@ -559,10 +565,10 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_gives_way_only_while_the_scan_has_room() {
-        assert_eq!(counted(1_600, 1.0 / 16.0, 0.0), 1_600, "all that the pace asks for");
-        assert_eq!(counted(1_600, 1.0 / 16.0, 0.5), 200, "half of the rate");
-        assert_eq!(counted(1_600, 1.0 / 16.0, 1.0), 100, "all of it");
-        assert_eq!(counted(1_600, 1.0, 1.0), 1_600, "and no more");
+    fn throttling_eases_as_the_overlay_fills() {
+        assert_eq!(charged_bytes(1_600, 1.0 / 16.0, 0.0), 1_600, "the slowed rate");
+        assert_eq!(charged_bytes(1_600, 1.0 / 16.0, 0.5), 200, "half of the rate");
+        assert_eq!(charged_bytes(1_600, 1.0 / 16.0, 1.0), 100, "the full rate");
+        assert_eq!(charged_bytes(1_600, 1.0, 1.0), 1_600, "never above the full rate");
     }
 }

@@ -45,7 +45,7 @@ const APPLIED_KEY: &[u8] = b"r/applied";
 /// How long the log is kept for a replica that has just installed a snapshot.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(10);
 /// How long a snapshot installation waits for the replaced space to be deleted.
-const DROP_PATIENCE: Duration = Duration::from_secs(2);
+const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most entries in one engine batch.
 const BATCH_ENTRIES_MAX: usize = 512;
 /// The command bytes after which an engine batch ends. One large batch costs the engines more than several
@@ -518,7 +518,7 @@ impl ReplicaState {
             }
         });
         // The engine may have other work to finish first, so do not hold up later entries for long.
-        let _ = tokio::time::timeout(DROP_PATIENCE, dropping).await;
+        let _ = tokio::time::timeout(DROP_TIMEOUT, dropping).await;
         Ok(())
     }
 }

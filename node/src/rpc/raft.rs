@@ -80,7 +80,7 @@ impl wire::raft_server::Raft for RaftService {
     }
 }
 
-/// Packs the answers that are ready.
+/// Packs all replies that are ready into one message.
 fn packed(receiver: mpsc::Receiver<wire::RaftFrame>) -> impl Stream<Item = Result<wire::RaftFrames, Status>> {
     futures::stream::unfold(receiver, |mut receiver| async move {
         let mut frames = vec![receiver.recv().await?];
@@ -112,7 +112,7 @@ async fn receive(
             let mut pending: FuturesUnordered<_> =
                 frames.map(|frame| answer_reordered(&serving, frame, &reordering)).collect();
             while let Some(reply) = pending.next().await {
-                // The peer went away; Raft asks again on the next stream.
+                // If the peer has disconnected, Raft retries on the next stream.
                 let _ = replies.send(reply).await;
             }
         });

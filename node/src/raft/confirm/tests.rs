@@ -16,7 +16,7 @@ fn round(configs: &[&[u64]], own: bool) -> Round {
 
 /// Asks the initial set of voters and returns their nodes.
 fn begin(round: &Round) -> Vec<u64> {
-    let count = round.electorate.asked_at_first(LEADER);
+    let count = round.electorate.initial_requests(LEADER);
     let mut state = round.state.lock();
     (0..count).map_while(|_| round.ask_another(&mut state)).map(|(node, _)| node.get()).collect()
 }
@@ -63,17 +63,17 @@ fn of_five_two_others_are_needed() {
 
 #[test]
 fn while_the_voters_change_a_quorum_of_both_sets_is_needed() {
-    for (holding, outcome) in
+    for (confirmed_by, outcome) in
         [(&[2, 3][..], false), (&[4, 5], false), (&[2, 4], true), (&[3, 5], true), (&[2, 3, 4, 5], true)]
     {
         // The old ones are 1, 2, 3, the new ones 1, 4, 5.
         let changing = round(&[&[1, 2, 3], &[1, 4, 5]], true);
-        let mut told = changing.join().unwrap();
+        let mut confirmed = changing.join().unwrap();
         assert_eq!(begin(&changing), [2, 3, 4, 5]);
         for voter in 2..=5 {
-            assert_eq!(answer(&changing, voter, holding.contains(&voter)), None);
+            assert_eq!(answer(&changing, voter, confirmed_by.contains(&voter)), None);
         }
-        assert_eq!(told.try_recv(), Ok(outcome), "{holding:?}");
+        assert_eq!(confirmed.try_recv(), Ok(outcome), "{confirmed_by:?}");
     }
 }
 
@@ -98,13 +98,13 @@ fn the_leaders_own_vote_counts_too() {
 }
 
 #[test]
-fn a_read_that_comes_after_the_question_has_left_needs_another() {
-    let left = round(&[&[1, 2, 3]], true);
-    let mut before = left.join().unwrap();
-    begin(&left);
-    assert!(left.leave());
-    assert!(left.join().is_none(), "an answer could be older than the read");
-    answer(&left, 2, true);
+fn a_read_cannot_join_a_round_that_was_sent() {
+    let sent = round(&[&[1, 2, 3]], true);
+    let mut before = sent.join().unwrap();
+    begin(&sent);
+    assert!(sent.mark_sent());
+    assert!(sent.join().is_none(), "an answer could be older than the read");
+    answer(&sent, 2, true);
     assert_eq!(before.try_recv(), Ok(true));
 
     // A round that ended without being sent cannot be joined either, because no outcome would follow.
@@ -114,5 +114,5 @@ fn a_read_that_comes_after_the_question_has_left_needs_another() {
     assert_eq!(answer(&failed, 2, false), None);
     assert_eq!(before.try_recv(), Ok(false));
     assert!(failed.join().is_none());
-    assert!(!failed.leave());
+    assert!(!failed.mark_sent());
 }

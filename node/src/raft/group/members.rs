@@ -41,7 +41,7 @@ impl Group {
         }
         let wanted: BTreeSet<u64> = voters.keys().map(|replica| replica.get()).collect();
         let current: BTreeSet<u64> = view.voters.iter().map(|replica| replica.get()).collect();
-        let known: BTreeSet<u64> = view.learners.iter().map(|replica| replica.get()).collect();
+        let learners: BTreeSet<u64> = view.learners.iter().map(|replica| replica.get()).collect();
         if current == wanted && !view.joint {
             // A membership takes effect once it is in the log, but a leader without it can be elected until
             // it commits.
@@ -49,14 +49,14 @@ impl Group {
                 return Err("the new members are not committed yet".to_owned());
             }
             // Remove the learners of cancelled moves.
-            return if known.is_empty() {
+            return if learners.is_empty() {
                 Ok(())
             } else {
-                self.change(ChangeMembers::RemoveNodes(known)).await
+                self.change(ChangeMembers::RemoveNodes(learners)).await
             };
         }
         for (replica, &node) in voters {
-            if !current.contains(&replica.get()) && !known.contains(&replica.get()) {
+            if !current.contains(&replica.get()) && !learners.contains(&replica.get()) {
                 // Do not block: the blocking form has no timeout and does not prove that the learner has
                 // caught up.
                 self.raft
@@ -66,20 +66,21 @@ impl Group {
                 crash::reached("learner-added");
             }
         }
-        if let Some(waits) = self.not_caught_up(&wanted, &current) {
-            return Err(waits);
+        if let Some(reason) = self.not_caught_up(&wanted, &current) {
+            return Err(reason);
         }
         if !wanted.contains(&self.replica.get()) {
-            let heir = self.best_follower_of(|voter| wanted.contains(&voter) && current.contains(&voter));
-            let Some(heir) = heir else {
+            let successor =
+                self.best_follower_of(|voter| wanted.contains(&voter) && current.contains(&voter));
+            let Some(successor) = successor else {
                 // Only new replicas will remain. Make them voters first, so that one of them can take over.
                 let both = wanted.into_iter().chain([self.replica.get()]).collect();
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
                 return Err("the new replica votes, the old one is still to go".to_owned());
             };
-            self.transfer_leader(heir).await?;
+            self.transfer_leader(successor).await?;
             crash::reached("leadership-handed-over");
-            return Err(format!("the leadership moves to replica {heir} first"));
+            return Err(format!("the leadership moves to replica {successor} first"));
         }
         self.change(ChangeMembers::ReplaceAllVoters(wanted)).await
     }
@@ -97,7 +98,7 @@ impl Group {
         wanted.difference(current).find_map(|replica| {
             let matching = replication.get(replica).and_then(|matching| matching.as_ref()).map(|id| id.index);
             match matching {
-                Some(index) if self.lags_little(*replica, index, last) => None,
+                Some(index) if self.is_caught_up(*replica, index, last) => None,
                 Some(index) => Some(format!("{CATCHING_UP}replica r{replica} is at entry {index} of {last}")),
                 None => Some(format!("{CATCHING_UP}replica r{replica} is being sent its data")),
             }
@@ -106,7 +107,7 @@ impl Group {
 
     /// Whether a new replica that has the log up to `index` may become a voter. Writes may then have to wait
     /// for the rest, so the rest must be small and must not include throttled entries.
-    fn lags_little(&self, replica: u64, index: u64, last: u64) -> bool {
+    fn is_caught_up(&self, replica: u64, index: u64, last: u64) -> bool {
         self.state.owed(replica).is_none_or(|owed| index >= owed)
             && index + CAUGHT_UP_LAG_MAX >= last
             && self.state.log().bytes_behind(index) <= CAUGHT_UP_BYTES_MAX
@@ -133,7 +134,7 @@ impl Group {
     /// A message if the target is still catching up or the group has stopped.
     pub async fn hand_over(&self, to: ReplicaId) -> Result<(), String> {
         match self.not_caught_up(&BTreeSet::from([to.get()]), &BTreeSet::new()) {
-            Some(waits) => Err(waits),
+            Some(reason) => Err(reason),
             None => self.transfer_leader(to).await,
         }
     }

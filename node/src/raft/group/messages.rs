@@ -45,10 +45,10 @@ impl Group {
         let accepts = |entry: &wire::LogEntry| {
             Some(entry.index) <= last || is_blank(&entry.payload) || (catches_up && entry.term < term)
         };
-        let Some(room_for) = request.entries.iter().position(|entry| !accepts(entry)) else {
+        let Some(accepted) = request.entries.iter().position(|entry| !accepts(entry)) else {
             return self.handle(frame).await;
         };
-        request.entries.truncate(room_for);
+        request.entries.truncate(accepted);
         // The leader sends the rest again when there is free space.
         let Some(kept) = request.entries.last() else { return refused("the disk is full") };
         let matching = Some(wire::LogId { term: kept.term, index: kept.index });

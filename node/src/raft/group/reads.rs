@@ -27,7 +27,7 @@ impl Group {
     /// # Errors
     /// [`ReadError`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        if let Some(applied) = self.leads_still().await {
+        if let Some(applied) = self.confirmed_by_round().await {
             return Ok(applied);
         }
         self.read_index_by_heartbeat().await
@@ -46,7 +46,7 @@ impl Group {
     }
 
     pub(super) async fn confirmed_index(&self) -> Result<u64, ReadError> {
-        match self.leads_still().await {
+        match self.confirmed_by_round().await {
             Some(applied) => Ok(applied),
             None => Box::pin(self.confirmed_by_heartbeat()).await,
         }
@@ -54,7 +54,7 @@ impl Group {
 
     /// Returns a locally applied index that includes every write acknowledged before the call, if a quorum
     /// confirms that it has elected no other leader.
-    async fn leads_still(&self) -> Option<u64> {
+    async fn confirmed_by_round(&self) -> Option<u64> {
         if defect::has(Defect::ReadWithoutQuorum) && self.is_leader() {
             return Some(self.state.applied());
         }

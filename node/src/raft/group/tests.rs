@@ -12,7 +12,7 @@ use crate::raft::tests::quorum::{Five, LEADER};
 use crate::raft::tests::runtime;
 
 /// How long to wait for something that must not happen.
-const HALT: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 fn members(voters: impl IntoIterator<Item = u64>) -> BTreeMap<ReplicaId, NodeId> {
     voters.into_iter().map(|voter| (ReplicaId(voter), NodeId(0))).collect()
@@ -23,7 +23,7 @@ async fn until_voters_are(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) {
 }
 
 #[test]
-fn members_that_only_the_leader_has_in_its_log_are_no_members_yet() {
+fn an_uncommitted_membership_does_not_complete_the_change() {
     runtime().block_on(async {
         let five = Five::start().await;
         let group = five.group(LEADER);
@@ -48,7 +48,7 @@ fn members_that_only_the_leader_has_in_its_log_are_no_members_yet() {
 }
 
 #[test]
-fn a_leader_that_was_cut_off_does_not_speak_for_the_members() {
+fn a_partitioned_leader_does_not_confirm_the_membership() {
     runtime().block_on(async {
         let five = Five::start().await;
         let group = five.group(LEADER);
@@ -77,7 +77,7 @@ fn a_leader_changes_no_members_before_it_has_committed_anything() {
         five.hold_followers_at(five.last());
         five.elect_without_the_leader(2).await;
         let (group, wanted) = (five.group(2), members(2..=5));
-        assert!(tokio::time::timeout(HALT, group.reconfigure(&wanted)).await.is_err(), "it waits");
+        assert!(tokio::time::timeout(QUIET_PERIOD, group.reconfigure(&wanted)).await.is_err(), "it waits");
         let view = group.view();
         assert!(view.is_leader && !view.joint && view.voters.len() == 5, "{view:?}");
         five.hold_followers_at(u64::MAX);

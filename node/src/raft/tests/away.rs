@@ -25,7 +25,7 @@ fn log_bytes(data: &Path) -> u64 {
 
 /// Without purging, the other nodes' logs would grow until their disks are full.
 #[test]
-fn logs_are_let_go_while_a_node_is_away_and_it_catches_up_afterwards() {
+fn logs_are_purged_while_a_node_is_down_and_it_catches_up_afterwards() {
     runtime().block_on(boxed(write_without_the_third()));
 }
 

@@ -10,7 +10,7 @@ use crate::raft::group::holds;
 use crate::wal::{Options, VoteRecord};
 
 #[test]
-fn a_voter_holds_to_a_leader_until_it_votes_for_another_durable_or_not() {
+fn a_voter_stops_confirming_a_leader_before_its_next_vote_is_durable() {
     let dir = tempfile::tempdir().unwrap();
     let gate = Arc::new(Mutex::new(()));
     let passing = Arc::clone(&gate);

@@ -56,7 +56,7 @@ fn the_same_log_gives_the_same_hash_on_every_engine_in_whatever_batches() {
 }
 
 #[test]
-fn one_changed_byte_is_found_and_put_back_it_is_not() {
+fn one_changed_byte_changes_the_hash_until_it_is_restored() {
     for kind in ENGINES {
         let dir = tempfile::tempdir().unwrap();
         let (engine, wal) = (engine(kind, &dir.path().join("engine")), open_wal(&dir.path().join("log")));
@@ -80,7 +80,7 @@ fn one_changed_byte_is_found_and_put_back_it_is_not() {
 }
 
 #[test]
-fn a_byte_that_passes_from_key_to_value_is_found_and_what_is_rafts_own_does_not_count() {
+fn the_hash_covers_key_boundaries_but_not_rafts_keys() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, wal) = (engine(None, dir.path()), open_wal(&dir.path().join("log")));
     let state = open_replica(1, &engine, &wal);
@@ -121,7 +121,7 @@ fn the_hash_is_of_one_moment_while_writes_go_on() {
 }
 
 #[test]
-fn what_is_no_longer_wanted_ends() {
+fn hashing_can_be_cancelled() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, wal) = (engine(None, dir.path()), open_wal(&dir.path().join("log")));
     let state = open_replica(1, &engine, &wal);

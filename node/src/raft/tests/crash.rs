@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::*;
 use crate::map::MapCell;
 use crate::raft::confirm::Confirmer;
-use crate::raft::groups::REST;
+use crate::raft::groups::IDLE_AFTER;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::network::NetworkFactory;
 use crate::raft::snapshot::SnapshotSender;
@@ -29,7 +29,7 @@ use crate::raft::{Group, Groups, Peers, ProposeError};
 use crate::state::tests::{MemoryView, apply_group, command, log_strategy, put, unit};
 use crate::store::{Batch, KeyRange, Scan, Space, SpaceId};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a group with this replica as its only voter. Every flushed entry is purged at once.
 async fn start(
@@ -64,7 +64,7 @@ async fn start(
     if !raft.is_initialized().await.unwrap() {
         raft.initialize(std::collections::BTreeMap::from([(1, Member::default())])).await.unwrap();
     }
-    raft.wait(Some(PATIENCE)).current_leader(1, "leads itself").await.unwrap();
+    raft.wait(Some(TIMEOUT)).current_leader(1, "leads itself").await.unwrap();
     (raft, state, peers)
 }
 
@@ -102,7 +102,7 @@ async fn survives(log: &[wire::Command], events: &[(usize, Event)], dir: &Path) 
                     let applied = raft.client_write(proposal(&new)).await.unwrap().log_id.index;
                     acknowledged.push((applied, new));
                     raft.trigger().snapshot().await.unwrap();
-                    let done = raft.wait(Some(PATIENCE));
+                    let done = raft.wait(Some(TIMEOUT));
                     done.metrics(|m| m.purged.is_some_and(|p| p.index >= applied), "purged").await.unwrap();
                 }
                 Event::Crash(kept) => {
@@ -145,7 +145,7 @@ async fn survives(log: &[wire::Command], events: &[(usize, Event)], dir: &Path) 
 }
 
 #[test]
-fn any_crash_leaves_what_was_acknowledged() {
+fn acknowledged_writes_survive_any_crash() {
     let runtime = runtime();
     TestRunner::new(Config { cases: 16, ..Config::default() })
         .run(&steps(), |(log, events)| {
@@ -266,7 +266,7 @@ fn failed_flush_stops_the_group_and_purges_nothing() {
                 metrics.changed().await.unwrap();
             }
         };
-        tokio::time::timeout(PATIENCE, stopped).await.expect("a failed flush is fatal");
+        tokio::time::timeout(TIMEOUT, stopped).await.expect("a failed flush is fatal");
         let failure = group.failure().unwrap();
         assert!(failure.contains("no space left"), "{failure}");
         assert_eq!(wal.group(ReplicaId(1)).unwrap().state().purged, None);
@@ -325,7 +325,7 @@ fn failed_drain_stops_the_group_and_purges_nothing() {
                     stopped.changed().await.unwrap();
                 }
             };
-            tokio::time::timeout(PATIENCE, stopped).await.expect("a failed drain is fatal");
+            tokio::time::timeout(TIMEOUT, stopped).await.expect("a failed drain is fatal");
             let failure = group.failure().unwrap();
             assert!(failure.contains("no space left"), "{failure}");
             let log = wal.group(ReplicaId(1)).unwrap();
@@ -339,7 +339,7 @@ fn failed_drain_stops_the_group_and_purges_nothing() {
 /// The missing data exists only on its peers, so the replica must be rebuilt from them. Raft would refuse to
 /// start.
 #[test]
-fn engine_that_lacks_what_the_log_was_let_go_for_is_damaged() {
+fn engine_behind_the_purged_log_is_damaged() {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let (wal, engine) = (open_wal(dir.path()), engine(None, dir.path()));
@@ -475,7 +475,7 @@ async fn until_flushed(flushes: &AtomicUsize, times: usize) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, flushed).await.expect("a log that grew is compacted");
+    tokio::time::timeout(TIMEOUT, flushed).await.expect("a log that grew is compacted");
 }
 
 /// The entries kept after a flush exceed the limit here, but nothing is flushed again unless the log grows.
@@ -497,7 +497,7 @@ fn log_that_does_not_grow_is_not_compacted_again() {
 
 /// No check runs between a purge and the next writes, which may even arrive before the purge takes effect.
 #[test]
-fn log_that_grows_again_before_anybody_looks_is_compacted_again() {
+fn log_that_regrows_between_checks_is_compacted_again() {
     runtime().block_on(with_counted_flushes(async |groups, group, flushes| {
         for round in 1..=3 {
             grow(group).await;
@@ -509,28 +509,28 @@ fn log_that_grows_again_before_anybody_looks_is_compacted_again() {
 
 /// What a burst of writes leaves in a log is purged once the log is idle, even below the limit.
 #[test]
-fn log_that_rests_is_compacted_below_its_bound() {
+fn idle_log_is_compacted_below_its_limit() {
     runtime().block_on(with_counted_flushes(async |groups, group, flushes| {
         let log = group.state.log();
         propose(group, 1, 40 << 10).await;
         let left = log.live_bytes();
         let written = Instant::now();
         groups.compact_as_of(written, &|| true).await;
-        groups.compact_as_of(written + REST / 2, &|| true).await;
+        groups.compact_as_of(written + IDLE_AFTER / 2, &|| true).await;
         propose(group, 2, 8).await;
-        groups.compact_as_of(written + REST, &|| true).await;
+        groups.compact_as_of(written + IDLE_AFTER, &|| true).await;
         assert_eq!(flushes.load(Ordering::Relaxed), 0, "it has grown since");
-        groups.compact_as_of(written + 2 * REST, &|| false).await;
+        groups.compact_as_of(written + 2 * IDLE_AFTER, &|| false).await;
         assert_eq!(flushes.load(Ordering::Relaxed), 0, "the disk is full");
-        groups.compact_as_of(written + 2 * REST, &|| true).await;
+        groups.compact_as_of(written + 2 * IDLE_AFTER, &|| true).await;
         until_flushed(flushes, 1).await;
         let purged = async {
             while log.live_bytes() > left / 8 {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, purged).await.expect("its entries go");
-        groups.compact_as_of(written + 4 * REST, &|| true).await;
+        tokio::time::timeout(TIMEOUT, purged).await.expect("its entries go");
+        groups.compact_as_of(written + 4 * IDLE_AFTER, &|| true).await;
         assert_eq!(flushes.load(Ordering::Relaxed), 1, "once is enough");
     }));
 }

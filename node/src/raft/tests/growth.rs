@@ -24,7 +24,7 @@ use crate::config::{Config, LimitsConfig};
 use crate::lifecycle;
 use crate::state::tests::{put, unit};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const SHARD: ShardId = ShardId(0);
 /// More entries than are kept after a flush.
 const LOADED: u64 = 1_500;
@@ -34,7 +34,7 @@ const BODY_BYTES: usize = 4_000;
 const CUT_AFTER_BYTES: u64 = 4 << 20;
 
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let give_up = Instant::now() + PATIENCE;
+    let give_up = Instant::now() + TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < give_up, "waited too long until {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -145,7 +145,7 @@ impl Caller {
     /// Retries a write until it is acknowledged, and returns its log index.
     async fn write(&self, id: &str, body: &str) -> u64 {
         let op = wire::Op { collection: self.collection, ..put(id, body) };
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + TIMEOUT;
         loop {
             let deadline = Instant::now() + Duration::from_secs(10);
             match self.forwarder.write(SHARD, vec![unit(vec![op.clone()])], deadline).await {
@@ -519,7 +519,7 @@ fn snapshot_of_a_later_term_than_its_senders_is_refused() {
 
 /// The interrupted snapshot is at a position that the replica has already reached.
 #[test]
-fn a_broken_transfer_leaves_nothing_to_a_replica_that_is_further() {
+fn an_interrupted_transfer_is_discarded_once_the_replica_is_ahead() {
     let taken = |ack: &wire::SnapshotAck| ack.next == 1;
     send_broken_snapshot(None, &[0, 0, 0, 1, 9, 0, 0, 0, 1, 9], taken, false);
 }

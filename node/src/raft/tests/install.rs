@@ -103,21 +103,21 @@ fn generations(engine: &Arc<dyn Engine>) -> Vec<u64> {
 
 fn crash_before_the_switch_finds_the_old_after_it_the_new(kind: Option<EngineKind>) {
     runtime().block_on(async {
-        let bed = stage(kind).await;
-        assert_eq!(generations(&bed.engine), [0, 1]);
-        let old = bed.old.clone();
-        let (wal, engine, state, _dir) = bed.restart();
+        let fixture = stage(kind).await;
+        assert_eq!(generations(&fixture.engine), [0, 1]);
+        let old = fixture.old.clone();
+        let (wal, engine, state, _dir) = fixture.restart();
         assert_eq!(bytes_of(&state), old);
         assert_eq!(generations(&engine), [0], "the unfinished transfer is swept away");
         wal.close();
 
-        let mut bed = stage(kind).await;
-        let staged = std::mem::replace(&mut bed.staged, SnapshotData::Local);
-        StateMachine(Arc::clone(&bed.state)).install_snapshot(&bed.meta, staged).await.unwrap();
-        assert_eq!(bytes_of(&bed.state), bed.new);
-        assert_eq!(*bed.state.applied_index().borrow(), 299);
-        let new = bed.new.clone();
-        let (wal, engine, state, _dir) = bed.restart();
+        let mut fixture = stage(kind).await;
+        let staged = std::mem::replace(&mut fixture.staged, SnapshotData::Local);
+        StateMachine(Arc::clone(&fixture.state)).install_snapshot(&fixture.meta, staged).await.unwrap();
+        assert_eq!(bytes_of(&fixture.state), fixture.new);
+        assert_eq!(*fixture.state.applied_index().borrow(), 299);
+        let new = fixture.new.clone();
+        let (wal, engine, state, _dir) = fixture.restart();
         assert_eq!(bytes_of(&state), new);
         assert_eq!(generations(&engine), [1]);
         assert_eq!(*state.applied_index().borrow(), 299);
@@ -146,15 +146,15 @@ fn crash_around_the_switch_on_fjall() {
 #[test]
 fn crash_between_the_switch_and_the_removal_of_the_old_finds_the_new() {
     runtime().block_on(async {
-        let mut bed = stage(None).await;
-        let staged = std::mem::replace(&mut bed.staged, SnapshotData::Local);
-        StateMachine(Arc::clone(&bed.state)).install_snapshot(&bed.meta, staged).await.unwrap();
-        let left = bed.engine.open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
-        let changes = bed.old.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        let mut fixture = stage(None).await;
+        let staged = std::mem::replace(&mut fixture.staged, SnapshotData::Local);
+        StateMachine(Arc::clone(&fixture.state)).install_snapshot(&fixture.meta, staged).await.unwrap();
+        let left = fixture.engine.open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
+        let changes = fixture.old.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         left.apply(crate::store::Batch { changes }).unwrap();
         left.flush().unwrap();
-        let new = bed.new.clone();
-        let (wal, engine, state, _dir) = bed.restart();
+        let new = fixture.new.clone();
+        let (wal, engine, state, _dir) = fixture.restart();
         assert_eq!(bytes_of(&state), new);
         assert_eq!(generations(&engine), [1]);
         wal.close();
@@ -162,24 +162,25 @@ fn crash_between_the_switch_and_the_removal_of_the_old_finds_the_new() {
 }
 
 #[test]
-fn snapshot_that_is_not_where_it_says_is_refused_and_the_old_stays() {
+fn snapshot_whose_position_differs_from_its_header_is_refused() {
     runtime().block_on(async {
-        let mut bed = stage(None).await;
-        let staged = std::mem::replace(&mut bed.staged, SnapshotData::Local);
-        let mut meta = bed.meta.clone();
+        let mut fixture = stage(None).await;
+        let staged = std::mem::replace(&mut fixture.staged, SnapshotData::Local);
+        let mut meta = fixture.meta.clone();
         meta.last_log_id = Some(log_id(1, 300));
-        let refused = StateMachine(Arc::clone(&bed.state)).install_snapshot(&meta, staged).await.unwrap_err();
+        let refused =
+            StateMachine(Arc::clone(&fixture.state)).install_snapshot(&meta, staged).await.unwrap_err();
         assert!(refused.to_string().contains(", expected "), "{refused}");
-        assert_eq!(bytes_of(&bed.state), bed.old);
-        let old = bed.old.clone();
-        let (wal, _, state, _dir) = bed.restart();
+        assert_eq!(bytes_of(&fixture.state), fixture.old);
+        let old = fixture.old.clone();
+        let (wal, _, state, _dir) = fixture.restart();
         assert_eq!(bytes_of(&state), old);
         wal.close();
     });
 }
 
 #[test]
-fn giving_one_replica_up_leaves_what_is_staged_for_another() {
+fn removing_one_replica_keeps_anothers_staged_snapshot() {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let wal = open_wal(&dir.path().join("log"));

@@ -15,13 +15,13 @@ use crate::node::Node;
 use crate::rpc::cluster::ClusterService;
 
 /// A node that serves its map to others.
-struct Told {
+struct MapSource {
     node: Arc<Node>,
     address: String,
     _dir: tempfile::TempDir,
 }
 
-async fn tells(id: u64, join: &[String], tasks: &TaskTracker, stop: &CancellationToken) -> Told {
+async fn map_source(id: u64, join: &[String], tasks: &TaskTracker, stop: &CancellationToken) -> MapSource {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path(), EngineKind::Sled, join);
     let node =
@@ -34,7 +34,7 @@ async fn tells(id: u64, join: &[String], tasks: &TaskTracker, stop: &Cancellatio
         .add_service(ClusterServer::new(ClusterService(Arc::clone(&node))))
         .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
     tasks.spawn(async move { server.await.unwrap() });
-    Told { node, address, _dir: dir }
+    MapSource { node, address, _dir: dir }
 }
 
 /// A map of `epoch` in which the catalog's group is on node 2 alone.
@@ -58,13 +58,13 @@ fn map(epoch: u64, addresses: [&str; 3]) -> Arc<ClusterMap> {
 }
 
 #[test]
-fn a_node_that_follows_one_which_hears_nothing_new_asks_others() {
+fn a_node_whose_map_source_is_stale_asks_others() {
     runtime().block_on(boxed(async {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let current = tells(3, &[], &tasks, &stop).await;
+        let current = map_source(3, &[], &tasks, &stop).await;
         // The map places the meta group on this node, but the node was removed from it and follows no leader.
-        let behind = tells(2, &[], &tasks, &stop).await;
-        let node = tells(1, std::slice::from_ref(&current.address), &tasks, &stop).await;
+        let behind = map_source(2, &[], &tasks, &stop).await;
+        let node = map_source(1, std::slice::from_ref(&current.address), &tasks, &stop).await;
         let addresses = [node.address.as_str(), &behind.address, &current.address];
         for told in [&node, &behind] {
             assert!(told.node.map.offer(map(1, addresses)));

@@ -87,7 +87,7 @@ fn a_node_whose_log_is_gone_is_refused() {
 
 /// Only the end of its log is left, and that must not be deleted too.
 #[test]
-fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_let_go() {
+fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_purged() {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
         let start = || {
@@ -111,7 +111,7 @@ fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_let_go() {
 }
 
 #[test]
-fn a_replica_is_given_up_only_for_a_newer_map_and_then_for_good() {
+fn only_a_newer_map_removes_a_replica_and_it_stays_removed() {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
         let node = node(dir.path()).await;
@@ -187,7 +187,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
 }
 
 #[test]
-fn of_two_that_create_a_cluster_at_once_one_does() {
+fn only_one_of_two_concurrent_inits_succeeds() {
     runtime().block_on(boxed(async {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         // These listeners reserve ports, which are then free on another loopback address.

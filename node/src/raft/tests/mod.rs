@@ -70,11 +70,11 @@ fn open_replica(id: u64, engine: &Arc<dyn Engine>, wal: &Wal) -> Arc<ReplicaStat
 }
 
 fn try_open_replica(id: u64, engine: &Arc<dyn Engine>, wal: &Wal) -> Result<Arc<ReplicaState>, StoreError> {
-    open_replica_remembering(id, engine, wal, OVERLAY_BYTES_MAX)
+    open_replica_with_overlay(id, engine, wal, OVERLAY_BYTES_MAX)
 }
 
 /// Opens a replica whose scans may keep `overlay_bytes_max` of overwritten data.
-fn open_replica_remembering(
+fn open_replica_with_overlay(
     id: u64,
     engine: &Arc<dyn Engine>,
     wal: &Wal,

@@ -192,7 +192,7 @@ pub struct Five {
 }
 
 pub const LEADER: u64 = 1;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An empty address book, because Raft's messages use the in-process network.
 struct Nowhere;
@@ -237,7 +237,7 @@ impl Five {
         let members: BTreeMap<u64, Member> = (1..=5).map(|voter| (voter, Member::default())).collect();
         gated.raft(LEADER).initialize(members).await.unwrap();
         let five = Self { gated, disk, states, wals, _dir: dir };
-        five.leader().wait(Some(PATIENCE)).current_leader(LEADER, "elected").await.unwrap();
+        five.leader().wait(Some(TIMEOUT)).current_leader(LEADER, "elected").await.unwrap();
         five
     }
 
@@ -272,7 +272,7 @@ impl Five {
         let (vote, raft) = (self.leader().metrics().borrow_watched().vote, self.gated.raft(next));
         // Use a leadership transfer, because the others would refuse to vote so soon after hearing a leader.
         raft.handle_transfer_leader(TransferLeaderRequest::new(vote, next, None)).await.unwrap().unwrap();
-        raft.wait(Some(PATIENCE)).current_leader(next, "elected").await.unwrap();
+        raft.wait(Some(TIMEOUT)).current_leader(next, "elected").await.unwrap();
     }
 
     pub fn last(&self) -> u64 {
@@ -284,7 +284,7 @@ impl Five {
         let counted =
             |id: Option<&Option<LogId>>| id.and_then(Option::as_ref).is_some_and(|id| id.index >= index);
         self.leader()
-            .wait(Some(PATIENCE))
+            .wait(Some(TIMEOUT))
             .metrics(|m| m.replication.as_ref().is_some_and(|all| counted(all.get(&voter))), "acknowledged")
             .await
             .unwrap_or_else(|error| panic!("voter {voter} at {index}: {error}"));
@@ -302,7 +302,7 @@ impl Five {
             self.leader().client_write_ff(proposal(&command), None).await.unwrap();
         }
         let appended = last + count;
-        self.leader().wait(Some(PATIENCE)).log_index_at_least(Some(appended), "appended").await.unwrap();
+        self.leader().wait(Some(TIMEOUT)).log_index_at_least(Some(appended), "appended").await.unwrap();
     }
 
     /// The leader's commit index.

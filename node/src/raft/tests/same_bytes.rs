@@ -11,14 +11,14 @@ use crate::config::EngineKind::{Fjall, Sled};
 use crate::state::tests::{log_strategy, numbered};
 
 /// An engine and a log of its own.
-struct Bed {
+struct Fixture {
     engine: Arc<dyn Engine>,
     wal: Wal,
     next: u64,
     _dir: TempDir,
 }
 
-impl Bed {
+impl Fixture {
     fn new(kind: Option<EngineKind>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (engine, wal) = (engine(kind, &dir.path().join("engine")), open_wal(&dir.path().join("log")));
@@ -40,7 +40,7 @@ impl Bed {
     }
 }
 
-impl Drop for Bed {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.wal.close();
     }
@@ -58,7 +58,7 @@ async fn apply_in_groups(state: &Arc<ReplicaState>, mut rest: &[Entry], sizes: &
 /// Applies `before` on one engine, snapshots it into another while applying `during`, and applies the rest on
 /// the other.
 async fn through_snapshot(
-    (from, to): (&mut Bed, &mut Bed),
+    (from, to): (&mut Fixture, &mut Fixture),
     (before, during, after): (&[Entry], &[Entry], &[Entry]),
     sizes: &[usize],
     chunk_bytes: usize,
@@ -88,15 +88,15 @@ async fn through_snapshot(
 
 fn hold_for(kinds: &[Option<EngineKind>], cases: u32) {
     let runtime = runtime();
-    let mut memory = Bed::new(None);
-    let mut beds: Vec<Bed> = kinds.iter().map(|&kind| Bed::new(kind)).collect();
+    let mut memory = Fixture::new(None);
+    let mut fixtures: Vec<Fixture> = kinds.iter().map(|&kind| Fixture::new(kind)).collect();
     let strategy = (
         log_strategy(40),
         proptest::collection::vec(1..9_usize, 1..6),
         (any::<Index>(), any::<Index>()),
         1..600_usize,
     );
-    let beds = parking_lot::Mutex::new((&mut memory, &mut beds));
+    let fixtures = parking_lot::Mutex::new((&mut memory, &mut fixtures));
     TestRunner::new(Config { cases, ..Config::default() })
         .run(&strategy, |(log, sizes, (one, two), chunk_bytes)| {
             let entries: Vec<Entry> =
@@ -104,24 +104,24 @@ fn hold_for(kinds: &[Option<EngineKind>], cases: u32) {
             let (one, two) = (one.index(entries.len() + 1), two.index(entries.len() + 1));
             let (cut, end) = (one.min(two), one.max(two));
             let parts = (&entries[..cut], &entries[cut..end], &entries[end..]);
-            let mut beds = beds.lock();
-            let (memory, beds) = &mut *beds;
+            let mut fixtures = fixtures.lock();
+            let (memory, fixtures) = &mut *fixtures;
             runtime.block_on(async {
                 let whole = memory.replica();
                 apply(&whole, &entries).await;
                 let expected = bytes_of(&whole);
                 memory.drop_replica(&whole);
-                for at in 0..beds.len() {
-                    let grouped = beds[at].replica();
+                for at in 0..fixtures.len() {
+                    let grouped = fixtures[at].replica();
                     apply_in_groups(&grouped, &entries, &sizes).await;
                     prop_assert_eq!(&bytes_of(&grouped), &expected, "engine {} in groups", at);
-                    beds[at].drop_replica(&grouped);
+                    fixtures[at].drop_replica(&grouped);
                     let from_memory =
-                        through_snapshot((&mut *memory, &mut beds[at]), parts, &sizes, chunk_bytes).await;
+                        through_snapshot((&mut *memory, &mut fixtures[at]), parts, &sizes, chunk_bytes).await;
                     prop_assert_eq!(&from_memory, &expected, "from memory to engine {}", at);
                 }
-                for at in 1..beds.len() {
-                    let (low, high) = beds.split_at_mut(at);
+                for at in 1..fixtures.len() {
+                    let (low, high) = fixtures.split_at_mut(at);
                     let (one, other) = (low.last_mut().unwrap(), &mut high[0]);
                     let there = through_snapshot((one, other), parts, &sizes, chunk_bytes).await;
                     prop_assert_eq!(&there, &expected, "engine {} to {}", at - 1, at);

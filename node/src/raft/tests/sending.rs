@@ -25,7 +25,7 @@ use crate::store::Batch;
 const DOCUMENTS: u32 = 4_000;
 const DOCUMENT_BYTES: usize = 4_000;
 /// A fifth of what the writes replace.
-const REMEMBERED_BYTES_MAX: u64 = 3 << 20;
+const SMALL_OVERLAY_BYTES: u64 = 3 << 20;
 /// How many documents are overwritten for each chunk that arrives.
 const WRITTEN: u32 = 60;
 /// This chunk and all later ones are lost with the first connection.
@@ -114,12 +114,12 @@ impl AddressBook for At {
 }
 
 #[test]
-fn a_replica_is_sent_while_more_of_it_is_replaced_than_may_be_remembered() {
+fn a_snapshot_is_sent_while_writes_exceed_the_overlay() {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let wal = open_wal(dir.path());
         let state =
-            open_replica_remembering(1, &engine(None, dir.path()), &wal, REMEMBERED_BYTES_MAX).unwrap();
+            open_replica_with_overlay(1, &engine(None, dir.path()), &wal, SMALL_OVERLAY_BYTES).unwrap();
         write(&state, 0..DOCUMENTS, 1);
         let expected: BTreeMap<_, _> = bytes_of(&state).into_iter().collect();
         let staged = Arc::<Mutex<Staged>>::default();
