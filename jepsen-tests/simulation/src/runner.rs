@@ -65,6 +65,10 @@ pub fn run_child(options: &Options) -> anyhow::Result<Shown> {
         shown.with_writer(std::io::stderr).init();
     }
     trace::begin(options.trace);
+    // Lying disks break what the nodes assert, and the run must go on to show that writes are lost.
+    if !options.lying_disks {
+        stop_on_panic(seed);
+    }
     // A thread that has drawn no random number yet: whether there is a log to be told must not matter.
     let simulation = std::thread::scope(|scope| {
         let run = || {
@@ -76,6 +80,20 @@ pub fn run_child(options: &Options) -> anyhow::Result<Shown> {
     let outcome = simulation.map_err(|_| anyhow::anyhow!("the simulation panicked"))??;
     println!("{}", serde_json::to_string(&outcome)?);
     Ok(if outcome.violations.is_empty() { Shown::Nothing } else { Shown::Violation })
+}
+
+/// Ends the schedule with a violation as soon as a task panics. Otherwise tokio would catch the panic, and the
+/// node's next restart would hide it.
+fn stop_on_panic(seed: u64) {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        if tokio::task::try_id().is_some() {
+            let violations = vec![format!("a task {panic}")];
+            println!("{}", json!(Outcome { seed, violations, ..Outcome::default() }));
+            std::process::exit(1);
+        }
+    }));
 }
 
 /// All schedules.
