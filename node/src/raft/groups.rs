@@ -39,8 +39,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const APPEND_ENTRIES_MAX: u64 = 1024;
 /// How many overwritten bytes a snapshot scan may keep before it fails.
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;
-/// The first byte of the metadata in a replica's log, which names its group.
-const METADATA_VERSION: u8 = 1;
+/// The first byte of the note, the metadata in a replica's log that names its group.
+const NOTE_VERSION: u8 = 1;
 
 /// Why a replica cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -173,7 +173,7 @@ impl Groups {
         let mut stored = Vec::new();
         for replica in self.wal.groups().into_iter().filter(|&replica| !self.is_set_aside(replica)) {
             let log = self.log(replica)?;
-            match decode_metadata(&log.state().snapshot) {
+            match decode_note(&log.state().snapshot) {
                 Some(group) => stored.push((replica, group)),
                 // The replica was created and the process died before its first record was durable.
                 None if log.state().snapshot.is_empty() => {}
@@ -226,7 +226,7 @@ impl Groups {
             let done = Box::new(move |result| {
                 let _ = sender.send(result);
             });
-            log.set_generation(0, encode_metadata(group), None, done);
+            log.set_generation(0, encode_note(group), None, done);
             let result = receiver.await.unwrap_or(Ok(()));
             result.map_err(|source| OpenError::Log { replica, source })?;
         }
@@ -271,25 +271,19 @@ impl Groups {
             snapshots: Arc::clone(&self.sender),
             acknowledged: HashMap::new(),
         };
-        let storage = LogStorage::open(Arc::clone(&state))
-            .await
-            .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?;
-        let raft = Raft::new(
-            replica.get(),
-            Arc::clone(&self.settings),
-            network,
-            storage,
-            StateMachine(Arc::clone(&state)),
-        )
-        .await
-        .map_err(|error| match state.damage.get() {
-            // Raft has replayed the log.
+        // Raft replays the log, and either step may flush the engine.
+        let failed = |error: &dyn std::error::Error| match state.damage.get() {
             Some(detail) => {
                 let source = StoreError::Damaged { space: replica.to_string(), detail: detail.to_owned() };
                 OpenError::Store { replica, source }
             }
             None => OpenError::Raft { replica, detail: error.to_string() },
-        })?;
+        };
+        let storage = LogStorage::open(Arc::clone(&state)).await.map_err(|error| failed(&error))?;
+        let machine = StateMachine(Arc::clone(&state));
+        let raft = Raft::new(replica.get(), Arc::clone(&self.settings), network, storage, machine)
+            .await
+            .map_err(|error| failed(&error))?;
         Ok(Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer))))
     }
 
@@ -504,15 +498,15 @@ impl Groups {
     }
 }
 
-fn encode_metadata(group: GroupId) -> Vec<u8> {
-    let mut metadata = vec![METADATA_VERSION];
-    metadata.extend_from_slice(&group.get().to_be_bytes());
-    metadata
+fn encode_note(group: GroupId) -> Vec<u8> {
+    let mut note = vec![NOTE_VERSION];
+    note.extend_from_slice(&group.get().to_be_bytes());
+    note
 }
 
-fn decode_metadata(metadata: &[u8]) -> Option<GroupId> {
-    let (version, group) = metadata.split_first()?;
-    if *version != METADATA_VERSION {
+fn decode_note(note: &[u8]) -> Option<GroupId> {
+    let (version, group) = note.split_first()?;
+    if *version != NOTE_VERSION {
         return None;
     }
     Some(GroupId(u32::from_be_bytes(group.try_into().ok()?)))

@@ -149,7 +149,7 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
         node.check_acknowledged(acknowledged);
         return wire::RaftFrame { from: to, to: from, ..frame };
     }
-    // Replica ids are never reused: a frame for another replica of the group is not ours to answer.
+    // Replica ids are never reused: a frame for another replica of the group is refused.
     let body = match node.groups.voter(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
             if node.disk_full.load(Ordering::Relaxed) {

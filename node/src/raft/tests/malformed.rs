@@ -14,11 +14,10 @@ const FOLLOWER: u64 = 2;
 fn requests_that_contradict_themselves_are_refused() {
     runtime().block_on(async {
         let five = Five::start().await;
-        five.propose(1).await;
         let follower = five.group(FOLLOWER);
-        let caught_up = async || five.metrics(FOLLOWER).last_log_index == Some(five.last());
-        growth::until("the follower has the whole log", caught_up).await;
-        let (term, last) = (vote_to_wire(&five.metrics(FOLLOWER).vote).term, five.last());
+        let caught_up = async || five.metrics(FOLLOWER).last_log_index == Some(1);
+        growth::until("the follower has the leader's blank entry", caught_up).await;
+        let (term, last) = (vote_to_wire(&five.metrics(FOLLOWER).vote).term, 1);
         let leader = wire::Vote { term: term + 1, voted_for: 3, committed: true };
         let (candidate, itself) =
             (wire::Vote { committed: false, ..leader }, wire::Vote { voted_for: FOLLOWER, ..leader });
