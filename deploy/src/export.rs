@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use borough_client::{Client, Error};
+use borough_client::{Client, Error, Json, Listing};
 use borough_proto::http_api::CollectionDetails;
 use futures::TryStreamExt;
 
@@ -41,6 +41,11 @@ pub async fn run(args: ExportArgs) -> Result<()> {
     Ok(())
 }
 
+fn pages(client: &Client, collection: &str, args: &ExportArgs) -> Listing<Json> {
+    let pages = listing(client, collection, args.partition.as_deref()).page_size(PAGE);
+    if args.stale { pages.max_stale(Duration::MAX) } else { pages }
+}
+
 async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
     let collections = match &args.collection {
         None => client.admin().describe_collections().await?,
@@ -63,8 +68,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             changes: *changes,
             indexes,
         })?;
-        let mut records =
-            listing(client, &collection.name, args.partition.as_deref()).records().page_size(PAGE);
+        let mut records = pages(client, &collection.name, args).records();
         while let Some(record) = records.try_next().await.map_err(explain)? {
             write(Line::Record(record))?;
             documents += 1;

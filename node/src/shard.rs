@@ -7,6 +7,7 @@ use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
 
 use crate::raft::{Group, ReadError};
+use crate::state::reshard::Phase;
 use crate::state::txn::Table;
 use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
@@ -56,6 +57,14 @@ pub enum Clock {
     Leader,
     /// This replica's, for reads that may be stale.
     Local,
+}
+
+/// Whether a read waits for transactions and splits that are in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    ForOutcomes(Clock),
+    /// For reads of any age. Without a quorum, the outcome may never come.
+    Never,
 }
 
 /// The transactions that lock any of `keys`.
@@ -122,8 +131,17 @@ impl Shard {
         now_ms: u64,
         clock: Clock,
     ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
+        self.read_with(keys, now_ms, Wait::ForOutcomes(clock)).await
+    }
+
+    pub(crate) async fn read_with(
+        &self,
+        keys: &[wire::DocumentKey],
+        now_ms: u64,
+        wait: Wait,
+    ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
         let holders = |table: &Table| holders_of(table, keys);
-        let items = self.read_committed(now_ms, clock, holders, || self.find(keys, now_ms)).await?;
+        let items = self.read_committed(now_ms, wait, holders, || self.find(keys, now_ms)).await?;
         Ok(self.settle(items).await)
     }
 
@@ -191,9 +209,18 @@ impl Shard {
         now_ms: u64,
         clock: Clock,
     ) -> Result<(Vec<wire::Document>, bool, u64), ShardReadError> {
+        self.scan_with(scan, now_ms, Wait::ForOutcomes(clock)).await
+    }
+
+    pub(crate) async fn scan_with(
+        &self,
+        scan: wire::Scan,
+        now_ms: u64,
+        wait: Wait,
+    ) -> Result<(Vec<wire::Document>, bool, u64), ShardReadError> {
         let scan = Arc::new(scan);
         let holders = |table: &Table| table.holders_in(state::scan_range(&scan));
-        let page = self.read_committed(now_ms, clock, holders, || self.page(&scan, now_ms)).await?;
+        let page = self.read_committed(now_ms, wait, holders, || self.page(&scan, now_ms)).await?;
         self.machine.reads.fetch_add(page.items.len() as u64, Ordering::Relaxed);
         Ok((page.items, page.more, self.group.state.settle().await))
     }
@@ -211,13 +238,20 @@ impl Shard {
     async fn read_committed<T, F>(
         &self,
         now_ms: u64,
-        clock: Clock,
+        wait: Wait,
         holders: impl Fn(&Table) -> Vec<(wire::Txn, bool)>,
         read: impl Fn() -> F,
     ) -> Result<T, ShardReadError>
     where
         F: Future<Output = Result<(T, u64), ShardReadError>>,
     {
+        let clock = match wait {
+            Wait::ForOutcomes(clock) => clock,
+            Wait::Never if self.machine.header().phase() == Phase::Filling => {
+                return Err(ShardReadError::Sealed);
+            }
+            Wait::Never => return Ok(read().await?.0),
+        };
         loop {
             // A seal after this check falls within the read, and leaves the data as it was then (I16).
             if self.machine.header().is_closed() {

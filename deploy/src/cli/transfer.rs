@@ -171,6 +171,9 @@ pub struct ExportArgs {
     /// Field for the sort key [default: detected]
     #[arg(long, value_name = "FIELD")]
     pub sort: Option<String>,
+    /// Read from any replica, however far behind. This works without a quorum
+    #[arg(long)]
+    pub stale: bool,
     #[command(flatten)]
     pub target: Target,
 }

@@ -13,7 +13,6 @@ use serde_json::{Map, Value};
 use super::output::Output;
 use super::{PAGE, omitted, router_lacks_records};
 use crate::cli::ExportArgs;
-use crate::documents::listing;
 
 /// Writes the collection in hash order. Returns warnings about what the output omits.
 pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Output) -> Result<Vec<String>> {
@@ -64,7 +63,7 @@ impl Pages<'_> {
     async fn next(&mut self) -> Result<Vec<Keyed<Json>>> {
         let token = self.token.take();
         let request = || {
-            let request = listing(self.client, self.name, self.args.partition.as_deref()).page_size(PAGE);
+            let request = super::pages(self.client, self.name, self.args);
             match &token {
                 Some(token) => request.page_token(token),
                 None => request,

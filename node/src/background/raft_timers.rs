@@ -62,6 +62,10 @@ pub async fn refresh_freshness(node: Arc<Node>) {
             _ = ticks.tick() => {}
             () = node.stop.cancelled() => return,
         }
+        // Without a quorum nothing else would write it, and after a crash stale reads would lack the last writes.
+        for group in node.groups.all().iter().filter(|group| group.is_leaderless(PROOF_EVERY)) {
+            group.state.log().write_committed();
+        }
         let deadline = Instant::now() + PROOF_EVERY;
         let followers =
             node.groups.all().into_iter().filter(|group| group.group.shard().is_some() && !group.is_leader());

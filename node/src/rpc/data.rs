@@ -28,7 +28,7 @@ use crate::fault::defect::{self, Defect};
 use crate::fault::reorder;
 use crate::node::Node;
 use crate::raft::ReadError;
-use crate::shard::{Clock, Shard, ShardReadError};
+use crate::shard::{Clock, Shard, ShardReadError, Wait};
 use crate::transactions::unreadable;
 
 mod read_batch;
@@ -471,17 +471,25 @@ fn read_fault(error: ReadError) -> Fault {
     }
 }
 
-/// Waits until this replica may serve a read with that freshness. Returns whose clock decides expiry.
+/// Waits until this replica may serve a read with that freshness. Returns what the read itself waits for.
 async fn barrier(
     shard: &Shard,
     freshness: Option<wire::Freshness>,
     deadline: Instant,
-) -> Result<Clock, Fault> {
+) -> Result<Wait, Fault> {
     let not_fresh = |detail: String| Fault::new(FaultCode::NotFresh, detail);
     let freshness = freshness.unwrap_or_default();
     if freshness.max_stale_ms.is_none() && freshness.min_index.is_none() {
         with_deadline(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
-        return Ok(Clock::Leader);
+        return Ok(Wait::ForOutcomes(Clock::Leader));
+    }
+    // Any age needs no freshness bound, which a restart loses. A new replica would answer as if its shard were empty.
+    let state = &shard.group.state;
+    let any_age = freshness.max_stale_ms == Some(u32::MAX)
+        && state.applied() > 0
+        && state.is_voter(shard.group.replica);
+    if any_age && freshness.min_index.is_none() {
+        return Ok(Wait::Never);
     }
     let wait_until = deadline.min(Instant::now() + CATCH_UP_MAX);
     if let Some(index) = freshness.min_index.filter(|_| !defect::has(Defect::ForgetSession)) {
@@ -490,7 +498,8 @@ async fn barrier(
             .map_err(|_| not_fresh(format!("this replica has not applied entry {index} yet")))?
             .map_err(read_fault)?;
     }
-    if let Some(stale) = freshness.max_stale_ms.filter(|_| !defect::has(Defect::ForgetStaleness)) {
+    if let Some(stale) = freshness.max_stale_ms.filter(|_| !any_age && !defect::has(Defect::ForgetStaleness))
+    {
         let stale = Duration::from_millis(u64::from(stale));
         let confirming = Box::pin(shard.group.fresh_within(stale, wait_until));
         let confirming = tokio::time::timeout_at(wait_until, confirming).await;
@@ -498,7 +507,7 @@ async fn barrier(
             .map_err(|_| not_fresh("timed out confirming freshness with the leader".to_owned()))?
             .map_err(read_fault)?;
     }
-    Ok(Clock::Local)
+    Ok(Wait::ForOutcomes(Clock::Local))
 }
 
 pub(super) fn read_failed(error: ShardReadError) -> Fault {
@@ -522,15 +531,15 @@ fn read_time(shard: &Shard) -> u64 {
 }
 
 async fn serve_read(shard: &Shard, read: wire::Read, deadline: Instant) -> Result<(Answer, u64), Fault> {
-    let clock = barrier(shard, read.freshness, deadline).await?;
-    let reading = shard.read(&read.keys, read_time(shard), clock);
+    let wait = barrier(shard, read.freshness, deadline).await?;
+    let reading = shard.read_with(&read.keys, read_time(shard), wait);
     let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
     Ok((Answer::Read(wire::ReadReply { items }), index))
 }
 
 async fn serve_scan(shard: &Shard, scan: wire::Scan, deadline: Instant) -> Result<(Answer, u64), Fault> {
-    let clock = barrier(shard, scan.freshness, deadline).await?;
-    let scanning = shard.scan(scan, read_time(shard), clock);
+    let wait = barrier(shard, scan.freshness, deadline).await?;
+    let scanning = shard.scan_with(scan, read_time(shard), wait);
     let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::Scan(wire::ScanReply { items, more }), index))
 }
@@ -540,8 +549,8 @@ async fn serve_index_scan(
     scan: wire::IndexScan,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let clock = barrier(shard, scan.freshness, deadline).await?;
-    let scanning = shard.index_scan(&scan, read_time(shard), clock);
+    let wait = barrier(shard, scan.freshness, deadline).await?;
+    let scanning = shard.index_scan_with(&scan, read_time(shard), wait);
     let (reply, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))
 }

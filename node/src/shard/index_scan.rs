@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use borough_proto::wire;
 
-use super::{Clock, Shard, ShardReadError};
+use super::{Clock, Shard, ShardReadError, Wait};
 use crate::raft::ReadError;
 use crate::state::index::Cursor;
 use crate::state::txn::Table;
@@ -27,11 +27,20 @@ impl Shard {
         now_ms: u64,
         clock: Clock,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
+        self.index_scan_with(scan, now_ms, Wait::ForOutcomes(clock)).await
+    }
+
+    pub(crate) async fn index_scan_with(
+        &self,
+        scan: &wire::IndexScan,
+        now_ms: u64,
+        wait: Wait,
+    ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
         if scan.index == 0 {
             self.machine.counted.lock().insert(scan.collection);
         }
         let holders = |table: &Table| table.holders_in(state::collection_range(scan.collection));
-        let reply = self.read_committed(now_ms, clock, holders, || self.rows(scan, now_ms)).await?;
+        let reply = self.read_committed(now_ms, wait, holders, || self.rows(scan, now_ms)).await?;
         self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);
         Ok((reply, self.group.state.settle().await))
     }

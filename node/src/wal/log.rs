@@ -435,6 +435,13 @@ impl GroupLog {
         }
     }
 
+    /// Writes the committed position without waiting for another submission.
+    pub(crate) fn write_committed(&self) {
+        if self.group.view.lock().committed_dirty {
+            self.submit(Box::new(drop), |_| Change::Nothing);
+        }
+    }
+
     /// Removes the records after `index`, or all records if it is `None`.
     pub fn truncate_after(&self, index: Option<u64>, done: Done) {
         let first_removed = index.map_or(0, |index| index.saturating_add(1));
