@@ -18,6 +18,8 @@ struct Times {
     heard: Instant,
     /// When this replica last started an election or granted a vote.
     elected: Instant,
+    /// The value of `heard` when the last silence was reported.
+    reported: Option<Instant>,
     /// The number of vote requests being handled.
     voting: u32,
     /// When this replica was first seen to be the leader.
@@ -36,7 +38,14 @@ pub fn rank(position: usize, voters: usize, disk_full: bool) -> u32 {
 
 impl Contact {
     pub fn new(now: Instant) -> Self {
-        Self(Mutex::new(Times { opened: now, heard: now, elected: now, voting: 0, leading: None }))
+        Self(Mutex::new(Times {
+            opened: now,
+            heard: now,
+            elected: now,
+            reported: None,
+            voting: 0,
+            leading: None,
+        }))
     }
 
     /// Records that a leader's message was accepted.
@@ -53,6 +62,13 @@ impl Contact {
     /// When a leader was last heard, or else when the replica was opened.
     pub fn last_heard(&self) -> Instant {
         self.0.lock().heard
+    }
+
+    /// Whether this is the first call since a leader was last heard.
+    pub(super) fn is_new_silence(&self) -> bool {
+        let mut times = self.0.lock();
+        let heard = times.heard;
+        times.reported.replace(heard) != Some(heard)
     }
 
     /// Records that this replica is the leader.
@@ -126,6 +142,15 @@ mod tests {
         assert!(contact.is_due(at(2240), LEASE, PAUSE, 2));
         contact.heard(at(2300));
         assert!(!contact.is_due(at(3299), LEASE, PAUSE, 0));
+    }
+
+    #[test]
+    fn a_silence_is_reported_once() {
+        let start = Instant::now();
+        let contact = Contact::new(start);
+        assert_eq!([contact.is_new_silence(), contact.is_new_silence()], [true, false]);
+        contact.heard(start + LEASE);
+        assert_eq!([contact.is_new_silence(), contact.is_new_silence()], [true, false]);
     }
 
     #[test]

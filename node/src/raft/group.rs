@@ -251,7 +251,11 @@ impl Group {
         if !self.contact.is_due(Instant::now(), lease, rank_pause, rank) {
             return;
         }
-        tracing::info!(group = %self.group, "no heartbeat from a leader; starting an election");
+        if self.contact.is_new_silence() {
+            tracing::info!(group = %self.group, "no heartbeat from a leader; starting an election");
+        } else {
+            tracing::debug!(group = %self.group, "still no leader; repeating the election");
+        }
         metrics::counter!("borough_elections_total").increment(1);
         if let Err(error) = self.raft.trigger().elect(true).await {
             tracing::debug!(group = %self.group, %error, "failed to start an election");
