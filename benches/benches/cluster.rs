@@ -16,6 +16,8 @@ mod growth;
 mod large;
 #[path = "cluster/overload.rs"]
 mod overload;
+#[path = "cluster/recover.rs"]
+mod recover;
 #[path = "cluster/scrub.rs"]
 mod scrub;
 #[path = "cluster/split.rs"]
@@ -83,6 +85,8 @@ enum Command {
     Overload(overload::Args),
     /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
     Backup(backup::Args),
+    /// Time to write a backup from one killed node's directory.
+    Recover(recover::Args),
     /// The change feed: CPU cost of recording, catch-up rate, and time from write to event.
     Feed(feed::Args),
     /// Read latency right after a node is paused.
@@ -220,6 +224,7 @@ fn run(cli: &Cli) -> Result<()> {
             }
             Command::Overload(args) => overload::run(&cluster, args).await?,
             Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
+            Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
             Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {

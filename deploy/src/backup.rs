@@ -1,9 +1,10 @@
-//! `borough backup` and `borough restore`.
+//! `borough backup`, `borough restore` and `borough recover`.
 
 mod inspect;
 mod metrics;
 mod nodes;
 mod output;
+mod recover;
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::hints::explain;
 use crate::shutdown;
 use metrics::Metrics;
 use output::Output;
+pub use recover::recover;
 
 const CONTINUOUS: Duration = Duration::from_secs(10);
 /// The first pause after a failed run. It doubles up to `RETRY_MAX`.

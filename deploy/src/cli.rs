@@ -17,7 +17,9 @@ mod time;
 mod transfer;
 mod watch;
 
-pub use backup::{BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RestoreArgs};
+pub use backup::{
+    BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RecoverArgs, RestoreArgs,
+};
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
 pub use data::{
@@ -150,6 +152,7 @@ pub enum Command {
     #[command(subcommand, after_help = "Example:\n  borough backup run --to /var/backups/borough")]
     Backup(BackupCommand),
     Restore(RestoreArgs),
+    Recover(RecoverArgs),
     /// Measure throughput, latency and failures under load
     ///
     /// Writes every document once, warms up, then measures for --seconds. By default each connection waits

@@ -78,6 +78,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
             Command::Dev(_)
                 | Command::Sink(_)
                 | Command::Import(_)
+                | Command::Recover(_)
                 | Command::Backup(cli::BackupCommand::Run(_))
         );
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
@@ -179,6 +180,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Export(args) => failing(export::run(args)),
         Command::Backup(command) => failing(backup::run(command)),
         Command::Restore(args) => failing(backup::restore(args)),
+        Command::Recover(args) => failing(backup::recover(args)),
         Command::Generate(command) => failing(async { generate::run(command) }),
     }
 }

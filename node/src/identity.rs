@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use borough_proto::{NodeId, wire};
 use serde::{Deserialize, Serialize};
 
-const LOCK: &str = "LOCK";
+pub(crate) const LOCK: &str = "LOCK";
+pub(crate) const LOG_DIR: &str = "log";
+pub(crate) const ENGINE_DIR: &str = "engine";
 const IDENTITY: &str = "identity.json";
 const INCARNATION: &str = "incarnation";
 const RUNTIME: &str = "runtime.json";

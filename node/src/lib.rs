@@ -28,6 +28,7 @@ mod pace;
 pub mod placement;
 pub mod raft;
 pub mod readiness;
+pub mod recover;
 pub mod registry;
 pub mod reshard;
 pub mod rpc;

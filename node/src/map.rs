@@ -63,6 +63,12 @@ pub fn load(dir: &DataDir) -> Option<ClusterMap> {
     map?.ok()
 }
 
+/// Reads the stored map of the directory at `path` without locking it.
+pub(crate) fn peek(path: &std::path::Path) -> Option<ClusterMap> {
+    let bytes = std::fs::read(path.join(FILE)).ok()?;
+    ClusterMap::try_from(wire::ClusterMap::decode(bytes.as_slice()).ok()?).ok()
+}
+
 /// Stores `map` durably, so that the next start can find the other nodes.
 ///
 /// # Errors

@@ -31,6 +31,7 @@ pub enum Phase {
     Verify,
     Restore,
     Indexes,
+    Replay,
 }
 
 /// A cut. `records` and `bytes` count what it added to its chain.

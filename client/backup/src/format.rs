@@ -6,8 +6,9 @@ mod collection;
 pub mod data;
 mod subscription;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use borough_proto::positions::Positions;
+use borough_proto::wire;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -86,6 +87,19 @@ pub struct Cut {
 }
 
 impl Cut {
+    /// Takes over the time, the positions and the definitions.
+    pub(crate) fn define(&mut self, taken: wire::Cut, with_subscriptions: bool) -> Result<()> {
+        let (positions, map) =
+            taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
+        (self.time_ms, self.positions) = (taken.time_ms, positions.try_into()?);
+        self.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
+        let subscription = |info: &wire::SubscriptionInfo| {
+            Subscription::new(info, &map, taken.missing.get(&info.id).copied().unwrap_or(0))
+        };
+        self.subscriptions = with_subscriptions.then(|| map.subscriptions.iter().map(subscription).collect());
+        Ok(())
+    }
+
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
         self.pages.iter().chain(&self.changes)
     }

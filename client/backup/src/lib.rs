@@ -15,6 +15,7 @@ mod storage;
 mod tests;
 mod verify;
 mod worker;
+mod writer;
 
 pub use chain::Chain;
 pub use connection::{Connection, connect};
@@ -24,6 +25,7 @@ pub use restore::{RestoreOptions, Restored, restore};
 pub use storage::{Storage, StorageOptions};
 pub use verify::{Report, verify};
 pub use worker::{BackupOptions, Part, Worker};
+pub use writer::Writer;
 
 fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()

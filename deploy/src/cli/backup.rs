@@ -1,6 +1,7 @@
-//! Arguments of `borough backup` and `borough restore`.
+//! Arguments of `borough backup`, `borough restore` and `borough recover`.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use borough_backup::Part;
@@ -113,6 +114,29 @@ pub struct RestoreArgs {
     pub no_subscriptions: bool,
     #[command(flatten)]
     pub cluster: NodeAccess,
+}
+
+/// Write a backup from the data directories of stopped nodes
+///
+/// For a cluster that has lost its quorum for good. Takes the best replica of each shard, reports what may be lost,
+/// and changes nothing in the directories. Afterwards, restore the backup into a new cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough recover --data-dir /var/lib/borough --to /var/backups/recovered")]
+pub struct RecoverArgs {
+    /// Data directories of stopped nodes. Give all that are left, even damaged ones
+    #[arg(long, value_name = "DIR", required = true, num_args = 1..)]
+    pub data_dir: Vec<PathBuf>,
+    /// A directory, file:///PATH or s3://BUCKET/PREFIX that holds no backup yet
+    #[arg(long, value_name = "URL")]
+    pub to: String,
+    /// Where to keep a temporary copy of the data [default: TMPDIR, or else /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    pub work_dir: Option<PathBuf>,
+    /// Print JSON, one object per line
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub bucket: BucketArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

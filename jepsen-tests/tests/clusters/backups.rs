@@ -76,19 +76,19 @@ async fn one_node() -> Result<Cluster> {
 
 /// Runs `borough` commands in which `@` stands for the backup's location.
 #[derive(Clone)]
-struct Shell {
+pub struct Shell {
     backup: PathBuf,
     env: Vec<(String, String)>,
 }
 
 impl Shell {
     /// `backup` is relative to the cluster's directory.
-    fn new(cluster: &Cluster, backup: impl AsRef<Path>) -> Self {
+    pub fn new(cluster: &Cluster, backup: impl AsRef<Path>) -> Self {
         Self { backup: cluster.dir().join(backup), env: Vec::new() }
             .with("BOROUGH_ROUTER", cluster.http().base())
     }
 
-    fn with(&self, name: &str, value: impl ToString) -> Self {
+    pub fn with(&self, name: &str, value: impl ToString) -> Self {
         let mut shell = self.clone();
         shell.env.push((name.to_owned(), value.to_string()));
         shell
@@ -108,15 +108,15 @@ impl Shell {
         Ok(printed)
     }
 
-    async fn ok(&self, line: &str) -> Result<String> {
+    pub async fn ok(&self, line: &str) -> Result<String> {
         self.exits(line, 0, "").await
     }
 
-    async fn says(&self, line: &str, text: &str) -> Result<String> {
+    pub async fn says(&self, line: &str, text: &str) -> Result<String> {
         self.exits(line, 0, text).await
     }
 
-    async fn fails(&self, line: &str, text: &str) -> Result<String> {
+    pub async fn fails(&self, line: &str, text: &str) -> Result<String> {
         self.exits(line, 1, text).await
     }
 

@@ -38,6 +38,7 @@ mod slow {
     pub mod full_follower;
     pub mod growth;
     pub mod identity;
+    pub mod lost_quorum;
     pub mod moves;
     pub mod node_kills;
     pub mod operating_system;

@@ -110,7 +110,7 @@ fn assemble(
     })
 }
 
-fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
+pub(crate) fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
     let wire::ClusterMap {
         cluster_id,
         mut collections,

@@ -151,7 +151,7 @@ fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecor
 }
 
 /// `origin` stands for this cluster, so that the events keep their ids in another.
-fn copy_of_backlog(mut change: wire::BacklogChange, origin: u64) -> wire::CopyRecord {
+pub(crate) fn copy_of_backlog(mut change: wire::BacklogChange, origin: u64) -> wire::CopyRecord {
     if let Some(record) = &mut change.record {
         record.origin.get_or_insert(origin);
     }

@@ -21,7 +21,7 @@ use crate::config::{Config, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{runs, seeds};
-use crate::identity::{DataDir, DataDirError, Identity};
+use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR};
 use crate::map::{self, MapCell};
 use crate::node::{Node, damage};
 use crate::placement::catalog_machine::CatalogMachine;
@@ -32,8 +32,6 @@ use crate::store::{BufferedEngine, Engine, move_aside, open_engine, salvage};
 use crate::traffic::Traffic;
 use crate::wal::{Options, Wal, WalError};
 
-const LOG_DIR: &str = "log";
-const ENGINE_DIR: &str = "engine";
 /// Sizes the page cache of the catalog, and of replicas that the stored map does not list.
 const SPACES_EXPECTED: usize = 33;
 /// Replicas that recover at the same time. sled reads all that was written since the last start.

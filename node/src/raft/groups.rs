@@ -504,7 +504,7 @@ fn encode_note(group: GroupId) -> Vec<u8> {
     note
 }
 
-fn decode_note(note: &[u8]) -> Option<GroupId> {
+pub(super) fn decode_note(note: &[u8]) -> Option<GroupId> {
     let (version, group) = note.split_first()?;
     if *version != NOTE_VERSION {
         return None;

@@ -23,6 +23,7 @@ mod reserve;
 mod runtime;
 pub mod snapshot;
 pub mod state_machine;
+pub(crate) mod stored;
 #[cfg(test)]
 pub mod tests;
 pub mod timeline;

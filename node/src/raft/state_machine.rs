@@ -41,7 +41,7 @@ use crate::wal::GroupLog;
 /// The prefix of Raft's own keys in a space. State machines must not touch them.
 pub(super) const RAFT_PREFIX: &[u8] = b"r/";
 /// Key of the applied position.
-const APPLIED_KEY: &[u8] = b"r/applied";
+pub(super) const APPLIED_KEY: &[u8] = b"r/applied";
 /// How long the log is kept for a replica that has just installed a snapshot.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(10);
 /// How long a snapshot installation waits for the replaced space to be deleted.

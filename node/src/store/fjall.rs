@@ -59,7 +59,7 @@ const SMALL_DATABASE_BYTES: u64 = 64 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 /// Directory of the database.
-const DATABASE: &str = "db";
+pub(crate) const DATABASE: &str = "db";
 /// The subdirectory that holds one directory per fjall keyspace.
 const KEYSPACES: &str = "keyspaces";
 

@@ -32,9 +32,11 @@ use borough_proto::ReplicaId;
 use bytes::Bytes;
 
 pub use self::buffer::BufferedEngine;
+pub(crate) use self::fjall::DATABASE as FJALL_DIR;
 pub use self::fjall::FjallEngine;
 pub(crate) use self::fjall::salvage;
 pub use self::memory::MemoryEngine;
+pub(crate) use self::open::kind_in;
 pub use self::open::{is_new, open_engine};
 pub use self::sled::SledEngine;
 pub use self::snapshot::{PointInTime, VersionedSpace};

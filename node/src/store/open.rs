@@ -44,6 +44,12 @@ pub fn is_new(dir: &Path) -> bool {
     !dir.join(MARKER).exists()
 }
 
+/// The engine that `dir` belongs to.
+pub(crate) fn kind_in(dir: &Path) -> Option<EngineKind> {
+    let found = fs::read_to_string(dir.join(MARKER)).ok()?;
+    KINDS.into_iter().find(|kind| found.trim_end() == name(*kind))
+}
+
 const KINDS: [EngineKind; 2] = [EngineKind::Sled, EngineKind::Fjall];
 
 fn name(kind: EngineKind) -> &'static str {

@@ -24,7 +24,7 @@ use crate::state::Header;
 use crate::state::txn::{self, locks_of};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
-const COMMIT_WITHIN_MS: u64 = 120_000;
+pub(crate) const COMMIT_WITHIN_MS: u64 = 120_000;
 /// Rounds without progress that are retried without a pause. Learning a value and taking over its claim need that many.
 const IMMEDIATE_ROUNDS: u32 = 3;
 /// Later rounds wait for a random time, whose bound doubles up to this.

@@ -21,6 +21,7 @@ use borough_proto::wire::{self, Fault, FaultCode};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::Instant;
 
+pub(crate) use coordinator::COMMIT_WITHIN_MS;
 pub use coordinator::write;
 pub use leader::{Leader, fault_code};
 

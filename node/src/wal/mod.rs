@@ -57,5 +57,6 @@ pub use error::{Damage, WalError};
 pub use log::{Driver, GroupLog, OnFatal, Options, Stats, Wal, WriterPause};
 pub use record::{Done, GroupState, Position, Record, SNAPSHOT_BYTES_MAX, VoteRecord};
 pub use recover::Recovered;
+pub(crate) use recover::salvage::{Salvage, SalvagedLog};
 
 use borough_proto::ReplicaId;

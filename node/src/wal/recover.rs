@@ -1,6 +1,8 @@
 //! Recovery: truncates a torn tail and refuses corruption before it (I10). The parent module explains how
 //! they are distinguished. Nothing on disk changes until the whole log has been read.
 
+pub(super) mod salvage;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -313,6 +315,11 @@ impl<'a> Batches<'a> {
     /// Whether there is a valid batch header at or after `from`, which proves that everything before it was
     /// durable.
     fn has_batch_after(&self, from: u64) -> Result<bool, WalError> {
+        Ok(self.next_batch(from)?.is_some())
+    }
+
+    /// The offset of the first valid batch header at or after `from`.
+    fn next_batch(&self, from: u64) -> Result<Option<u64>, WalError> {
         let mut chunk = vec![0; SEARCH_BYTES];
         let mut at = from;
         while at + BATCH_HEADER as u64 <= self.bytes {
@@ -322,12 +329,12 @@ impl<'a> Batches<'a> {
             for candidate in frame::batch_candidates(&chunk) {
                 let header = chunk.get(candidate..candidate + BATCH_HEADER).unwrap_or_default();
                 if frame::parse_batch(header, self.segment.seed, at + candidate as u64).is_some() {
-                    return Ok(true);
+                    return Ok(Some(at + candidate as u64));
                 }
             }
             // Headers that straddle two chunks are seen in the next one.
             at += (bytes - BATCH_HEADER + 1) as u64;
         }
-        Ok(false)
+        Ok(None)
     }
 }

@@ -105,8 +105,13 @@ pub(super) struct Segment {
 impl Segment {
     /// Opens segment `sequence` and checks its header.
     pub fn open(dir: &Path, sequence: u64) -> Result<(Self, SegmentHeader), WalError> {
+        Self::open_as(dir, sequence, true)
+    }
+
+    /// [`Self::open`], perhaps only for reading.
+    pub fn open_as(dir: &Path, sequence: u64, writable: bool) -> Result<(Self, SegmentHeader), WalError> {
         let path = segment_path(dir, sequence);
-        let file = match OpenOptions::new().read(true).write(true).open(&path) {
+        let file = match OpenOptions::new().read(true).write(writable).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(WalError::Damaged(Damage::new(&path, 0, "the segment is missing")));

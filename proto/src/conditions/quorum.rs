@@ -5,8 +5,8 @@ use super::{Condition, Kind};
 use crate::http_api::ClusterStatus;
 
 /// What to do when the meta group or a shard has lost the majority of its replicas.
-pub const LOST_QUORUM_REMEDY: &str =
-    "start the stopped nodes with their own data directories; a group needs a majority of its members";
+pub const LOST_QUORUM_REMEDY: &str = "start the stopped nodes with their own data directories. If those are lost, stop the others, run \
+     `borough recover --data-dir DIR... --to BACKUP`, and `borough restore --from BACKUP` into a new cluster";
 
 /// Raised when too few voters of the meta group are up in `status`.
 pub fn lost_quorum(meta: Option<&crate::wire::ShardInfo>, status: &ClusterStatus) -> Option<Condition> {

@@ -2,14 +2,14 @@
 
 use std::mem::take;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use borough_proto::exchange::backup::BackupError;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Worker;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Collection, Cut, DataFile, Head, Subscription};
+use crate::format::{Cut, DataFile, Head};
 use crate::{Chain, CutSummary, Event, Phase};
 
 const PARALLEL_RANGES: usize = 4;
@@ -25,15 +25,7 @@ impl Worker<'_> {
             // All pages are read before the cut is taken, so none holds a later write.
             (cut.after, cut.pages) = (head.start.clone(), self.copy_pages(chain, &head).await?);
         }
-        let taken = self.client.cut(&chain.name).await?;
-        let (positions, map) =
-            taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
-        (cut.time_ms, cut.positions) = (taken.time_ms, positions.try_into()?);
-        cut.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
-        let subscription = |info: &borough_proto::wire::SubscriptionInfo| {
-            Subscription::new(info, &map, taken.missing.get(&info.id).copied().unwrap_or(0))
-        };
-        cut.subscriptions = head.subscriptions.then(|| map.subscriptions.iter().map(subscription).collect());
+        cut.define(self.client.cut(&chain.name).await?, head.subscriptions)?;
         cut.changes = self.copy_changes(&cut, head.ranges.clone()).await?;
         self.commit(chain, head, &cut).await?;
         (self.observer)(Event::Cut((&cut).into()));

@@ -1,0 +1,85 @@
+//! Finds the documents that would keep a restore from building an index. Shards that end at different moments can give
+//! one unique value to two documents.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use anyhow::Result;
+use borough_proto::index::row::{Source, claim_key, row};
+use borough_proto::wire;
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::report::{Conflict, Document, Report};
+use crate::state::{self, Visibility};
+use crate::store::{Batch, Space};
+
+pub(super) struct IndexCheck {
+    ready: Vec<wire::IndexInfo>,
+    time_ms: u64,
+    /// Sorts on disk. A key is a claim, then its owner. A bad value counts as a claim without an id.
+    claims: Arc<dyn Space>,
+}
+
+impl IndexCheck {
+    /// Documents that have expired by `time_ms` are not restored. `claims` is an empty space.
+    pub fn new(definitions: &wire::ClusterMap, time_ms: u64, claims: Arc<dyn Space>) -> Self {
+        let ready = definitions.indexes.iter().filter(|index| index.state() == wire::IndexState::Ready);
+        Self { ready: ready.cloned().collect(), time_ms, claims }
+    }
+
+    pub fn add(&self, records: &[wire::CopyRecord]) -> Result<()> {
+        let mut changes = Vec::new();
+        for record in records.iter().filter(|record| record.idempotency.is_none()) {
+            if state::visibility(record.expires_ms, self.time_ms) == Visibility::Expired {
+                continue;
+            }
+            let (id, sort) = (record.id.as_str(), record.sort.as_deref());
+            for index in self.ready.iter().filter(|index| index.collection == record.collection) {
+                let claim = match row(index, Source { id, sort, flags: record.flags, body: &record.body }) {
+                    Ok(Some(row)) if index.unique && row.complete => claim_key(index, id, &row.values),
+                    Ok(_) => continue,
+                    Err(_) => wire::DocumentKey { collection: index.id, ..Default::default() },
+                };
+                let mut key = claim.encode_length_delimited_to_vec();
+                key.extend_from_slice(&state::document_key(record.collection, id, sort));
+                changes.push((key.into(), Some(Bytes::new())));
+            }
+        }
+        if !changes.is_empty() {
+            self.claims.apply(Batch { changes })?;
+        }
+        Ok(())
+    }
+
+    /// Marks the indexes with conflicts as unfinished, so that a restore does not wait for them.
+    pub fn finish(self, definitions: &mut wire::ClusterMap, report: &mut Report) -> Result<()> {
+        let (mut blocked, mut owners) = (BTreeSet::new(), Vec::new());
+        let mut close = |claim: &wire::DocumentKey, owners: Vec<Bytes>| {
+            let duplicate = !claim.id.is_empty();
+            if owners.len() > usize::from(duplicate)
+                && let Some(index) = self.ready.iter().find(|index| index.id == claim.collection)
+            {
+                let owners = owners.iter().filter_map(|owner| state::parse_key(owner));
+                let documents = owners.filter_map(|key| Document::new(definitions, key)).collect();
+                report.conflicts.push(Conflict { index: index.name.clone(), duplicate, documents });
+                blocked.insert(index.id);
+            }
+        };
+        let mut current = wire::DocumentKey::default();
+        for entry in self.claims.scan((Bound::Unbounded, Bound::Unbounded), false) {
+            let (mut key, _) = entry?;
+            let claim = wire::DocumentKey::decode_length_delimited(&mut key)?;
+            if claim != current {
+                close(&std::mem::replace(&mut current, claim), std::mem::take(&mut owners));
+            }
+            owners.push(key);
+        }
+        close(&current, owners);
+        for index in definitions.indexes.iter_mut().filter(|index| blocked.contains(&index.id)) {
+            index.set_state(wire::IndexState::Building);
+        }
+        Ok(())
+    }
+}
