@@ -235,14 +235,19 @@ async fn tokens(anonymous: &Operator) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn for_several_nodes() -> Result<()> {
-    let zones = ["a", "a", "b", "c"].map(str::to_owned).to_vec();
-    let mut cluster = Cluster::start(Options { nodes: 1, zones, ..options() }).await?;
+    let zones = ["a", "a", "b", "c", "e"].map(str::to_owned).to_vec();
+    let mut options = Options { nodes: 1, zones, ..options() };
+    options.env.extend(env(&[("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND", "65536")]));
+    let mut cluster = Cluster::start(options).await?;
     let operator = &Operator::at(cluster.router.http.base());
     let result = async {
         grow(&mut cluster, operator).await.context("too few nodes")?;
-        stuck_drain(&mut cluster, operator).await.context("a stuck operation")?;
+        bring_back(&mut cluster, operator).await.context("a stopped node")?;
         replace(&mut cluster, operator).await.context("a dead node")?;
-        lose_quorum(&mut cluster, operator).await.context("a lost quorum")
+        lose_quorum(&mut cluster, operator).await.context("a lost quorum")?;
+        cluster.add_node().await?;
+        cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+        stuck_drain(&cluster, operator).await.context("a stuck operation")
     };
     Box::pin(result).await.with_context(|| cluster.logs(10))
 }
@@ -272,21 +277,26 @@ async fn remedy_for_operation(cluster: &Cluster) -> Result<String> {
     Ok(raised.into_iter().find(is_drain).context("no drain is stuck")?.remedy)
 }
 
-async fn stuck_drain(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
-    cluster.add_node().await?;
-    cluster.wait_placed(&[1, 2, 3, 4], HEAL_LIMIT).await?;
-    // With its replicas to go to a stopped node, the drain waits.
-    let status = cluster.status().await?;
-    let shard = status.shards.first().context("no shard")?;
-    let target = (1..=4).find(|node| !shard.replicas.contains(node)).context("no free node")?;
-    let drained = *shard.replicas.first().context("no replica")?;
-    let admin = admin(cluster)?;
-    cluster.node_mut(target)?.kill()?;
+/// Copying is throttled, so this must be the last step that moves a replica.
+async fn stuck_drain(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    let status = cluster.wait_whole(HEAL_LIMIT).await?;
+    let large = json!({"text": "x".repeat(1_000_000)});
+    for id in 0..16 {
+        cluster.http().put(&format!("/v1/users/{id}"), &large).expect(201).await?;
+    }
+    let drained = *status.shards.first().and_then(|shard| shard.replicas.first()).context("no replica")?;
+    let admin = admin(cluster)?.deadline(HEAL_LIMIT);
     let drain = admin.drain(drained).await?;
     admin.pause(&drain.id).await?;
     operator.follow(&remedy_for_operation(cluster).await?, "cluster resume", &[]).await?;
     operator.follow(&remedy_for_operation(cluster).await?, "cluster cancel", &[]).await?;
+    let name = format!("operation {} (drain of node {drained})", drain.id);
+    happened(cluster, &[&format!("{name} started"), &format!("{name} was cancelled")]).await.map(drop)
+}
 
+async fn bring_back(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
+    let target = 3;
+    cluster.node_mut(target)?.kill()?;
     ensure!(operator.finds(&format!("node {target} (")).await?.fix.starts_with("restart it"));
     ensure!(operator.finds("under-replicated").await?.fix.starts_with("bring back their nodes"));
     let down = "so its replicas are out of service";
@@ -294,8 +304,7 @@ async fn stuck_drain(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     cluster.node_mut(target)?.launch().await?;
     operator.passes("nodes").await?;
     operator.passes("shards").await?;
-    happened(cluster, &[down, &format!("node {target} is up again")]).await?;
-    happened(cluster, &[&format!("(drain of node {drained}) started"), "was cancelled"]).await.map(drop)
+    happened(cluster, &[down, &format!("node {target} is up again")]).await.map(drop)
 }
 
 /// The node that dies has recorded the events so far.
@@ -315,6 +324,7 @@ async fn replace(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     operator.passes("nodes").await?;
     operator.passes("shards").await?;
     cluster.node_mut(dead)?.retired = true;
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     happened(cluster, &["the cluster has one node", "leads the meta group", "was removed"]).await?;
     let printed = operator.ok("cluster events").await?;
     ensure!(printed.lines().any(|line| line.contains("Z  error    node ")), "{printed}");
