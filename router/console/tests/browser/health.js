@@ -53,7 +53,7 @@ test("subscriptions show their backlogs, one page at a time", async (t) => {
   await user.press("a-mailer");
   await user.sees("7s");
   await user.press("Close");
-  for (let n = 10; n < 30; n++) await cluster.call("PUT", `/admin/v1/subscriptions/idle-${n}`, { collection: "users" });
+  for (let n = 10; n < 30; n++) await cluster.call("PUT", `/admin/v1/subscriptions/idle-${n}`, { collection: n % 2 ? "users" : "jobs" });
   await user.sees("21 subscriptions");
   await user.screenshot("subscriptions");
   await user.press("Next", "link");
