@@ -298,7 +298,8 @@ async fn bring_back(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     let target = 3;
     cluster.node_mut(target)?.kill()?;
     ensure!(operator.finds(&format!("node {target} (")).await?.fix.starts_with("restart it"));
-    ensure!(operator.finds("under-replicated").await?.fix.starts_with("bring back their nodes"));
+    let fix = operator.finds("under-replicated").await?.fix;
+    ensure!(fix.starts_with("bring back their nodes"), "{fix}");
     let down = "so its replicas are out of service";
     happened(cluster, &[down]).await?;
     cluster.node_mut(target)?.launch().await?;

@@ -62,7 +62,9 @@ impl EventLog {
             }
             // The previous event may come from a node whose clock is ahead.
             let time_ms = last.map_or(now_ms, |last| now_ms.max(last.time_ms.saturating_add(1)));
-            let mut raised = event(time_ms, RAISED, &found.subject, &found.message);
+            // Each failure is an event of its own, with the reason.
+            let message = if found.is(Kind::BACKUP_FAILING) { "backups are failing" } else { &found.message };
+            let mut raised = event(time_ms, RAISED, &found.subject, message);
             (raised.condition, raised.severity) = (Some(found.kind.clone()), Some(found.severity));
             Some(raised)
         };

@@ -16,7 +16,7 @@ pub fn of_status(status: &ClusterStatus, meta: Option<&wire::ShardInfo>, now_ms:
     // A group without a quorum cannot replace a replica, so removing its node would never finish.
     let can_repair = found.is_empty() && status.shards.iter().all(|shard| shard.state != "unavailable");
     found.extend(members.iter().filter(|node| is_silent(node)).map(|node| silent_node(node, can_repair)));
-    found.extend(shards(&status.shards));
+    found.extend(shards(&status.shards, members.iter().any(|node| is_silent(node))));
     found.extend(redundancy(status.replication_factor, members.len()));
     found.extend(zones(&status.shards, &members));
     found.extend(status.operations.iter().filter_map(|operation| stuck(operation, now_ms)));
@@ -37,7 +37,12 @@ fn silent_node(NodeStatus { id, addr, state, .. }: &NodeStatus, can_repair: bool
     Kind::NODE_DOWN.error(format!("node {id}"), message, remedy)
 }
 
-fn shards(shards: &[ShardStatus]) -> impl Iterator<Item = Condition> {
+fn shards(shards: &[ShardStatus], has_silent_nodes: bool) -> impl Iterator<Item = Condition> {
+    let complete = if has_silent_nodes {
+        "bring back their nodes; `borough cluster status` lists them"
+    } else {
+        "wait for their new replicas; `borough cluster status` shows the progress"
+    };
     [
         (
             Kind::SHARDS_UNAVAILABLE,
@@ -49,7 +54,7 @@ fn shards(shards: &[ShardStatus]) -> impl Iterator<Item = Condition> {
             Kind::SHARDS_UNDER_REPLICATED,
             "underReplicated",
             "under-replicated: another failure can make them unavailable",
-            "bring back their nodes; `borough cluster status` lists them",
+            complete,
         ),
     ]
     .into_iter()

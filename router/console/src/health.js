@@ -37,10 +37,10 @@ function backups(cluster) {
 /** @param {ClusterEvent} event */
 function eventItem({ timeMs, severity, kind, message }) {
   const moment = new Date(timeMs);
-  const label = severity ? badge(severity) : kind === "condition_cleared" && badge("healthy", "cleared");
+  const label = severity ? badge(severity) : kind === "condition_cleared" && badge("healthy", "resolved");
   return h("li", {},
     h("time", { class: "muted", datetime: moment.toISOString() }, moment.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" })),
-    div("", label && [label, " "], message));
+    div("", label && [label, " "], message.replace(/^resolved: /, "")));
 }
 
 /**

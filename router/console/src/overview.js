@@ -53,7 +53,7 @@ function summary({ shards, replicationFactor }) {
 /** @param {Condition[]} conditions */
 const conditionList = (conditions) =>
   h("section", { class: "stack tight", "aria-label": "Conditions" }, conditions.slice(0, CONDITIONS_SHOWN).map(problem),
-    conditions.length > CONDITIONS_SHOWN && h("a", { href: "#health" }, `See all ${conditions.length}`));
+    conditions.length > CONDITIONS_SHOWN && h("a", { href: "#health" }, `${conditions.length - CONDITIONS_SHOWN} more; see Health`));
 
 /** @type {Page} */
 export function overview(root, _params, signal) {

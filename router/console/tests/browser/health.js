@@ -37,7 +37,7 @@ test("missing and failing backups show until one succeeds", async (t) => {
   assert.equal(await backUp(`${dir}/backups`), 0);
   await user.sees("no problems");
   await user.sees("Newest backup");
-  await user.sees("resolved: the cluster has never been backed up");
+  await user.sees("resolved the cluster has never been backed up");
   await green.getByText("4 shards healthy").waitFor();
 });
 
