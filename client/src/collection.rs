@@ -3,12 +3,13 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use borough_proto::http_api::BatchKey;
+use borough_proto::http_api::{BatchKey, Size};
 use serde::Serialize;
 
 use crate::batch::{BatchGet, BatchWrite};
 use crate::client::Core;
 use crate::counter::{Add, Counters};
+use crate::error::Result;
 use crate::listing::Listing;
 use crate::query::Query;
 use crate::request::{Create, Delete, Get, Patch, Put};
@@ -70,6 +71,24 @@ macro_rules! handle {
             /// Finds or counts documents by indexed fields.
             pub fn query(&self) -> Query<T> {
                 Query::new(self.core.clone(), self.name.clone(), None)
+            }
+
+            /// The bytes of all documents, and the collection's `maxBytes`.
+            ///
+            /// # Errors
+            /// When the request fails or times out.
+            pub async fn size(&self) -> Result<Size> {
+                let call = self.core.read(format!("get the size of {}", self.name));
+                self.core.data().size(&call, &self.name, None).await
+            }
+
+            /// The bytes of the documents with this id, and the collection's `maxPartitionBytes`.
+            ///
+            /// # Errors
+            /// When the request fails or times out.
+            pub async fn partition_size(&self, id: &str) -> Result<Size> {
+                let call = self.core.read(format!("get the size of {}/{id}", self.name));
+                self.core.data().size(&call, &self.name, Some(id)).await
             }
 
             /// Up to 100 writes in one request, each with a status of its own.

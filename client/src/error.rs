@@ -162,6 +162,9 @@ pub enum Error {
     /// The changes after this position are no longer available. Start again from a snapshot.
     #[error("{0}")]
     PositionExpired(Box<Refusal>),
+    /// The write would take a collection or a partition past its quota. The problem's type says which.
+    #[error("{0}")]
+    QuotaExceeded(Box<Refusal>),
     /// An earlier patch or add with this idempotency key **was applied**, and left the document at `etag`. The
     /// cluster no longer has that document to return; read the current one if you need it.
     #[error(
@@ -221,6 +224,9 @@ impl Error {
             }
             Some(ProblemKind::OUT_OF_BOUNDS) => Self::OutOfBounds { field, refusal },
             Some(ProblemKind::POSITION_EXPIRED) => Self::PositionExpired(refusal),
+            Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED | ProblemKind::PARTITION_QUOTA_EXCEEDED) => {
+                Self::QuotaExceeded(refusal)
+            }
             _ => Self::from_status(refusal),
         }
     }
@@ -287,6 +293,7 @@ impl Error {
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
             | Self::PositionExpired(_)
+            | Self::QuotaExceeded(_)
             | Self::Taken { .. }
             | Self::OutOfBounds { .. }
             | Self::Invalid(_)
@@ -320,6 +327,7 @@ impl Error {
             | Self::AlreadyExists { refusal, .. }
             | Self::Conflict(refusal)
             | Self::PositionExpired(refusal)
+            | Self::QuotaExceeded(refusal)
             | Self::Taken { refusal, .. }
             | Self::OutOfBounds { refusal, .. }
             | Self::Invalid(refusal)
@@ -381,6 +389,7 @@ impl Error {
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
             | Self::PositionExpired(_)
+            | Self::QuotaExceeded(_)
             | Self::Taken { .. }
             | Self::OutOfBounds { .. }
             | Self::Invalid(_)

@@ -182,6 +182,15 @@ tests:
       - expr: count(ALERTS{alertname="ClockWrong", severity="warning", alertstate="firing"})
         eval_time: 360s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: CollectionNearQuota (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_quota_used_ratio', values: '0.9x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: CollectionNearQuota, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="CollectionNearQuota", severity="warning", alertstate="firing"})
+        eval_time: 360s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: NoRoomForKeys (warning)
     interval: 30s
     input_series:
@@ -222,6 +231,7 @@ tests:
       - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1300000x200'}
       - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
       - {series: 'borough_cluster_conditions{kind="backup_failing"}', values: '0x100 1x20 0x80'}
+      - {series: 'borough_cluster_quota_used_ratio', values: '0.89x200'}
       - {series: 'borough_exposed', values: '0x200'}
       - {series: 'borough_clock_offset_seconds', values: '1x200'}
     promql_expr_test:

@@ -76,6 +76,13 @@ groups:
         annotations:
           summary: Requests are being shed because of overload
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#overload'
+      - alert: CollectionNearQuota
+        expr: max(borough_cluster_quota_used_ratio) >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A collection is at or near its maxBytes, past which writes get 507
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-collection-at-its-quota'
       - alert: NoRoomForKeys
         expr: borough_idempotency_window_seconds < 3600 or rate(borough_idempotency_refused_total[5m]) > 0
         for: 1m

@@ -23,7 +23,8 @@ pub use backup::{
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
 pub use data::{
-    CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, WriteArgs,
+    CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, QuotaArgs,
+    WriteArgs,
 };
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};

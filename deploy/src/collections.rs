@@ -1,10 +1,11 @@
-//! `borough collection create|list|get|changes|delete`.
+//! `borough collection create|list|get|changes|size|quota|delete`.
 
 use anyhow::{Result, bail, ensure};
+use borough_client::Admin;
 use borough_proto::http_api::{Collection, CollectionDetails, CollectionOptions, parse_ttl};
 use serde::Serialize;
 
-use crate::cli::{CollectionCommand, CreateArgs, Target};
+use crate::cli::{CollectionCommand, CreateArgs, QuotaArgs, Target};
 use crate::documents::client;
 use crate::exit::print;
 use crate::terminal;
@@ -33,8 +34,36 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
             ensure!(admin.collection(&name).await?.is_some(), "no such collection: {name}");
             line(&admin.set_changes(&name, images).await?)
         }
+        CollectionCommand::Size { name, id, target } => {
+            let collection = client(&target)?.raw(name);
+            line(&match id {
+                Some(id) => collection.partition_size(&id).await?,
+                None => collection.size().await?,
+            })
+        }
+        CollectionCommand::Quota { name, quotas, target } => {
+            let admin = client(&target)?.admin();
+            let Some(found) = admin.describe_collection(&name).await? else {
+                bail!("no such collection: {name}")
+            };
+            line(&set_quotas(&admin, found, quotas).await?)
+        }
         CollectionCommand::Delete { name, yes, target } => delete(&name, yes, &target).await,
     }
+}
+
+async fn set_quotas(
+    admin: &Admin,
+    mut found: CollectionDetails,
+    quotas: QuotaArgs,
+) -> Result<CollectionDetails> {
+    if let Some(bytes) = quotas.max_bytes {
+        found = admin.set_max_bytes(&found.base.name, (bytes > 0).then_some(bytes)).await?;
+    }
+    if let Some(bytes) = quotas.max_partition_bytes {
+        found = admin.set_max_partition_bytes(&found.base.name, (bytes > 0).then_some(bytes)).await?;
+    }
+    Ok(found)
 }
 
 async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {
@@ -58,6 +87,14 @@ async fn create(args: &CreateArgs) -> Result<CollectionDetails> {
             let name = &args.name;
             bail!("{name} exists with different options; run `borough collection changes {name} {images}`");
         }
+        let differs =
+            |wanted: Option<u64>, own: Option<u64>| wanted.is_some_and(|bytes| bytes != own.unwrap_or(0));
+        ensure!(
+            !differs(args.quotas.max_bytes, found.max_bytes)
+                && !differs(args.quotas.max_partition_bytes, found.max_partition_bytes),
+            "{0} exists with different quotas; change them with `borough collection quota {0}`",
+            args.name
+        );
         return Ok(found);
     }
     let options = CollectionOptions {
@@ -66,11 +103,12 @@ async fn create(args: &CreateArgs) -> Result<CollectionDetails> {
         require_preconditions: args.require_preconditions,
     };
     let created = admin.put_collection(&args.name, &options).await?;
-    Ok(if args.changes.is_some() {
+    let created = if args.changes.is_some() {
         admin.set_changes(&args.name, args.changes).await?
     } else {
         created.into()
-    })
+    };
+    set_quotas(&admin, created, args.quotas).await
 }
 
 /// Whether the collection is what was asked for. An option that was not given asks for nothing.

@@ -60,12 +60,13 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;
-    for CollectionDetails { base: collection, changes, .. } in &collections {
+    for details @ CollectionDetails { base: collection, changes, .. } in &collections {
         let indexes = indexes(client, &collection.name).await?;
         write(Line::Collection {
             name: collection.name.clone(),
             options: format::options(collection),
             changes: *changes,
+            quotas: format::Quotas::of(details),
             indexes,
         })?;
         let mut records = pages(client, &collection.name, args).records();

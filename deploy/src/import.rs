@@ -101,7 +101,14 @@ async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report
     let target = advice::Target::find(client, args, &findings, report.has_stored()).await;
     advice::warnings(args, &findings, target).iter().for_each(|warning| report.note(warning));
     match findings.result {
-        Ok(()) => indexes::restore(&client.admin(), args, &findings.indexes, report).await,
+        Ok(()) => {
+            for (name, quotas) in findings.quotas.iter().filter(|_| !args.dry_run) {
+                if let Some(note) = collections::restore_quotas(client, args, name, *quotas).await? {
+                    report.note(&note);
+                }
+            }
+            indexes::restore(&client.admin(), args, &findings.indexes, report).await
+        }
         Err(error) if findings.sorted_export == Resemblance::RepeatedId => {
             Err(anyhow!("{error:#}. {}", advice::after_repeated_id(args, target)))
         }

@@ -26,6 +26,7 @@ pub mod map;
 pub mod node;
 mod pace;
 pub mod placement;
+mod quotas;
 pub mod raft;
 pub mod readiness;
 pub mod recover;

@@ -51,6 +51,9 @@ kinds! {
     DISK_FULL "disk_full" "disks";
     DISK_FILLING "disk_filling" "disks";
 
+    QUOTA_FULL "quota_full" "quotas";
+    QUOTA_NEAR "quota_near" "quotas";
+
     KEYS_REFUSED "keys_refused" "retries";
     KEYS_EVICTED "keys_evicted" "retries";
 

@@ -13,6 +13,7 @@ mod health;
 mod index;
 mod object;
 mod record;
+mod size;
 mod subscription;
 mod transaction;
 mod upgrade;
@@ -25,6 +26,7 @@ pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, Las
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
 pub use record::{BatchRestore, Record, parse_time};
+pub use size::Size;
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
     PullRequest, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, WhenFull,

@@ -71,6 +71,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_nodes" [state] "Nodes by state";
     Node Gauge "borough_cluster_moves" [state] "Unfinished replica moves";
     Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation";
+    Node Gauge "borough_cluster_quota_used_ratio" [] "The largest share of its maxBytes that a collection uses; 0 without quotas";
     Node Gauge "borough_cluster_backup_age_seconds" [] "Age of the newest finished backup; 0 if there is none";
     Node Histogram "borough_cut_hold_duration_seconds" [] "Time for which a backup's cut held a shard's writes";
     Node Gauge "borough_meta_leader" [] "1 on the leader of the meta group, while it has a quorum";

@@ -49,6 +49,8 @@ added! {
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
     RESTORING = "restoring", 503, "The collection is being restored";
     CONTENDED = "contended", 503, "A document is busy";
+    COLLECTION_QUOTA_EXCEEDED = "collection-quota-exceeded", 507, "The collection is full";
+    PARTITION_QUOTA_EXCEEDED = "partition-quota-exceeded", 507, "The partition is full";
 }
 
 impl ProblemKind {

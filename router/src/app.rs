@@ -19,6 +19,7 @@ use crate::catalog::Catalog;
 use crate::changes::Watches;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
+use crate::fair::{Holdings, Offered};
 use crate::http::answer::SHARD;
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
@@ -48,7 +49,10 @@ pub struct App {
     pub limit: ArcSwapOption<ClientLimit>,
     pub bodies: Room,
     pub answers: Arc<Room>,
+    /// The requests that each client has in flight.
+    pub requests: Holdings,
     pub admission: Admission,
+    pub offered: Offered,
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
@@ -73,6 +77,8 @@ impl App {
                 config.limits.queue_length_min,
                 Delayed::Most,
             ),
+            requests: Holdings::default(),
+            offered: Offered::new(tokio::time::Instant::now()),
             watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
             capacity: Capacity::of_process(config.limits.connections_max),

@@ -6,10 +6,11 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::changes::ChangesError;
 use borough_proto::http_api::format_time;
 use borough_proto::problem::ProblemKind;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::LimitsConfig;
+use crate::fair::{Client, Slot, Slots};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 
@@ -30,38 +31,42 @@ pub struct Watches {
     pub unsent: Arc<Room>,
     pub tails: Arc<tail::Tails>,
     pub reads: Semaphore,
-    slots: Arc<Semaphore>,
-    slots_max: usize,
+    slots: Arc<Slots>,
 }
 
 impl Watches {
     pub fn new(limits: &LimitsConfig) -> Self {
-        let slots_max = limits.watches_max.min(Semaphore::MAX_PERMITS);
         Self {
             stop: CancellationToken::new(),
             unsent: Arc::new(Room::new(limits.answer_bytes_max, batch::UNCOUNTED_BYTES_MAX)),
             tails: Arc::default(),
             reads: Semaphore::new(READS_MAX),
-            slots: Arc::new(Semaphore::new(slots_max)),
-            slots_max,
+            slots: Slots::new(limits.watches_max),
         }
     }
 
     /// The fraction of `limits.watches-max` in use.
     pub fn used_ratio(&self) -> f64 {
-        1.0 - self.slots.available_permits() as f64 / self.slots_max as f64
+        self.slots.taken() as f64 / self.slots.max() as f64
     }
 
-    /// Counts a stream or long poll until the permit is dropped.
+    /// Counts a stream, long poll or waiting pull until the slot is dropped or goes to a client with fewer.
     ///
     /// # Errors
-    /// 503 at the limit.
-    pub fn admit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+    /// 503 at the limit, unless another client has more than its share.
+    pub fn admit(&self, client: Client) -> Result<Slot, Refusal> {
+        let taken = self.slots.take(client, &self.stop);
+        if taken.as_ref().is_none_or(|&(_, displaced)| displaced) {
             crate::metrics::refused("watches");
-            let detail = "too many open watches; use another router, or raise limits.watches-max";
-            Refusal::new(ProblemType::Overloaded, detail).limit(self.slots_max)
-        })
+        }
+        taken.map(|(slot, _)| slot).ok_or_else(|| self.too_many())
+    }
+
+    /// 503 for a client that has its share of the slots.
+    pub fn too_many(&self) -> Refusal {
+        let detail = "too many open watches, and this caller has its share of them; \
+                      use another router, or raise limits.watches-max";
+        Refusal::new(ProblemType::Overloaded, detail).limit(self.slots.max())
     }
 }
 

@@ -17,6 +17,7 @@ mod connections;
 mod console;
 mod cors;
 mod entry;
+mod fair;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;

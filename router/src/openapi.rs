@@ -13,7 +13,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api;
 use http::StatusCode;
-use utoipa::openapi::schema::{AdditionalProperties, OneOfBuilder, Type};
+use utoipa::openapi::schema::{AdditionalProperties, OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
@@ -129,6 +129,18 @@ impl Modify for AddedMembers {
                     .item(ObjectBuilder::new().schema_type(Type::Null))
                     .description(Some("Records changes; `null` stops that. A `PUT` without it keeps it, and a `PUT` with nothing else keeps the other options."));
                 collection.properties.insert("changes".to_owned(), changes.into());
+                for (name, what) in
+                    [("maxBytes", "the collection"), ("maxPartitionBytes", "each id's documents")]
+                {
+                    let description = format!(
+                        "A quota for {what}; `null` removes it. A `PUT` without it keeps it, and a `PUT` with only quotas and `changes` keeps the other options."
+                    );
+                    let quota = ObjectBuilder::new()
+                        .schema_type(SchemaType::from_iter([Type::Integer, Type::Null]))
+                        .minimum(Some(1))
+                        .description(Some(description));
+                    collection.properties.insert(name.to_owned(), quota.into());
+                }
             }
         }
         if let (Some(RefOr::T(Schema::Object(op))), RefOr::T(Schema::Object(full))) =

@@ -1,4 +1,5 @@
 //! Admission control: refuses a share of new requests while this router or their node has a standing queue.
+//! The share is taken from the clients that send the most.
 
 use std::time::Duration;
 
@@ -16,11 +17,16 @@ use crate::routes::Spec;
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
 const LIGHT_LOAD_MIN: usize = 8;
 
+/// A body of this size weighs as much as another request.
+const WEIGHT_BYTES: u64 = 4 << 10;
+/// What the largest body weighs. A request may announce any length.
+const WEIGHT_MAX: u64 = borough_proto::limits::BATCH_BYTES_MAX as u64 / WEIGHT_BYTES;
+
 /// Decides on a request before its body is read.
 ///
 /// # Errors
 /// 503 if it is shed.
-pub fn admit(call: &Call<'_>, spec: &Spec<'_>) -> Result<(), Refusal> {
+pub fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Refusal> {
     let (route, id) = (spec.label, spec.id);
     let (app, in_flight) = (call.app, call.app.in_flight());
     let limits = &app.config.limits;
@@ -28,12 +34,14 @@ pub fn admit(call: &Call<'_>, spec: &Spec<'_>) -> Result<(), Refusal> {
     if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) || !route.is_data() {
         return Ok(());
     }
+    app.offered.record(call.client, 1 + (body_bytes / WEIGHT_BYTES).min(WEIGHT_MAX) as u32, call.arrived);
     let mut of_node = app.forwarder.shed_percent(id, false);
     if of_node > 0 && route == Route::Get && id.is_some_and(|id| may_be_stale(call, id)) {
         of_node = app.forwarder.shed_percent(id, true);
     }
     // Both measure the same queue when a node is the bottleneck, so the percentages do not add up.
-    if !sheds(of_node.max(app.admission.shed_percent(in_flight, || call.arrived))) {
+    let percent = of_node.max(app.admission.shed_percent(in_flight, || call.arrived));
+    if percent == 0 || !sheds(app.offered.shed_percent(call.client, percent)) {
         return Ok(());
     }
     metrics::refused("share");

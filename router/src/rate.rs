@@ -10,19 +10,13 @@ use governor::middleware::StateInformationMiddleware;
 use governor::state::keyed::DefaultKeyedStateStore;
 use governor::{Quota, RateLimiter};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::RateLimitConfig;
+use crate::fair::Client;
 use crate::http::refusal::Refusal;
 
 type Limiter = RateLimiter<Client, DefaultKeyedStateStore<Client>, DefaultClock, StateInformationMiddleware>;
-
-/// Whose requests are counted together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Client {
-    Address(IpAddr),
-    /// A hash of its issuer and name.
-    Token(u64),
-}
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
@@ -69,8 +63,9 @@ impl ClientLimit {
         peer: Option<SocketAddr>,
         headers: &HeaderMap,
     ) -> Result<HeaderMap, Refusal> {
-        let address = || self.address(peer, headers).map(Client::Address);
-        let Some(client) = token.map(Client::Token).or_else(address) else { return Ok(HeaderMap::new()) };
+        let Some(client) = client(token, self.config.trust_forwarded, peer, headers) else {
+            return Ok(HeaderMap::new());
+        };
         match self.limiter.check_key(&client) {
             Ok(state) => {
                 let left = state.remaining_burst_capacity();
@@ -100,22 +95,6 @@ impl ClientLimit {
         headers
     }
 
-    fn address(&self, peer: Option<SocketAddr>, headers: &HeaderMap) -> Option<IpAddr> {
-        let forwarded = || {
-            let last = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
-            let last = last.rsplit(',').next()?.trim();
-            // Some gateways append the client's port.
-            let with_port = last.parse::<SocketAddr>().map(|addr| addr.ip());
-            with_port.or_else(|_| last.trim_matches(['[', ']']).parse()).ok()
-        };
-        let addr = self.config.trust_forwarded.then(forwarded).flatten().or(peer.map(|peer| peer.ip()))?;
-        Some(match addr.to_canonical() {
-            IpAddr::V4(addr) => IpAddr::V4(addr),
-            // A host has a whole /64 to choose its addresses from.
-            IpAddr::V6(addr) => IpAddr::V6(Ipv6Addr::from_bits(addr.to_bits() & !u128::from(u64::MAX))),
-        })
-    }
-
     /// Forgets clients that are back at their full burst. If too many are left even so, returns a replacement (I8).
     pub fn forget_idle(&self) -> Option<Self> {
         self.limiter.retain_recent();
@@ -128,12 +107,42 @@ impl ClientLimit {
     }
 }
 
+/// Whose request this is: its token's, or its address's without one.
+pub fn client(
+    token: Option<u64>,
+    trust_forwarded: bool,
+    peer: Option<SocketAddr>,
+    headers: &HeaderMap,
+) -> Option<Client> {
+    let hash = |address| match address {
+        IpAddr::V4(address) => xxh3_64(&address.octets()),
+        IpAddr::V6(address) => xxh3_64(&address.octets()),
+    };
+    token.or_else(|| address(trust_forwarded, peer, headers).map(hash)).map(Client)
+}
+
+fn address(trust_forwarded: bool, peer: Option<SocketAddr>, headers: &HeaderMap) -> Option<IpAddr> {
+    let forwarded = || {
+        let last = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
+        let last = last.rsplit(',').next()?.trim();
+        // Some gateways append the client's port.
+        let with_port = last.parse::<SocketAddr>().map(|addr| addr.ip());
+        with_port.or_else(|_| last.trim_matches(['[', ']']).parse()).ok()
+    };
+    let addr = trust_forwarded.then(forwarded).flatten().or(peer.map(|peer| peer.ip()))?;
+    Some(match addr.to_canonical() {
+        IpAddr::V4(addr) => IpAddr::V4(addr),
+        // A host has a whole /64 to choose its addresses from.
+        IpAddr::V6(addr) => IpAddr::V6(Ipv6Addr::from_bits(addr.to_bits() & !u128::from(u64::MAX))),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn limit(trust_forwarded: bool) -> ClientLimit {
-        ClientLimit::new(&RateLimitConfig { per_second: 1, burst: 2, trust_forwarded }).unwrap()
+    fn limit() -> ClientLimit {
+        ClientLimit::new(&RateLimitConfig { per_second: 1, burst: 2, trust_forwarded: false }).unwrap()
     }
 
     fn peer(text: &str) -> Option<SocketAddr> {
@@ -142,7 +151,7 @@ mod tests {
 
     #[test]
     fn the_limit_is_per_client_and_says_when_to_return() {
-        let limit = limit(false);
+        let limit = limit();
         let none = HeaderMap::new();
         let first = limit.check(None, peer("10.0.0.1"), &none).unwrap();
         assert_eq!(first["ratelimit-policy"], "\"client\";q=2;w=2");
@@ -158,17 +167,16 @@ mod tests {
     #[test]
     fn one_host_is_one_client() {
         let none = HeaderMap::new();
-        let limit = limit(true);
-        assert_eq!(limit.address(peer("2001:db8::1"), &none), limit.address(peer("2001:db8::2"), &none));
-        assert_eq!(limit.address(peer("::ffff:10.0.0.1"), &none), limit.address(peer("10.0.0.1"), &none));
+        assert_eq!(address(true, peer("2001:db8::1"), &none), address(true, peer("2001:db8::2"), &none));
+        assert_eq!(address(true, peer("::ffff:10.0.0.1"), &none), address(true, peer("10.0.0.1"), &none));
         let mut forwarded = HeaderMap::new();
         forwarded.insert("x-forwarded-for", HeaderValue::from_static("6.6.6.6, 10.0.0.9"));
-        assert_eq!(limit.address(peer("10.0.0.1"), &forwarded), Some("10.0.0.9".parse().unwrap()));
+        assert_eq!(address(true, peer("10.0.0.1"), &forwarded), Some("10.0.0.9".parse().unwrap()));
     }
 
     #[test]
     fn a_token_is_one_client_wherever_it_comes_from() {
-        let limit = limit(false);
+        let limit = limit();
         let none = HeaderMap::new();
         for address in ["10.0.0.1", "10.0.0.2"] {
             assert!(limit.check(Some(0), peer(address), &none).is_ok());
@@ -195,7 +203,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert("x-forwarded-for", HeaderValue::from_static(sent));
-            assert_eq!(limit(true).address(peer("10.0.0.1"), &headers), client.parse().ok());
+            assert_eq!(address(true, peer("10.0.0.1"), &headers), client.parse().ok());
         }
     }
 
@@ -204,7 +212,7 @@ mod tests {
         let config = RateLimitConfig { per_second: 1, burst: 1000, trust_forwarded: false };
         let (limit, burst) = (ClientLimit::new(&config).unwrap(), NonZeroU32::new(config.burst).unwrap());
         let exhaust =
-            |client: usize| assert!(limit.limiter.check_key_n(&Client::Token(client as u64), burst).is_ok());
+            |client: usize| assert!(limit.limiter.check_key_n(&Client(client as u64), burst).is_ok());
         (0..CLIENTS_MAX).for_each(exhaust);
         assert!(limit.forget_idle().is_none());
         exhaust(CLIENTS_MAX);

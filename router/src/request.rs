@@ -28,7 +28,7 @@ use crate::http::refusal::Refusal;
 use crate::listener::Peer;
 use crate::metrics::{Route, refused};
 use crate::routes::{Spec, reads};
-use crate::{audit, overload, request_log};
+use crate::{audit, fair, overload, rate, request_log};
 
 /// Answers one request; on an `overflow` connection only probes and `/metrics` get what they ask for. Never fails and never
 /// panics: what goes wrong is a problem with an outcome (I9).
@@ -106,18 +106,22 @@ async fn answer(
     let principal = app.authorize(head, routed.as_ref().ok().map(|(_, spec)| spec)).await?;
     let caller = Caller(principal.as_deref());
     let (target, spec) = routed?;
+    let peer = head.extensions.get::<Peer>().map(|peer| peer.0);
+    let mut trust_forwarded = app.config.rate_limit.trust_forwarded;
     if let Some(limit) = &*app.limit.load() {
-        let peer = head.extensions.get::<Peer>().map(|peer| peer.0);
         *extra = limit.check(caller.token(), peer, &head.headers)?;
+        trust_forwarded = limit.config.trust_forwarded;
     }
-    if app.in_flight() > app.config.limits.requests_max {
+    let client = rate::client(caller.token(), trust_forwarded, peer, &head.headers).unwrap_or_default();
+    let _held = app.requests.hold(client);
+    if !fair::allows(app.config.limits.requests_max, app.in_flight(), || app.requests.of(client)) {
         refused("requests");
         let refusal =
             Refusal::new(ProblemType::Overloaded, "too many requests in flight (limits.requests-max)");
         return Err(refusal.retry_after(Duration::from_secs(1)));
     }
-    let call = Call::new(app, head, arrived, caller)?;
-    if let Err(refusal) = overload::admit(&call, &spec) {
+    let call = Call::new(app, head, arrived, caller, client)?;
+    if let Err(refusal) = overload::admit(&call, &spec, body.size_hint().lower()) {
         if body::is_large(body) {
             Box::pin(body::discard(&head.headers, body, call.deadline)).await;
         }

@@ -30,10 +30,15 @@ impl RequestLog {
 
     /// Whether a finished request gets a log line.
     pub fn wants(&self, route: Route, problem: Option<&Problem>, took: Duration) -> bool {
-        let failed = problem.is_some_and(|problem| problem.status >= 500);
+        let failed = problem.is_some_and(|problem| is_failure(problem.status));
         let slow = took >= self.slow_after && !route.waits();
         (failed || slow) && route != Route::Other && self.limiter.check().is_ok()
     }
+}
+
+/// A write past a quota gets 507, but nothing has failed.
+fn is_failure(status: u16) -> bool {
+    status >= 500 && status != 507
 }
 
 /// Writes the line for a request.
@@ -59,7 +64,7 @@ pub fn write(
         problem = problem.and_then(|problem| problem.kind.rsplit(':').next()),
         outcome = outcome.as_ref().and_then(|outcome| outcome.as_str()),
         "{}",
-        if response.status().is_server_error() { "request failed" } else { "slow request" }
+        if is_failure(response.status().as_u16()) { "request failed" } else { "slow request" }
     );
 }
 
@@ -82,5 +87,5 @@ pub fn start_span(head: &Parts, route: &Spec<'_>) -> Option<Span> {
 pub fn end_span(mut span: Span, response: &Response) {
     let status = response.status();
     span.set("http.response.status_code", status.as_u16());
-    span.0.error = status.is_server_error().then(|| status.as_str().to_owned());
+    span.0.error = is_failure(status.as_u16()).then(|| status.as_str().to_owned());
 }

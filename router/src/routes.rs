@@ -104,6 +104,10 @@ table! { |method|
         spec(Post, Route::Add, Need::Write).collection(collection).id(id);
     Target::Count { collection } => "/v1/{collection}:count",
         spec(Get, Route::Count, Need::Read).collection(collection);
+    Target::Size { collection, id: None } => "/v1/{collection}:size",
+        spec(Get, Route::Count, Need::Read).collection(collection);
+    Target::Size { collection, id: Some(id) } => "/v1/{collection}/{id}:size",
+        spec(Get, Route::Count, Need::Read).collection(collection).id(id);
     Target::BatchGet { collection } => "/v1/{collection}:batchGet",
         spec(Post, Route::BatchGet, Need::ReadInBody).collection(collection);
     Target::BatchWrite { collection } => "/v1/{collection}:batchWrite",

@@ -1,4 +1,4 @@
-//! The `changes` option of collections.
+//! The options of collections that are set one at a time: `changes` and the quotas.
 
 use borough_proto::error::Outcome;
 use borough_proto::http_api::{ChangeOptions, CollectionDetails, Images};
@@ -16,14 +16,39 @@ impl Admin {
     /// # Errors
     /// [`Error::PreconditionFailed`] when there is no such collection; [`Error::Conflict`] when a node is too old.
     pub async fn set_changes(&self, name: &str, images: Option<Images>) -> Result<CollectionDetails> {
-        let operation = format!("set the changes option of {name}");
-        let body = encode(&operation, &serde_json::json!({"changes": images.map(ChangeOptions::from)}))?;
+        self.set_option(name, "changes", serde_json::json!(images.map(ChangeOptions::from))).await
+    }
+
+    /// Sets the quota of a whole collection, or removes it with `None`. Its other options stay as they are.
+    ///
+    /// # Errors
+    /// As for [`Self::set_changes`].
+    pub async fn set_max_bytes(&self, name: &str, bytes: Option<u64>) -> Result<CollectionDetails> {
+        self.set_option(name, "maxBytes", bytes.into()).await
+    }
+
+    /// The same for the quota of each of its partitions.
+    ///
+    /// # Errors
+    /// As for [`Self::set_changes`].
+    pub async fn set_max_partition_bytes(&self, name: &str, bytes: Option<u64>) -> Result<CollectionDetails> {
+        self.set_option(name, "maxPartitionBytes", bytes.into()).await
+    }
+
+    async fn set_option(
+        &self,
+        name: &str,
+        option: &str,
+        value: serde_json::Value,
+    ) -> Result<CollectionDetails> {
+        let operation = format!("set the {option} option of {name}");
+        let body = encode(&operation, &serde_json::json!({option: value}))?;
         let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
         let out = out.header(IF_MATCH, HeaderValue::from_static("*")).json(body);
         self.typed(operation, out, Outcome::Applied).await
     }
 
-    /// Like [`Self::collection`], including the `changes` option.
+    /// Like [`Self::collection`], including `changes` and the quotas.
     ///
     /// # Errors
     /// When the request fails or times out.
@@ -36,7 +61,7 @@ impl Admin {
         }
     }
 
-    /// Like [`Self::collections`], including the `changes` option.
+    /// Like [`Self::collections`], including `changes` and the quotas.
     ///
     /// # Errors
     /// When the request fails or times out.

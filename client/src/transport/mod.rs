@@ -205,6 +205,14 @@ impl Transport {
         either!(self.count(call, &query.collection, query.filter.as_deref().unwrap_or_default()))
     }
 
+    pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<http_api::Size> {
+        check_collection(&call.operation, collection)?;
+        if let Some(id) = id {
+            check_id(&call.operation, id)?;
+        }
+        either!(self.size(call, collection, id))
+    }
+
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
         check_items(call, keys.len())?;

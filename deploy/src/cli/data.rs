@@ -41,6 +41,30 @@ pub enum CollectionCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Show the size in bytes of a collection or of one partition, and its quota
+    #[command(after_help = "Examples:\n  borough collection size posts\n  borough collection size posts ann")]
+    Size {
+        /// Collection name
+        name: String,
+        /// Only the documents with this id
+        #[arg(allow_hyphen_values = true)]
+        id: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Set or remove a collection's quotas; one that you do not name stays
+    #[command(
+        after_help = "Example:\n  borough collection quota posts --max-bytes 10GiB --max-partition-bytes off",
+        group = clap::ArgGroup::new("quota").args(["max_bytes", "max_partition_bytes"]).required(true).multiple(true)
+    )]
+    Quota {
+        /// Collection name
+        name: String,
+        #[command(flatten)]
+        quotas: QuotaArgs,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Delete a collection and all its documents; asks first on a terminal
     #[command(after_help = "Example:\n  borough collection delete posts")]
     Delete {
@@ -72,7 +96,37 @@ pub struct CreateArgs {
     #[arg(long, value_name = "IMAGES")]
     pub changes: Option<Images>,
     #[command(flatten)]
+    pub quotas: QuotaArgs,
+    #[command(flatten)]
     pub target: Target,
+}
+
+/// Quotas in bytes. 0 stands for `off`.
+#[derive(Debug, Clone, Copy, Args)]
+#[non_exhaustive]
+pub struct QuotaArgs {
+    /// Quota for the whole collection: 5000 (bytes), 10MB, 1GiB, or off
+    #[arg(long, value_name = "SIZE", value_parser = quota)]
+    pub max_bytes: Option<u64>,
+    /// Quota for the documents of each id
+    #[arg(long, value_name = "SIZE", value_parser = quota)]
+    pub max_partition_bytes: Option<u64>,
+}
+
+fn quota(text: &str) -> Result<u64, String> {
+    if text == "off" {
+        return Ok(0);
+    }
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let units =
+        [("b", 1_u64), ("kb", 1000), ("mb", 1_000_000), ("gb", 1_000_000_000), ("tb", 1_000_000_000_000)];
+    let binary = [("", 1), ("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30), ("tib", 1 << 40)];
+    let factor = units.into_iter().chain(binary).find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()));
+    let bytes =
+        number.parse::<u64>().ok().zip(factor).and_then(|(number, (_, factor))| number.checked_mul(factor));
+    bytes
+        .filter(|&bytes| bytes > 0)
+        .ok_or_else(|| "expected a whole size above 0, such as 5000, 10MB or 1GiB, or off".to_owned())
 }
 
 /// Which document.

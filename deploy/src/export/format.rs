@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{ChangeOptions, Collection, CollectionOptions, IndexDefinition, Record};
+use borough_proto::http_api::{
+    ChangeOptions, Collection, CollectionDetails, CollectionOptions, IndexDefinition, Record,
+};
 use serde::{Deserialize, Serialize};
 
 pub const VERSION: u64 = 1;
@@ -23,6 +25,8 @@ pub enum Line {
         options: CollectionOptions,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         changes: Option<ChangeOptions>,
+        #[serde(default, skip_serializing_if = "Quotas::is_empty")]
+        quotas: Quotas,
         /// Oldest first, because the oldest index that fits serves a query.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<NamedIndex>,
@@ -32,6 +36,25 @@ pub enum Line {
         collections: u64,
         documents: u64,
     },
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Quotas {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_partition_bytes: Option<u64>,
+}
+
+impl Quotas {
+    pub fn of(collection: &CollectionDetails) -> Self {
+        Self { max_bytes: collection.max_bytes, max_partition_bytes: collection.max_partition_bytes }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

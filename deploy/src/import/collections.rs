@@ -8,7 +8,7 @@ use borough_client::{Client, Error};
 use super::rows::Destination;
 use super::send::STALL_MAX;
 use crate::cli::ImportArgs;
-use crate::export::format;
+use crate::export::format::{self, Quotas};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -45,6 +45,30 @@ async fn prepare_changes(
     }
     client.admin().set_changes(name, Some(wanted.images)).await?;
     Ok(None)
+}
+
+/// Sets the export's quotas. That comes after the documents, which may exceed them. Existing quotas are left alone.
+pub async fn restore_quotas(
+    client: &Client,
+    args: &ImportArgs,
+    name: &str,
+    wanted: Quotas,
+) -> Result<Option<String>> {
+    let found = match client.admin().describe_collection(name).await {
+        // `prepare_options` has warned about this.
+        Err(Error::Forbidden(_)) => return Ok(None),
+        found => found?.as_ref().map(Quotas::of).unwrap_or_default(),
+    };
+    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(&wanted)?);
+    ensure!(!args.verify || found == wanted, "{name} has the quotas {old} but the export has {new}");
+    let mut result = found;
+    if found.max_bytes.is_none() && wanted.max_bytes.is_some() {
+        result = Quotas::of(&client.admin().set_max_bytes(name, wanted.max_bytes).await?);
+    }
+    if found.max_partition_bytes.is_none() && wanted.max_partition_bytes.is_some() {
+        result = Quotas::of(&client.admin().set_max_partition_bytes(name, wanted.max_partition_bytes).await?);
+    }
+    Ok((result != wanted).then(|| format!("warning: {name} keeps its quotas {old}; the export has {new}")))
 }
 
 async fn prepare_options(

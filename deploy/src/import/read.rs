@@ -11,7 +11,7 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
 use super::schema::Schema;
 use crate::cli::{Format, ImportArgs};
-use crate::export::format::NamedIndex;
+use crate::export::format::{NamedIndex, Quotas};
 
 mod columns;
 mod csv;
@@ -47,6 +47,8 @@ pub struct Findings {
     pub full_export: bool,
     /// A full export's indexes, each with the name of its collection.
     pub indexes: Vec<(String, NamedIndex)>,
+    /// Likewise, its quotas.
+    pub quotas: Vec<(String, Quotas)>,
 }
 
 /// Reads `input` to its end, or until the windows' receiver is gone.

@@ -125,6 +125,9 @@ impl Sender<'_> {
                 (pause, progressed) = (PAUSE_MIN, Instant::now());
             }
             let Some(fault) = fault else { continue };
+            if is_collection_full(&fault) {
+                return Err(fault.into());
+            }
             let limit = if matches!(fault, Error::CollectionNotFound(_)) { CREATED_MAX } else { STALL_MAX };
             if progressed.elapsed() > limit {
                 return Err(anyhow::Error::new(fault).context(format!("no progress for {limit:?}")));
@@ -144,7 +147,7 @@ impl Sender<'_> {
     fn settle(&self, task: &mut Task<'_>, result: Result<Status, Error>) -> Option<Error> {
         match result {
             Ok(status) => task.status = Some(status),
-            Err(error) if is_transient(&error) => return Some(error),
+            Err(error) if is_transient(&error) || is_collection_full(&error) => return Some(error),
             Err(Error::AlreadyExists { .. }) if self.args.if_absent => task.status = Some(Status::Kept),
             // Where preconditions are required, a restore tries to create and then to replace.
             Err(error) if error.status() == PRECONDITION_REQUIRED && self.destination.restore => {
@@ -216,6 +219,11 @@ impl Sender<'_> {
         };
         request.records().await
     }
+}
+
+/// It would reject every further row too, so the import stops where it can be resumed.
+fn is_collection_full(error: &Error) -> bool {
+    error.problem().and_then(ProblemKind::of) == Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED)
 }
 
 /// Includes a missing collection, because a new one may not be known everywhere yet.

@@ -51,5 +51,6 @@ mod slow {
     pub mod remedies;
     pub mod replicas;
     pub mod resharding;
+    pub mod tenants;
     pub mod unavailable;
 }

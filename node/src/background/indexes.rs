@@ -1,16 +1,18 @@
 //! Schedules index work in the shards that this node leads: definitions, backfills, rechecks and claim cleanup.
+//! Documents from before format 3 are measured at the same pace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::wire::Fault;
+use borough_proto::format;
+use borough_proto::wire::{self, Fault};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
 use crate::state::index::Index;
-use crate::transactions::{Host, Leader, backfill, claims};
+use crate::transactions::{Host, Leader, backfill, background_deadline, claims};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
@@ -71,10 +73,28 @@ async fn build(node: &Arc<Node>) {
                 node.groups.pacer().idle_after(started).await;
             }
         }
-        if !worked {
+        if !(measure(node).await || worked) {
             sleep(POLL).await;
         }
     }
+}
+
+/// Takes one step in each shard whose collections' sizes lack some documents. Returns whether there was one to take.
+async fn measure(node: &Arc<Node>) -> bool {
+    if node.map.get().wire().format < format::V3 {
+        return false;
+    }
+    let mut worked = false;
+    for leader in
+        Leader::all(node, |machine| !machine.header().measured && machine.header().document_bytes > 0)
+    {
+        let (started, mut step) = (Instant::now(), wire::Command { measure: true, ..Default::default() });
+        worked |= logged(leader.propose(&mut step, background_deadline()).await.map(|_| true));
+        if node.traffic.is_serving() {
+            node.groups.pacer().idle_after(started).await;
+        }
+    }
+    worked
 }
 
 async fn recheck(node: &Arc<Node>) {
@@ -111,7 +131,7 @@ async fn clean(node: &Arc<Node>) {
 mod tests {
     use std::sync::atomic::Ordering;
 
-    use borough_proto::wire::{self, index_task::Task};
+    use borough_proto::wire::index_task::Task;
 
     use super::*;
     use crate::pace::IDLE_MIN;

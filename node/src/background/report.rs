@@ -16,7 +16,7 @@ use crate::control::reports::take_report;
 use crate::node::Node;
 use crate::raft::Group;
 use crate::shard::ShardMachine;
-use crate::state;
+use crate::{quotas, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 
@@ -79,6 +79,9 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     if leader != node.node_id() {
         node.observed.lock().hear_of(reply.term, leader, &reply.silences);
     }
+    if reply.remote_sizes.is_some() || quotas::limited(&node.map.get()).is_empty() {
+        node.remote_sizes.store(reply.remote_sizes.map(Arc::new));
+    }
     // The map that the leader had at the last report should have arrived by now.
     if node.map.get().epoch() < heard.map_epoch {
         node.newer_map.send_replace(Some(leader));
@@ -108,7 +111,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     let now = Instant::now();
     let seconds = counted.at.map(|at| now.duration_since(at).as_secs_f64());
     counted.at = Some(now);
-    let shards = node.shards.load();
+    let (shards, map) = (node.shards.load(), node.map.get());
+    let limited = quotas::limited(&map);
     let replicas = node.groups.all().into_iter().map(|group| {
         let view = group.view();
         let machine = group.group.shard().and_then(|shard| shards.get(&shard)).map(|shard| &shard.machine);
@@ -116,7 +120,14 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             machine.map_or((0.0, 0.0), |machine| rates(counted, group.replica, machine, seconds));
         let header = machine.map(|machine| machine.header()).unwrap_or_default();
         let (scrub_index, scrub_hash) = group.state.scrub.last.lock().clone();
+        let tells_sizes = !limited.is_empty()
+            && view.voters.contains(&group.replica)
+            && group
+                .group
+                .shard()
+                .is_some_and(|shard| map.shards().iter().any(|info| info.id == shard.get()));
         wire::ReplicaReport {
+            sizes: machine.filter(|_| tells_sizes).map(|machine| quotas::sizes(machine, &limited)),
             scrub_index,
             scrub_hash,
             shard: group.group.shard().map_or(0, |shard| shard.get()),
@@ -141,7 +152,6 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .unwrap_or_default(),
         }
     });
-    let map = node.map.get();
     let own = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
     let lost = own
         .filter(|replica| replica.node == node.node_id().get())

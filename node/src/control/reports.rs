@@ -10,14 +10,23 @@ use crate::node::Node;
 
 /// Takes a node's report if this node leads the meta group.
 pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
-    let map_epoch = node.map.get().epoch();
+    let map = node.map.get();
+    let map_epoch = map.epoch();
     let meta = node.meta();
     if let Some(view) = meta.as_ref().map(|meta| meta.view()).filter(|view| view.is_leader) {
         let mut observed = node.observed.lock();
-        observed.lead(view.term).report(report);
+        let remote_sizes = crate::quotas::remote_sizes(map.wire(), observed.lead(view.term), &report);
+        observed.report(report);
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
-        return wire::ReportReply { map_epoch, leader_node, accepted: true, term: view.term, silences };
+        return wire::ReportReply {
+            map_epoch,
+            leader_node,
+            accepted: true,
+            term: view.term,
+            silences,
+            remote_sizes,
+        };
     }
     let leader = meta.and_then(|meta| meta.leader_node());
     wire::ReportReply { map_epoch, leader_node: leader.map_or(0, NodeId::get), ..Default::default() }

@@ -198,7 +198,8 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
         if info.sort_key != wanted.sort_key {
             return refuse("sortKey: cannot be changed after the collection was created");
         }
-        let wanted = wire::CollectionInfo { id: info.id, incarnation: info.incarnation, ..wanted };
+        let wanted =
+            wire::CollectionInfo { id: info.id, incarnation: info.incarnation, ..with_quotas(wanted, info) };
         if *info != wanted {
             *info = wanted.clone();
             map.epoch += 1;
@@ -213,11 +214,22 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     }
     // Older replicas would drop it (I5).
     let incarnation = if map.format >= borough_proto::format::V3 { wanted.incarnation } else { 0 };
+    let wanted = with_quotas(wanted, &wire::CollectionInfo::default());
     let info = wire::CollectionInfo { id: map.next_collection, incarnation, ..wanted };
     map.next_collection += 1;
     map.collections.push(info.clone());
     map.epoch += 1;
     wire::CatalogReply { collection: Some(info), ..changed() }
+}
+
+/// A quota that `wanted` leaves out stays as it is in `current`, and 0 removes it.
+fn with_quotas(wanted: wire::CollectionInfo, current: &wire::CollectionInfo) -> wire::CollectionInfo {
+    let quota = |wanted: Option<u64>, current| wanted.or(current).filter(|&bytes| bytes > 0);
+    wire::CollectionInfo {
+        max_bytes: quota(wanted.max_bytes, current.max_bytes),
+        max_partition_bytes: quota(wanted.max_partition_bytes, current.max_partition_bytes),
+        ..wanted
+    }
 }
 
 fn delete_collection(catalog: &mut wire::Catalog, name: &str) -> wire::CatalogReply {

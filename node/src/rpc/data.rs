@@ -424,6 +424,9 @@ async fn serve_here(
                 Err(unknown_collection())
             }
         }
+        Some(Op::IndexScan(scan)) if scan.map_epoch > map.epoch() => {
+            Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
+        }
         Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
             Box::pin(serve_index_scan(&shard, scan, deadline)).await
         }

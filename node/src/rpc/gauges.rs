@@ -52,6 +52,10 @@ fn cluster(node: &Node) {
         let count = open.flat_map(|operation| &operation.moves).filter(|item| item.step() == step).count();
         gauge!("borough_cluster_moves", "state" => state).set(count as f64);
     }
+    let usage =
+        catalog.map.iter().filter(|_| leads).flat_map(|map| crate::quotas::usage(map, &node.observed.lock()));
+    let fullest = usage.map(|(_, max_bytes, bytes)| bytes as f64 / max_bytes as f64).fold(0.0, f64::max);
+    gauge!("borough_cluster_quota_used_ratio").set(fullest);
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
     let age_ms = backup.map_or(0, |backup| clock::now_ms().saturating_sub(backup.time_ms));
     gauge!("borough_cluster_backup_age_seconds").set(age_ms as f64 / 1e3);
@@ -78,7 +82,9 @@ fn replicas(node: &Node) {
         led.fold((0, 0), |sum, header| (sum.0 + header.documents, sum.1 + header.document_bytes));
     gauge!("borough_documents").set(documents as f64);
     gauge!("borough_document_bytes").set(bytes as f64);
-    let changes = shards.values().map(|shard| shard.machine.header().changes_bytes);
+    let changes = shards
+        .values()
+        .map(|shard| shard.machine.header().changes_bytes + shard.machine.rules.load().reserved_bytes());
     gauge!("borough_changes_bytes").set(changes.sum::<u64>() as f64);
 }
 

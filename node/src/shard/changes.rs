@@ -107,7 +107,7 @@ impl Shard {
     async fn read_changes(&self, query: &Query, scans: &Semaphore) -> Outcome {
         // The index comes first: everything loaded after it is at least as new.
         let applied = self.group.state.applied();
-        let (header, (_, rules)) = (self.open_header()?, self.rules_for(query));
+        let (header, (_, mut rules)) = (self.open_header()?, self.rules_for(query));
         let end = header.end_of(applied);
         let checked = query.check(&header, &rules, end);
         if checked.is_err() || header.changes_last <= query.after.lowest(query.range) {
@@ -116,20 +116,36 @@ impl Shard {
         }
         let turn = scans.acquire().await;
         let storage = self.group.state.space();
-        let (generation, scanned, applying) = (storage.number, query.clone(), Arc::clone(&rules));
+        let (generation, mut scanned, applying) = (storage.number, query.clone(), Arc::clone(&rules));
+        // The log has only tombstones there.
+        scanned.after.advance(query.range, header.changes_trimmed.min(end));
         let page =
             crate::blocking::spawn(move || changes::read_page(&storage.space, &applying, &scanned, end))
                 .await;
+        let mut header = self.header_after_scan(generation).await?;
+        let mut page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
+        if header.changes_trimmed > query.after.lowest(query.range) {
+            let (storage, scanned) = (self.group.state.space(), query.clone());
+            let reading = crate::blocking::spawn(move || {
+                let rules = Rules::load(&storage.space, &header)?;
+                changes::read_reserve(&storage.space, &header, &rules, &scanned, end)
+            });
+            page = reading.await.map_err(|error| ReadError::NotFresh(error.to_string()))??.unwrap_or(page);
+            header = self.header_after_scan(generation).await?;
+            let stored = Rules::load(&self.group.state.space().space, &header)?;
+            rules = Arc::new(rules.with_reserves_of(&stored));
+        }
         drop(turn);
-        // A batch may have trimmed records under the scan, or a snapshot may have replaced them all.
+        Ok(query.check(&header, &rules, end).map(|oldest| wire::ChangesPage { oldest, ..page }))
+    }
+
+    /// A batch may have trimmed records under a scan, or a snapshot may have replaced them all.
+    async fn header_after_scan(&self, generation: u64) -> Result<Header, ShardReadError> {
         self.group.state.settle().await;
         let storage = self.group.state.space();
         if storage.number != generation {
             return Err(ReadError::NotFresh("the replica was replaced by a snapshot".to_owned()).into());
         }
-        let page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
-        Ok(query
-            .check(&load_header(&storage.space)?, &rules, end)
-            .map(|oldest| wire::ChangesPage { oldest, ..page }))
+        Ok(load_header(&storage.space)?)
     }
 }

@@ -36,10 +36,12 @@ impl Shard {
         now_ms: u64,
         wait: Wait,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        if scan.index == 0 {
+        if scan.index == 0 && !scan.size {
             self.machine.counted.lock().insert(scan.collection);
         }
-        let holders = |table: &Table| table.holders_in(state::collection_range(scan.collection));
+        let (collection, partition) = (scan.collection, scan.partition.clone().filter(|_| scan.size));
+        let range = state::scan_range(&wire::Scan { collection, partition, ..Default::default() });
+        let holders = |table: &Table| table.holders_in(range.clone());
         let reply = self.read_committed(now_ms, wait, holders, || self.rows(scan, now_ms)).await?;
         self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);
         Ok((reply, self.group.state.settle().await))
@@ -51,7 +53,8 @@ impl Shard {
         now_ms: u64,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
         let mut cursor = Cursor::new(scan.clone(), now_ms);
-        if self.advance(&mut cursor, INLINE_ROWS)? {
+        // A size reads the documents that have expired, however many they are.
+        if !scan.size && self.advance(&mut cursor, INLINE_ROWS)? {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
         let (shard, chunk) = (self.clone(), if scan.count { COUNT_CHUNK_ROWS } else { PAGE_CHUNK_ROWS });

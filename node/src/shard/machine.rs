@@ -1,6 +1,6 @@
 //! The machine that Raft applies a shard's entries to. It updates the engine, the cache, the locks, the indexes and then the time (I7).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,6 +18,7 @@ use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
 use crate::state::index::Indexes;
+use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
 use crate::state::{self, Header, Memory};
@@ -36,6 +37,8 @@ pub struct ShardMachine {
     pub(super) rows: RwLock<()>,
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
+    /// The bytes of each collection that has any.
+    sizes: Mutex<BTreeMap<u32, u64>>,
     pub locks: Locks,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
@@ -63,6 +66,7 @@ impl ShardMachine {
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
             counted: Mutex::default(),
+            sizes: Mutex::default(),
             locks: Locks::default(),
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
@@ -78,6 +82,21 @@ impl ShardMachine {
     /// Counters and time of the shard as applied here.
     pub fn header(&self) -> Header {
         *self.header.lock()
+    }
+
+    /// The bytes that a collection has here, as far as it is measured.
+    pub(crate) fn size(&self, collection: u32) -> u64 {
+        self.sizes.lock().get(&collection).copied().unwrap_or(0)
+    }
+
+    fn publish_sizes(&self, memory: &Memory) {
+        for (collection, bytes) in memory.resized() {
+            if bytes == 0 {
+                self.sizes.lock().remove(&collection);
+            } else {
+                self.sizes.lock().insert(collection, bytes);
+            }
+        }
     }
 
     /// Whether new transactions across shards are refused, so that the shard can be sealed.
@@ -123,6 +142,7 @@ impl Machine for ShardMachine {
         } else {
             Queues::default()
         }));
+        *self.sizes.lock() = Sizes::load(space, &header)?.all().collect();
         self.locks.reset(table);
         self.indexes.store(Arc::new(indexes));
         *self.header.lock() = header;
@@ -172,6 +192,7 @@ impl Machine for ShardMachine {
                 !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(queues)), queues)
             });
         }
+        self.publish_sizes(&applied.memory);
         *self.memory.lock() = applied.memory;
         self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {

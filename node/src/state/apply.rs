@@ -14,8 +14,10 @@ use super::changes::Rules;
 use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
+use super::quota::Quotas;
 use super::reshard::Phase;
 use super::sessions::{Lookup, Sessions};
+use super::size::Sizes;
 use super::subscriptions::Queues;
 use super::txn::{self, Event, Table};
 use super::{Header, View, keys};
@@ -30,6 +32,8 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) header: Header,
     pub(super) sessions: Sessions,
     pub(super) swept: Swept,
+    pub(super) sizes: Sizes,
+    pub(super) quotas: Quotas,
     /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
     loaded: bool,
     pub(super) indexes: Arc<Indexes>,
@@ -52,6 +56,7 @@ pub struct Apply<'v, V: View + ?Sized> {
 #[derive(Debug, Default)]
 pub struct Memory {
     sessions: Sessions,
+    sizes: Sizes,
     /// `None` until the first entry is applied.
     tables: Option<Tables>,
     /// The log index of the last entry applied.
@@ -61,6 +66,11 @@ pub struct Memory {
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
 
 impl Memory {
+    /// The collections that the last batch has changed, with their sizes.
+    pub(crate) fn resized(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.sizes.changed()
+    }
+
     pub fn indexes(&self) -> Option<&Arc<Indexes>> {
         self.tables.as_ref().map(|(indexes, ..)| indexes)
     }
@@ -105,6 +115,8 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         header,
         sessions,
         swept: Swept::default(),
+        sizes: memory.sizes.for_next_batch(),
+        quotas: Quotas::default(),
         loaded,
         indexes,
         transactions,
@@ -141,6 +153,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn apply_entry(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         if !self.loaded {
             self.rules = Rules::load(self.overlay.view, &self.header)?;
+            self.sizes = Sizes::load(self.overlay.view, &self.header)?;
         }
         if !std::mem::replace(&mut self.loaded, true) && self.header.has_tables {
             self.indexes = Arc::new(Indexes::load(self.overlay.view)?);
@@ -149,6 +162,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.entry = index;
         self.header.format = self.header.format.max(command.format);
+        self.skip_measuring_if_empty();
         if let Some(task) = &command.reshard_task {
             return self.reshard_task(task).map(|()| wire::CommandReply::default());
         }
@@ -185,6 +199,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         let changes_bytes = self.header.changes_bytes;
+        self.quotas.begin_entry(&command.quotas);
         let mut reply =
             wire::CommandReply { units: self.apply_units(&command.units, earlier)?, ..Default::default() };
         if let Some(install) = &command.install {
@@ -195,6 +210,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         if let Some(sweep) = &command.sweep {
             self.sweep(sweep)?;
+        }
+        if command.measure {
+            self.measure_collections()?;
         }
         if let Some(task) = command.index_task.as_ref().and_then(|task| task.task.as_ref()) {
             self.index_task(task)?;
@@ -216,6 +234,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// The batch of everything applied since [`begin`].
     pub fn finish(mut self) -> Applied {
         self.sessions.write_back(&mut self.overlay);
+        self.sizes.write_back(&mut self.overlay);
         // Always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
         self.overlay.put(Bytes::from_static(&keys::HEADER), self.header.encode_to_vec().into());
         let Self {
@@ -223,6 +242,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             header,
             sessions,
             swept,
+            sizes,
             loaded,
             indexes,
             transactions,
@@ -237,6 +257,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
         let memory = Memory {
             sessions: sessions.into_cache(),
+            sizes,
             tables: loaded.then_some((indexes, transactions, queues, rules)),
             entry,
         };
@@ -285,6 +306,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
+        if !self.prepare_quotas(&unit.ops)? {
+            return Ok(txn::blocked(unit));
+        }
         if let Some(step) = &unit.step {
             let reply = self.step(unit, step);
             self.transaction = None;
@@ -305,10 +329,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn begin_unit(&mut self) -> Header {
         self.changes.clear();
         self.overlay.begin_unit();
+        self.sizes.begin_unit();
         self.header
     }
 
     pub(super) fn end_unit(&mut self, before: Header, keep: bool) {
+        self.sizes.end_unit(keep);
         if keep {
             return self.overlay.end_unit(true);
         }

@@ -3,6 +3,7 @@
 
 mod history;
 mod read;
+mod reserve;
 mod retention;
 mod rules;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use read::{Query, Unreadable, oldest, read_page, scan};
+pub(crate) use reserve::read_reserve;
 pub use retention::{holds, is_trim_due};
 pub use rules::{Rule, Rules};
 
@@ -179,6 +181,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));
         self.header.changes_last = self.header.changes_last.max(record.position);
+        if record.images.is_some() {
+            self.count_change(record.collection, bytes_u64(key.len() + value.len()).cast_signed());
+        }
         self.overlay.put(key, value.into());
     }
 }

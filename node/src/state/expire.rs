@@ -217,7 +217,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         let range = keys::prefixed(&keys::collection(collection));
         for (key, body_bytes, old) in self.overlay.first(range, limit, without_body)? {
-            self.remove(key, &old, body_bytes);
+            self.remove(key, &old, body_bytes)?;
             self.swept.documents += 1;
         }
         Ok(())

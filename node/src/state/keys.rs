@@ -30,11 +30,15 @@ pub(super) const VIOLATION: u8 = b'w';
 pub(super) const RELEASED: u8 = b'g';
 pub(super) const SUBSCRIPTION: u8 = b'q';
 pub(super) const COUNT: u8 = b'z';
+pub(super) const COLLECTION_SIZE: u8 = b'S';
+pub(super) const PARTITION_SIZE: u8 = b'P';
 pub(super) const CHANGE: u8 = b'c';
+pub(super) const RESERVED_CHANGE: u8 = b'K';
 pub(super) const HOLD: u8 = b'h';
 pub(super) const JOURNAL: u8 = b'u';
 pub(super) const COPY_CURSOR: u8 = b'y';
 pub(super) const RULES: [u8; 1] = *b"f";
+pub(super) const MEASURED_THROUGH: [u8; 1] = *b"T";
 pub(super) const HEADER: [u8; 1] = *b"m";
 
 /// Length of the prefix byte and the id of a collection or an index.
@@ -112,6 +116,12 @@ pub(super) fn partition(collection: u32, id: &str, more: usize) -> BytesMut {
     key.put_u16(u16::try_from(id.len()).unwrap_or(u16::MAX));
     key.put_slice(id.as_bytes());
     key
+}
+
+/// The [`partition`] that a document key lies in.
+pub(super) fn partition_of(key: &[u8]) -> &[u8] {
+    let Some(&[.., high, low]) = key.first_chunk::<BEFORE_ID>() else { return key };
+    key.get(..BEFORE_ID + usize::from(u16::from_be_bytes([high, low]))).unwrap_or(key)
 }
 
 /// The prefix of all keys of a collection.

@@ -23,7 +23,11 @@
 //! | `w` | index, document key | why the document violates an index that is being built |
 //! | `g` | key of a claim | log index at which its value was released |
 //! | `z` | collection | document count |
+//! | `S` | collection | its size, and that of its change records |
+//! | `P` | collection, hash of id, length of id, id | the partition's size |
+//! | `T` | | the document key up to which collections are measured |
 //! | `c` | position, hash | change record |
+//! | `K` | collection, position, hash | change record that was trimmed, but is within its collection's share |
 //! | `f` | | which changes are recorded |
 //! | `h` | name | hold on change records |
 //! | `u` | log index, number | a key that changed during a split or merge |
@@ -45,10 +49,12 @@ mod merge;
 mod operation;
 mod outcome;
 mod overlay;
+mod quota;
 mod read;
 mod record;
 pub mod reshard;
 mod sessions;
+pub(crate) mod size;
 pub mod subscriptions;
 #[cfg(test)]
 pub mod tests;
@@ -162,6 +168,9 @@ pub struct Header {
     /// No journal entry is left below this log index.
     #[prost(uint64, tag = "86")]
     pub journal_cleared: u64,
+    /// The sizes of the collections include all documents. Format 3.
+    #[prost(bool, tag = "240")]
+    pub measured: bool,
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.

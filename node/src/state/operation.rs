@@ -4,9 +4,10 @@ use borough_proto::limits;
 use borough_proto::wire::{self, OpStatus, op::Action};
 use bytes::Bytes;
 
-use super::apply::{Apply, bytes_u64, subtract};
+use super::apply::{Apply, subtract};
 use super::changes::{Change, kind_of};
 use super::record::{CLAIM, Record};
+use super::size::{document_bytes, size_of_record};
 use super::{SLOT_MAX, View, add, keys, merge};
 use crate::store::StoreError;
 
@@ -21,6 +22,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
             }
             replies.push(reply);
+        }
+        if let Some(refusal) = self.check_quotas(ops.len())? {
+            return Ok(refusal);
         }
         if ops.len() > 1 {
             super::txn::drop_superseded(&mut self.changes);
@@ -89,6 +93,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                         &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() },
                     );
                 }
+                self.note_growth(slot - self.position, &key, old.as_ref(), record.as_ref());
                 let violation = self.replace(key, old.as_ref(), record.as_ref())?;
                 Ok(violation.unwrap_or_else(|| success(done, record.as_ref())))
             }
@@ -111,14 +116,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<Option<wire::OpReply>, StoreError> {
         let violation = if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new)? };
         match (old, new) {
-            (_, Some(new)) => self.write(key, old, new),
-            (Some(old), None) => self.remove(key, old, old.body.len()),
+            (_, Some(new)) => self.write(key, old, new)?,
+            (Some(old), None) => self.remove(key, old, old.body.len())?,
             (None, None) => {}
         }
         Ok(violation)
     }
 
-    fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) {
+    fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) -> Result<(), StoreError> {
+        self.resize(&key, size_of_record(&key, Some(record)) - size_of_record(&key, old))?;
         let expired_at = old.and_then(|old| old.expires_ms);
         if expired_at != record.expires_ms {
             if let Some(expires_ms) = expired_at {
@@ -134,15 +140,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.header.documents += u64::from(record.flags & CLAIM == 0);
         self.header.document_bytes += document_bytes(&key, record.body.len());
         self.overlay.put(key, record.encode());
+        Ok(())
     }
 
     /// Removes a document but not its index rows. `old` need not have its body.
-    pub(super) fn remove(&mut self, key: Bytes, old: &Record, body_bytes: usize) {
+    pub(super) fn remove(&mut self, key: Bytes, old: &Record, body_bytes: usize) -> Result<(), StoreError> {
+        if old.flags & CLAIM == 0 {
+            self.resize(&key, -document_bytes(&key, body_bytes).cast_signed())?;
+        }
         if let Some(expires_ms) = old.expires_ms {
             self.overlay.remove(keys::expiry(expires_ms, &key));
         }
         self.uncount(&key, old, body_bytes);
         self.overlay.remove(key);
+        Ok(())
     }
 
     fn uncount(&mut self, key: &[u8], old: &Record, body_bytes: usize) {
@@ -154,11 +165,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
 /// No node proposes other keys (see `validate`), but log entries are not trusted either (I10).
 pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
     u16::try_from(id.len()).is_ok() && sort != Some("")
-}
-
-/// Bytes of a document's id, sort key and body.
-fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
-    bytes_u64(key.len().saturating_sub(keys::BEFORE_ID) + body_bytes)
 }
 
 /// The refusal if the precondition does not hold for the `live` record.

@@ -24,6 +24,7 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
         return Err("only the shard's leader can propose a sweep".to_owned());
     }
     if command.index_task.is_some()
+        || command.measure
         || command.subscription_task.is_some()
         || !command.forget.is_empty()
         || command.units.iter().any(|unit| unit.step.is_some())

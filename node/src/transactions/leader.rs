@@ -133,7 +133,9 @@ impl Host for Leader {
         }
         // The leader stamps (I5).
         command.stamp_ms = now_ms();
-        command.format = borough_proto::format::stamp(&self.map());
+        let map = self.map();
+        command.format = borough_proto::format::stamp(&map);
+        command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
         let proposed = ProposedBytes::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);

@@ -94,7 +94,7 @@ fn shard_of(map: &ClusterMap, id: &str) -> ShardId {
     ShardId(map.shard_of_id(id).map_or(0, |info| info.id))
 }
 
-fn background_deadline() -> Instant {
+pub(crate) fn background_deadline() -> Instant {
     Instant::now() + BACKGROUND_MAX
 }
 

@@ -76,6 +76,7 @@ impl From<Images> for ChangeOptions {
 
 /// A collection with all of its options, including those that [`Collection`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct CollectionDetails {
     #[serde(flatten)]
@@ -83,16 +84,27 @@ pub struct CollectionDetails {
     /// Absent unless changes are recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<ChangeOptions>,
+    /// The quota of the whole collection, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
+    /// The quota of each of its partitions, if they have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_partition_bytes: Option<u64>,
 }
 
 impl CollectionDetails {
     pub fn new(info: &wire::CollectionInfo, map: &ClusterMap) -> Self {
-        Self { base: info.into(), changes: map.changes_of(info.id).map(|images| Images::from(images).into()) }
+        Self {
+            base: info.into(),
+            changes: map.changes_of(info.id).map(|images| Images::from(images).into()),
+            max_bytes: info.max_bytes,
+            max_partition_bytes: info.max_partition_bytes,
+        }
     }
 }
 
 impl From<Collection> for CollectionDetails {
     fn from(base: Collection) -> Self {
-        Self { base, changes: None }
+        Self { base, changes: None, max_bytes: None, max_partition_bytes: None }
     }
 }

@@ -3,7 +3,7 @@
 use crate::ClusterMap;
 use crate::error::{Outcome, ProblemType};
 use crate::limits::DOCUMENT_BYTES_MAX;
-use crate::problem::FullProblem;
+use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{AddField, OpReply, OpStatus};
 
 /// In [`OpReply::field`] of `KEY_REUSED`: the request is the same, but its collection is not.
@@ -52,6 +52,16 @@ impl<'a> Named<'a> {
     /// 404 for this document.
     pub fn not_found(&self) -> FullProblem {
         FullProblem::new(ProblemType::DocumentNotFound, format!("there is no document {}", self.name()))
+    }
+
+    fn over_quota(kind: ProblemKind, what: &str, option: &str, limit: u64) -> FullProblem {
+        let detail = format!(
+            "the write would take {what} past its quota of {limit} bytes ({option}); \
+             delete documents or raise the quota"
+        );
+        let mut problem = FullProblem::new(kind, detail);
+        problem.limit = Some(limit);
+        problem
     }
 
     /// The status code of the operation, if it was applied.
@@ -107,6 +117,19 @@ impl<'a> Named<'a> {
                 Kind::InvalidMerge,
                 format!("the patch of {} cannot be applied", self.name()),
             ),
+            OpStatus::CollectionFull => {
+                let what = format!("collection {}", self.collection);
+                Self::over_quota(ProblemKind::COLLECTION_QUOTA_EXCEEDED, &what, "maxBytes", reply.limit)
+            }
+            OpStatus::PartitionFull => {
+                let what = format!("partition {}/{}", self.collection, self.id);
+                Self::over_quota(
+                    ProblemKind::PARTITION_QUOTA_EXCEEDED,
+                    &what,
+                    "maxPartitionBytes",
+                    reply.limit,
+                )
+            }
             OpStatus::Aborted => {
                 FullProblem::new(Kind::PreconditionFailed, "another operation of the transaction failed")
             }

@@ -1,5 +1,7 @@
 //! The control plane: the status document and collections.
 
+use std::num::NonZeroU64;
+
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
@@ -74,6 +76,10 @@ struct Options {
     require_preconditions: Option<bool>,
     #[serde(deserialize_with = "present")]
     changes: Option<Option<Object<ChangeOptions>>>,
+    #[serde(deserialize_with = "present")]
+    max_bytes: Option<Option<NonZeroU64>>,
+    #[serde(deserialize_with = "present")]
+    max_partition_bytes: Option<Option<NonZeroU64>>,
 }
 
 fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<Option<T>, D::Error> {
@@ -81,12 +87,20 @@ fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<
 }
 
 impl Options {
-    /// Such a request keeps the other options, so that turning a feed on never drops a default time to live.
-    fn has_only_changes(&self) -> bool {
-        matches!(
-            self,
-            Self { sort_key: None, default_ttl: None, require_preconditions: None, changes: Some(_) }
-        )
+    /// Such a request keeps the other options, so that setting a feed or a quota never drops a default time to live.
+    fn has_only_changes_or_quotas(&self) -> bool {
+        matches!(self, Self { sort_key: None, default_ttl: None, require_preconditions: None, .. })
+            && (self.changes.is_some() || self.has_quotas())
+    }
+
+    fn has_quotas(&self) -> bool {
+        self.max_bytes.is_some() || self.max_partition_bytes.is_some()
+    }
+
+    /// The data format that the request needs, if any.
+    fn format(&self) -> Option<u32> {
+        let sets_quota = self.max_bytes.flatten().or(self.max_partition_bytes.flatten()).is_some();
+        sets_quota.then_some(format::V3).or(matches!(self.changes, Some(Some(_))).then_some(format::V2))
     }
 }
 
@@ -100,6 +114,8 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
     let options: Options = if body.is_empty() { Options::default() } else { parse(&body)? };
     let ttl = options.default_ttl.clone().flatten().as_deref().map(parse_ttl).transpose();
+    let quota = |member: Option<Option<NonZeroU64>>| member.map(|bytes| bytes.map_or(0, NonZeroU64::get));
+    let (max_bytes, max_partition_bytes) = (quota(options.max_bytes), quota(options.max_partition_bytes));
     let wanted = wire::CollectionInfo {
         id: 0,
         name: name.to_owned(),
@@ -107,20 +123,28 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         default_ttl_ms: ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?,
         require_preconditions: options.require_preconditions.unwrap_or_default(),
         incarnation: 0,
+        max_bytes,
+        max_partition_bytes,
     };
     let _guard = check_preconditions(call, name).await?;
-    if let Some(changes) = &options.changes {
+    if options.changes.is_some() || options.has_quotas() {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
-        if changes.is_some() {
-            format::check_nodes(call.map().await?.wire())
-                .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-        }
+    }
+    if let Some(needed) = options.format() {
+        format::check_nodes_for(call.map().await?.wire(), needed)
+            .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     }
     let existing = call.app.forwarder.watch().map().collection(name).cloned();
-    let (status, info) = match existing.filter(|_| options.has_only_changes()) {
+    let (status, info) = match existing.filter(|_| options.has_only_changes_or_quotas()) {
+        Some(info) if options.has_quotas() => {
+            put_info(call, wire::CollectionInfo { max_bytes, max_partition_bytes, ..(*info).clone() }).await?
+        }
         Some(info) => (StatusCode::OK, (*info).clone()),
         None => put_info(call, wanted).await?,
     };
+    if options.has_quotas() && status == StatusCode::OK {
+        confirm_quotas(call, &info).await?;
+    }
     if let Some(changes) = options.changes {
         set_changes(call, &info, changes.map(|changes| changes.0.images.into())).await?;
     }
@@ -137,6 +161,21 @@ async fn put_info(
     }
     reached(call, reply.epoch).await?;
     Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply.collection.unwrap_or(info)))
+}
+
+/// Returns once every shard's leader has the quotas.
+async fn confirm_quotas(call: &Call<'_>, info: &wire::CollectionInfo) -> Result<(), Refusal> {
+    let map = call.map().await?;
+    if format::of(&map) < format::V3 || map.restore_of(info.id).is_some() {
+        return Ok(());
+    }
+    super::query::reader(call, &map).confirm_map(info.id).await.map_err(|error| unconfirmed(&error))
+}
+
+fn unconfirmed(error: &dyn std::fmt::Display) -> Refusal {
+    let detail =
+        format!("the option is set, but not every shard has confirmed it; repeat the request ({error})");
+    Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied)
 }
 
 /// Returns once every shard has the setting.
@@ -158,11 +197,7 @@ async fn set_changes(
     reached(call, reply.epoch).await?;
     let bounds =
         call.app.forwarder.change_bounds(HashRange::ALL, &wire::ChangeFilter::default(), call.deadline).await;
-    bounds.map(drop).map_err(|error| {
-        let detail =
-            format!("the option is set, but not every shard has confirmed it; repeat the request ({error})");
-        Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied)
-    })
+    bounds.map(drop).map_err(|error| unconfirmed(&error))
 }
 
 async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {

@@ -16,7 +16,7 @@ use http::StatusCode;
 
 use super::call::{Call, shard_of};
 use crate::auth::Right;
-use crate::http::answer::{Gathered, Items, json, put_etag_json, put_json};
+use crate::http::answer::{Items, json, put_etag_json, put_json};
 use crate::http::json::{BatchGetBody, KeyBody, parse};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -71,7 +71,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
         }
         None => Vec::new(),
     };
-    let gathered = Gathered::nothing(&call.app.answers);
+    let gathered = call.gathered();
     let came =
         |reply: &wire::ReadReply| gathered.add(reply.items.iter().filter_map(|item| item.document.as_ref()));
     let answers = call.app.forwarder.read_as_they_come(&asked, of, came, call.deadline).await?;

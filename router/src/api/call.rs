@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 use crate::app::App;
 use crate::auth::{Caller, Ids, Right};
-use crate::http::answer::Trace;
+use crate::fair::Client;
+use crate::http::answer::{Gathered, Trace};
 use crate::http::body;
 use crate::http::headers::{self, CacheControl};
 use crate::http::refusal::Refusal;
@@ -32,6 +33,8 @@ pub struct Call<'a> {
     pub head: &'a Parts,
     pub arrived: Instant,
     pub caller: Caller<'a>,
+    /// Whose share of the router's limits it uses.
+    pub client: Client,
     /// When the caller must have its answer; the same for every hop (I8).
     pub deadline: Instant,
     session: Option<Session>,
@@ -49,16 +52,18 @@ impl<'a> Call<'a> {
         head: &'a Parts,
         arrived: Instant,
         caller: Caller<'a>,
+        client: Client,
     ) -> Result<Self, Refusal> {
         let timeout = headers::timeout(&head.headers, app.config.request_timeout)?;
         let session = headers::session(&head.headers)?;
         let cache = CacheControl::read(&head.headers)?;
-        let body = Taken::nothing(&app.bodies);
+        let body = Taken::nothing(&app.bodies, client);
         Ok(Self {
             app,
             head,
             arrived,
             caller,
+            client,
             deadline: arrived + timeout,
             session,
             cache,
@@ -136,6 +141,11 @@ impl<'a> Call<'a> {
         };
         // A token that never saw the shard says nothing about it: without leave to be stale the read is linearizable.
         (max_stale_ms.is_some() || min_index.is_some()).then_some(Freshness { max_stale_ms, min_index })
+    }
+
+    /// Room for the documents of the answer.
+    pub fn gathered(&self) -> Gathered {
+        Gathered::nothing(&self.app.answers, self.client)
     }
 
     /// What the answer will tell of the nodes that took part.

@@ -33,6 +33,10 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             let info = call.collection(collection).await?;
             Box::pin(query::count(call, &info)).await
         }
+        Target::Size { collection, id } => {
+            let info = call.collection(collection).await?;
+            Box::pin(query::size(call, &info, id.as_deref())).await
+        }
         Target::BatchGet { collection } => {
             let info = call.collection(collection).await?;
             check_post(headers)?;

@@ -1,7 +1,5 @@
 //! `GET` and `HEAD` of one document.
 
-use std::sync::Arc;
-
 use axum::response::Response;
 use borough_proto::document::present;
 use borough_proto::error::ProblemType;
@@ -17,7 +15,6 @@ use crate::http::answer::{empty, hold, json, put_cache_status, put_etag, put_exp
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
-use crate::http::room::Room;
 
 const PARAMS: &[Param] = &[Param::View, Param::RefreshAhead];
 
@@ -49,7 +46,7 @@ pub async fn get(
     let item = answer.body.items.pop().unwrap_or_default();
     let named = Named::new(&info.name, id, sort);
     let due = query.refresh_ahead_ms.and_then(|ms| refresh::due(info.id, item.document.as_ref()?, ms));
-    let mut shown = show(&call.app.answers, item.document, &query, &conditions, named);
+    let mut shown = show(call, item.document, &query, &conditions, named);
     if let (Some(fingerprint), Ok(response)) = (due, &mut shown)
         && Box::pin(refresh::claim(call, &answer, fingerprint)).await
     {
@@ -80,7 +77,7 @@ fn no_partition(info: &CollectionInfo, refusal: Refusal) -> Refusal {
 }
 
 fn show(
-    room: &Arc<Room>,
+    call: &Call<'_>,
     document: Option<wire::Document>,
     query: &Query,
     conditions: &Conditions,
@@ -97,9 +94,16 @@ fn show(
     let mut response = if conditions.not_modified(document.version) {
         empty(StatusCode::NOT_MODIFIED)
     } else if query.stored {
-        json(StatusCode::OK, hold(room, document.body)?)
+        json(StatusCode::OK, hold(&call.app.answers, call.client, document.body)?)
     } else {
-        json(StatusCode::OK, hold(room, present(named.id, named.sort, document.flags, &document.body))?)
+        json(
+            StatusCode::OK,
+            hold(
+                &call.app.answers,
+                call.client,
+                present(named.id, named.sort, document.flags, &document.body),
+            )?,
+        )
     };
     put_etag(response.headers_mut(), document.version);
     put_expires(response.headers_mut(), document.expires_ms);

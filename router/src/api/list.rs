@@ -63,7 +63,7 @@ pub async fn collection(call: &Call<'_>, info: &CollectionInfo) -> Result<Respon
     }
     let fingerprint = fingerprint(&[b"collection", &info.id.to_le_bytes()]);
     let place = place(&query, fingerprint)?;
-    let gathered = Gathered::nothing(&call.app.answers);
+    let gathered = call.gathered();
     let mut walk = Walk { call, info, gathered: &gathered, page: Page::new(call.trace(), &query), place };
     let finished = walk.run().await?;
     let next = (!finished).then(|| walk.place.encode(fingerprint));
@@ -105,7 +105,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
         freshness: call.freshness(shard),
         hashes: None,
     };
-    let gathered = Gathered::nothing(&call.app.answers);
+    let gathered = call.gathered();
     let answer = scan_into(&gathered, call, shard, scan).await?;
     let mut page = Page::new(call.trace(), &query);
     page.trace.note(&answer);

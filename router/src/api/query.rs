@@ -1,4 +1,4 @@
-//! Queries and counts, served by indexes.
+//! Queries and counts, served by indexes, and sizes.
 
 use axum::response::Response;
 use borough_proto::error::ProblemType;
@@ -40,7 +40,7 @@ impl ReadContext for Reading<'_> {
 }
 
 pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
-    let context = Reading { call, trace: call.trace(), gathered: Gathered::nothing(&call.app.answers) };
+    let context = Reading { call, trace: call.trace(), gathered: call.gathered() };
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
 }
 
@@ -89,6 +89,19 @@ pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, R
     let mut reader = reader(call, &map);
     let count = reader.count(info.id, plan.as_ref()).await.map_err(|error| search.explain(error))?;
     let mut response = json_value(StatusCode::OK, &Count::from(count));
+    reader.context.trace.write(response.headers_mut());
+    Ok(response)
+}
+
+/// `GET /v1/{collection}:size` and `GET /v1/{collection}/{id}:size`.
+///
+/// # Errors
+/// 409 while a node is too old.
+pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let map = call.map().await?;
+    let mut reader = reader(call, &map);
+    let mut response = json_value(StatusCode::OK, &reader.size(info, id).await?);
     reader.context.trace.write(response.headers_mut());
     Ok(response)
 }

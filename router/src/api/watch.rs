@@ -38,7 +38,7 @@ pub async fn watch(call: &Call<'_>, subject: Subject) -> Result<Response, Refusa
     let token = last_event.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(query.page_token);
     let mut watcher = Box::pin(Watcher::open(call, subject, query.watch, token.as_deref())).await?;
     let format = Format::accepted(&call.head.headers);
-    let mut batch = Batch::new(format, query.page_size, &call.app.watches.unsent);
+    let mut batch = Batch::new(format, query.page_size, &call.app.watches.unsent, call.client);
     let before = watcher.token();
     let result = if format == Format::Page && call.head.method == Method::GET && !query.watch.wait.is_zero() {
         long_poll(call, &mut watcher, &mut batch, query.watch.wait).await
@@ -112,7 +112,10 @@ async fn next_batch(app: &App, watcher: &mut Watcher, format: Format) -> Result<
             "the router is stopping; reconnect with the last token",
         ));
     }
-    let mut batch = Batch::new(format, PAGE_SIZE_MAX, &app.watches.unsent);
+    if watcher.slot.ended.is_cancelled() {
+        return Err(app.watches.too_many());
+    }
+    let mut batch = Batch::new(format, PAGE_SIZE_MAX, &app.watches.unsent, watcher.slot.client);
     let until = Instant::now() + CHECKPOINT_EVERY;
     match watcher.wait(&mut batch, until, until + app.config.request_timeout).await {
         Err(refusal) if !is_temporary(&refusal) => Err(refusal),

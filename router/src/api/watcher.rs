@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::request::Parts;
 use rand::seq::SliceRandom as _;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::app::App;
@@ -19,6 +19,7 @@ use crate::changes::batch::Batch;
 use crate::changes::feed::{Feed, Run};
 use crate::changes::refusal;
 use crate::changes::tail::{RETRY_PAUSE, Tail};
+use crate::fair::Slot;
 use crate::http::refusal::Refusal;
 
 mod open;
@@ -43,7 +44,7 @@ pub struct Watcher {
     /// When the watcher last got positions from somewhere other than its tails.
     positioned: Instant,
     checked: Instant,
-    _slot: OwnedSemaphorePermit,
+    pub slot: Slot,
 }
 
 /// Whether the watcher can continue after this error, once a shard is back.
@@ -68,7 +69,7 @@ impl Watcher {
         self.catch_up(self.feed.scope.range.by_shard(&self.feed.scope.map), batch, deadline).await
     }
 
-    /// Returns once the batch has an event, `until` has passed, or the router stops.
+    /// Returns once the batch has an event, `until` has passed, or the slot has ended.
     ///
     /// # Errors
     /// As for [`Self::read`].
@@ -82,11 +83,7 @@ impl Watcher {
             let result =
                 self.step(batch, deadline.min(Instant::now() + self.app.config.request_timeout)).await;
             let is_fatal = result.as_ref().is_err_and(|refusal| !is_temporary(refusal));
-            if is_fatal
-                || !batch.is_empty()
-                || Instant::now() >= until
-                || self.app.watches.stop.is_cancelled()
-            {
+            if is_fatal || !batch.is_empty() || Instant::now() >= until || self.slot.ended.is_cancelled() {
                 return result;
             }
             let pause = if result.is_ok() { CHECK_EVERY } else { RETRY_PAUSE };
@@ -95,7 +92,7 @@ impl Watcher {
             tokio::select! {
                 Some(Ok(())) = changes.next() => {}
                 () = sleep_until(until.min(Instant::now() + pause)) => {}
-                () = self.app.watches.stop.cancelled() => {}
+                () = self.slot.ended.cancelled() => {}
             }
         }
     }

@@ -107,7 +107,7 @@ async fn run(call: &Call<'_>, mut unit: wire::Unit, named: Named<'_>) -> Result<
             None => Some(present(named.id, named.sort, reply.flags, &reply.document)),
         };
         // It is done, so it is told, whether there is room or not.
-        let document = document.map(|document| call.app.answers.hold(document));
+        let document = document.map(|document| call.app.answers.hold(call.client, document));
         let mut response = done(status, document, &reply, named);
         if dropped {
             response.headers_mut().insert(BODY, HeaderValue::from_static("dropped"));

@@ -7,6 +7,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::ACCEPT;
 
+use crate::fair::Client;
 use crate::http::answer::put_json;
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
@@ -73,12 +74,13 @@ pub struct Batch {
     events: u32,
     events_max: u32,
     room: Arc<Room>,
+    client: Client,
 }
 
 impl Batch {
-    pub fn new(format: Format, events_max: u32, room: &Arc<Room>) -> Self {
+    pub fn new(format: Format, events_max: u32, room: &Arc<Room>, client: Client) -> Self {
         let out = BytesMut::from(if format == Format::Page { r#"{"items":["# } else { "" });
-        Self { format, out, events: 0, events_max, room: Arc::clone(room) }
+        Self { format, out, events: 0, events_max, room: Arc::clone(room), client }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -132,13 +134,13 @@ impl Batch {
             }
             Format::Ndjson => self.put(&["{", MEMBER, token, "\"}\n"]),
         }
-        if !self.room.has(self.out.len() as u64) {
+        if !self.room.has(self.client, self.out.len() as u64) {
             crate::metrics::refused("watches");
             let detail =
                 "too many events are waiting for slow consumers (limits.answer-bytes-max); resume later";
             return Err(Refusal::new(ProblemType::Overloaded, detail));
         }
-        Ok(self.room.hold(self.out.freeze()))
+        Ok(self.room.hold(self.client, self.out.freeze()))
     }
 
     fn put(&mut self, parts: &[&str]) {
@@ -167,7 +169,7 @@ mod tests {
     fn unsent_batches_are_bounded_and_never_block_small_events() {
         let room = Arc::new(Room::new(4 << 20, UNCOUNTED_BYTES_MAX));
         let fill = |event_bytes| {
-            let mut batch = Batch::new(Format::Ndjson, 1000, &room);
+            let mut batch = Batch::new(Format::Ndjson, 1000, &room, Client(1));
             while !batch.is_full() {
                 batch.push("", |out| out.put_bytes(b'1', event_bytes));
             }

@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::refusal::Refusal;
 use super::room::{Room, Taken};
+use crate::fair::Client;
 
 pub const SHARD: HeaderName = HeaderName::from_static(names::SHARD);
 pub const NODE: HeaderName = HeaderName::from_static(names::NODE);
@@ -153,8 +154,8 @@ pub fn put_cache_status(headers: &mut HeaderMap, hit: bool) {
 ///
 /// # Errors
 /// 503 when there is none.
-pub fn hold(room: &Arc<Room>, answer: Bytes) -> Result<Bytes, Refusal> {
-    if room.has(answer.len() as u64) { Ok(room.hold(answer)) } else { Err(no_room()) }
+pub fn hold(room: &Arc<Room>, client: Client, answer: Bytes) -> Result<Bytes, Refusal> {
+    if room.has(client, answer.len() as u64) { Ok(room.hold(client, answer)) } else { Err(no_room()) }
 }
 
 fn no_room() -> Refusal {
@@ -167,8 +168,8 @@ fn no_room() -> Refusal {
 pub struct Gathered(Taken<Arc<Room>>);
 
 impl Gathered {
-    pub fn nothing(room: &Arc<Room>) -> Self {
-        Self(Taken::nothing(Arc::clone(room)))
+    pub fn nothing(room: &Arc<Room>, client: Client) -> Self {
+        Self(Taken::nothing(Arc::clone(room), client))
     }
 
     /// # Errors

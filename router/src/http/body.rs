@@ -90,7 +90,7 @@ pub async fn read(
     let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     let refusal = match announced {
         Some(bytes) if bytes > bytes_max as u64 => Some(too_large(bytes_max)),
-        Some(bytes) if !taken.room().has(bytes) => Some(no_room()),
+        Some(bytes) if !taken.has_room(bytes) => Some(no_room()),
         Some(_) | None => None,
     };
     if let Some(refusal) = refusal {

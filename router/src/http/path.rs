@@ -64,6 +64,11 @@ pub enum Target<'a> {
     Count {
         collection: Cow<'a, str>,
     },
+    /// `/v1/{collection}:size` and `/v1/{collection}/{id}:size`
+    Size {
+        collection: Cow<'a, str>,
+        id: Option<Cow<'a, str>>,
+    },
     /// `POST /v1/{collection}/{id}:add` and `/v1/{collection}/{id}/{sort}:add`
     Add {
         collection: Cow<'a, str>,
@@ -230,9 +235,14 @@ impl<'a> Target<'a> {
                 Some(_) | None => Err(no_such_path(path)),
             },
             (Some(collection), Some(id), None, None) => {
+                let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
                 let (collection, id) = (decode(collection, "collection")?, key(id, "id", ID_BYTES_MAX)?);
-                Ok(Self::Document { collection, id })
+                Ok(if size {
+                    Self::Size { collection, id: Some(id) }
+                } else {
+                    Self::Document { collection, id }
+                })
             }
             (Some(collection), Some(id), Some(sort), None) => Ok(Self::Item {
                 collection: decode(collection, "collection")?,
@@ -316,12 +326,13 @@ impl<'a> Target<'a> {
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
+            Some((name, "size")) => Ok(Self::Size { collection: decode(name, "collection")?, id: None }),
             Some((name, "pull")) => worker(name, WorkerMethod::Pull),
             Some((name, "acknowledge")) => worker(name, WorkerMethod::Acknowledge),
             Some((name, "extendLease")) => worker(name, WorkerMethod::ExtendLease),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :watch, :pull, \
-                 :acknowledge and :extendLease"
+                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :size, :watch, \
+                 :pull, :acknowledge and :extendLease"
             ))),
         }
     }
@@ -358,7 +369,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom method is POST :add";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add and GET :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

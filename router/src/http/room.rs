@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use crate::fair::{self, Client, Holdings};
+
 /// So many bytes, of which each request takes what it holds.
 #[derive(Debug)]
 pub struct Room {
@@ -13,11 +15,12 @@ pub struct Room {
     /// Who holds no more than this takes nothing.
     small_max: usize,
     taken: AtomicUsize,
+    holdings: Holdings,
 }
 
 impl Room {
     pub fn new(bytes_max: usize, small_max: usize) -> Self {
-        Self { bytes_max, small_max, taken: AtomicUsize::new(0) }
+        Self { bytes_max, small_max, taken: AtomicUsize::new(0), holdings: Holdings::default() }
     }
 
     /// The fraction in use.
@@ -26,14 +29,20 @@ impl Room {
     }
 
     /// Whether a request that holds nothing yet would find room for `bytes`.
-    pub fn has(&self, bytes: u64) -> bool {
-        let left = || self.bytes_max.saturating_sub(self.taken.load(Ordering::Relaxed));
-        bytes <= self.small_max as u64 || bytes <= left() as u64
+    pub fn has(&self, client: Client, bytes: u64) -> bool {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let total = || self.taken.load(Ordering::Relaxed).saturating_add(bytes);
+        bytes <= self.small_max
+            || fair::allows(self.bytes_max, total(), || self.holdings.of(client).saturating_add(bytes))
     }
 
     /// `bytes` with room for them, found or not, until they are written or given up.
-    pub fn hold(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        if bytes.len() <= self.small_max { bytes } else { Taken::nothing(Arc::clone(self)).hold(bytes) }
+    pub fn hold(self: &Arc<Self>, client: Client, bytes: Bytes) -> Bytes {
+        if bytes.len() <= self.small_max {
+            bytes
+        } else {
+            Taken::nothing(Arc::clone(self), client).hold(bytes)
+        }
     }
 
     /// What is taken for so many bytes.
@@ -46,16 +55,18 @@ impl Room {
 #[derive(Debug)]
 pub struct Taken<R: Deref<Target = Room>> {
     room: R,
+    client: Client,
     bytes: AtomicUsize,
 }
 
 impl<R: Deref<Target = Room>> Taken<R> {
-    pub fn nothing(room: R) -> Self {
-        Self { room, bytes: AtomicUsize::new(0) }
+    pub fn nothing(room: R, client: Client) -> Self {
+        Self { room, client, bytes: AtomicUsize::new(0) }
     }
 
-    pub fn room(&self) -> &Room {
-        &self.room
+    /// See [`Room::has`].
+    pub fn has_room(&self, bytes: u64) -> bool {
+        self.room.has(self.client, bytes)
     }
 
     /// Takes more, or gives all back if there is not so much room.
@@ -71,13 +82,19 @@ impl<R: Deref<Target = Room>> Taken<R> {
     fn take(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let more = self.room.counted(before + bytes) - self.room.counted(before);
-        more == 0 || self.room.taken.fetch_add(more, Ordering::Relaxed) + more <= self.room.bytes_max
+        if more == 0 {
+            return true;
+        }
+        self.room.holdings.add(self.client, more);
+        let total = self.room.taken.fetch_add(more, Ordering::Relaxed) + more;
+        fair::allows(self.room.bytes_max, total, || self.room.holdings.of(self.client))
     }
 
     pub fn give_back(&self) {
         let counted = self.room.counted(self.bytes.swap(0, Ordering::Relaxed));
         if counted > 0 {
             self.room.taken.fetch_sub(counted, Ordering::Relaxed);
+            self.room.holdings.subtract(self.client, counted);
         }
     }
 }
@@ -109,5 +126,22 @@ struct Held {
 impl AsRef<[u8]> for Held {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_fills_the_room_does_not_keep_a_light_one_out() {
+        let (room, clients) = (Room::new(1600, 0), fair::tests::clients(2));
+        let [heavy, light] = [0, 1].map(|nth| Taken::nothing(&room, clients[nth]));
+        assert!(heavy.more(1600));
+        assert!(!heavy.has_room(1) && light.has_room(100) && !light.has_room(101));
+        assert!(light.more(100) && !light.more(1));
+        drop(heavy);
+        assert!(light.more(1600));
+        assert_eq!(room.holdings.of(clients[0]), 0);
     }
 }

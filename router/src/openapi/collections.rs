@@ -3,7 +3,7 @@
 #![expect(dead_code, reason = "only their descriptions are used")]
 
 use borough_proto::http_api::{
-    BatchGetRequest, BatchReply, BatchWriteRequest, Count, Page, TransactRequest, TransactionOp,
+    BatchGetRequest, BatchReply, BatchWriteRequest, Count, Page, Size, TransactRequest, TransactionOp,
 };
 
 use super::parameters::{
@@ -12,7 +12,16 @@ use super::parameters::{
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(list_documents, batch_get, batch_write, transact, count_documents, run_transaction))]
+#[openapi(paths(
+    list_documents,
+    batch_get,
+    batch_write,
+    transact,
+    count_documents,
+    get_collection_size,
+    get_partition_size,
+    run_transaction
+))]
 pub struct Routes;
 
 /// List a collection in hash order, or query it through an index
@@ -57,6 +66,20 @@ fn transact() {}
     responses((status = 200, description = "The number of matching documents.", body = Count, example = json!({"count": 42})),
         (status = 409, response = Problem), ReadProblems, CallProblems))]
 fn count_documents() {}
+
+/// Get the size of a collection
+#[utoipa::path(get, path = "/v1/{collection}:size", operation_id = "getCollectionSize", tag = "collections",
+    params(InCollection, Freshness, Session, Timeout),
+    responses((status = 200, description = "Its size, and its `maxBytes`.", body = Size, example = json!({"bytes": 4096, "maxBytes": 1_000_000})),
+        (status = 409, response = Problem), ReadProblems, CallProblems))]
+fn get_collection_size() {}
+
+/// Get the size of one id's documents in a collection
+#[utoipa::path(get, path = "/v1/{collection}/{id}:size", operation_id = "getPartitionSize", tag = "partitions",
+    params(InCollection, OfId, Freshness, Session, Timeout),
+    responses((status = 200, description = "Their size, and the collection's `maxPartitionBytes`.", body = Size, example = json!({"bytes": 512})),
+        (status = 409, response = Problem), ReadProblems, CallProblems))]
+fn get_partition_size() {}
 
 /// Operations on different documents. Put the busiest document first.
 #[derive(serde::Deserialize, utoipa::ToSchema)]

@@ -59,6 +59,8 @@ pub enum WriteProblems {
     Conflict(#[ref_response] Problem),
     #[response(status = 422)]
     KeyReused(#[ref_response] Problem),
+    #[response(status = 507)]
+    QuotaExceeded(#[ref_response] Problem),
 }
 
 /// Of writes of one document, which may be conditional.

@@ -17,6 +17,10 @@ pub struct Collection {
     /// Ties idempotency keys to the collection that they were used on.
     #[serde(default)]
     incarnation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_partition_bytes: Option<u64>,
     changes: Option<Images>,
     pub indexes: Vec<Index>,
 }
@@ -40,8 +44,16 @@ enum Images {
 impl Collection {
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
         // No `..`: a new option must not be left out of backups.
-        let wire::CollectionInfo { id, name, sort_key, default_ttl_ms, require_preconditions, incarnation } =
-            info.clone();
+        let wire::CollectionInfo {
+            id,
+            name,
+            sort_key,
+            default_ttl_ms,
+            require_preconditions,
+            incarnation,
+            max_bytes,
+            max_partition_bytes,
+        } = info.clone();
         let images = map.changes.as_ref().and_then(|settings| settings.get_collections(id));
         let changes = images.map(|images| match images {
             wire::Images::None => Images::None,
@@ -51,7 +63,18 @@ impl Collection {
         let indexes = (map.indexes.iter().filter(|index| index.collection == id).map(http_api::Index::from))
             .map(|index| Index { definition: index.definition(), ready: index.is_ready(), name: index.name })
             .collect();
-        Self { id, name, sort_key, default_ttl_ms, require_preconditions, incarnation, changes, indexes }
+        Self {
+            id,
+            name,
+            sort_key,
+            default_ttl_ms,
+            require_preconditions,
+            incarnation,
+            max_bytes,
+            max_partition_bytes,
+            changes,
+            indexes,
+        }
     }
 
     pub(crate) fn info(&self) -> wire::CollectionInfo {
@@ -63,6 +86,8 @@ impl Collection {
             default_ttl_ms,
             require_preconditions,
             incarnation,
+            max_bytes: self.max_bytes,
+            max_partition_bytes: self.max_partition_bytes,
         }
     }
 

@@ -1,9 +1,9 @@
-//! Queries and counts, run by the same planner and reader as in a router.
+//! Queries, counts and sizes, run by the same planner and reader as in a router.
 
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::Answer;
 use borough_proto::exchange::reader::{ReadContext, Reader};
-use borough_proto::http_api::Page;
+use borough_proto::http_api::{Page, Size};
 use borough_proto::index::filter::Criteria;
 use borough_proto::index::plan::Plan;
 use borough_proto::problem::FullProblem;
@@ -43,6 +43,12 @@ impl Direct {
         let info = way.any_collection(collection).await?;
         let plan = if criteria.is_empty() { None } else { Some(way.plan(&info, None, &criteria).await?) };
         way.reader().count(info.id, plan.as_ref()).await.map_err(|error| way.failed(error))
+    }
+
+    pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<Size> {
+        let mut way = self.way(call).await?;
+        let info = way.any_collection(collection).await?;
+        way.reader().size(&info, id).await.map_err(|error| way.failed(error))
     }
 }
 

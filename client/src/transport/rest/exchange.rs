@@ -71,6 +71,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::AlreadyExists { .. }
         | Error::Conflict(_)
         | Error::PositionExpired(_)
+        | Error::QuotaExceeded(_)
         | Error::Taken { .. }
         | Error::OutOfBounds { .. }
         | Error::Invalid(_)

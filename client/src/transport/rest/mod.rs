@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{BatchGetRequest, BatchKey, Count, Page, TransactionOp, format_ttl, headers};
+use borough_proto::http_api::{
+    BatchGetRequest, BatchKey, Count, Page, Size, TransactionOp, format_ttl, headers,
+};
 use bytes::Bytes;
 use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
@@ -200,6 +202,12 @@ impl Rest {
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let out = read(call, Method::GET, format!("/v1/{collection}:count?filter={}", encoded(filter)));
         Ok(decoded::<Count>(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?.count)
+    }
+
+    pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<Size> {
+        let id = id.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
+        let out = read(call, Method::GET, format!("/v1/{collection}{id}:size"));
+        decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
 }
 

@@ -50,7 +50,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         complete = matches!(line, Line::End { .. });
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
-            (Line::Collection { name, options, changes, indexes }, Some(export)) => {
+            (Line::Collection { name, options, changes, quotas, indexes }, Some(export)) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
                 export.collections += 1;
                 export.selected = !export.all || target == name;
@@ -61,6 +61,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         "line {number}: the file holds several collections: use --all"
                     );
                     sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
+                    sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
                     sink.start_collection(Destination {
                         name: target,
                         options,

@@ -15,7 +15,7 @@ use super::ids::{self, Ids};
 use super::mongodb::Wrappers;
 use super::{Findings, fields};
 use crate::cli::ImportArgs;
-use crate::export::format::NamedIndex;
+use crate::export::format::{NamedIndex, Quotas};
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window, counted};
 
@@ -46,6 +46,7 @@ pub struct Sink {
     bytes: usize,
     opened: Instant,
     pub(super) indexes: Vec<(String, NamedIndex)>,
+    pub(super) quotas: Vec<(String, Quotas)>,
 }
 
 impl Sink {
@@ -82,6 +83,7 @@ impl Sink {
             bytes: 0,
             opened: Instant::now(),
             indexes: Vec::new(),
+            quotas: Vec::new(),
         }
     }
 
@@ -194,6 +196,7 @@ impl Sink {
             sorted_export: self.sorted_export.resemblance(),
             full_export: self.destination.restore,
             indexes: self.indexes,
+            quotas: self.quotas,
         }
     }
 

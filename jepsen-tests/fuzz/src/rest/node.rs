@@ -140,7 +140,7 @@ fn map(addr: &str) -> wire::ClusterMap {
         sort_key: name == "posts",
         require_preconditions: name == "strict",
         default_ttl_ms: (name == "short").then_some(5000),
-        incarnation: 0,
+        ..Default::default()
     };
     let node = wire::NodeInfo {
         id: 1,

@@ -145,6 +145,9 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
         cluster.http().put("/v1/users/keyed", &json!({})).key(&format!("{number:0256}")).send().await?;
     }
     prometheus.expect(&["NoRoomForKeys"]).await?;
+    cluster.http().create_collection("full", &json!({"maxBytes": 3})).await?;
+    cluster.http().put("/v1/full/1", &json!({})).expect(201).await?;
+    prometheus.expect(&["CollectionNearQuota"]).await?;
     failing_backups(&mut cluster, &backups, &mut prometheus).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
     check_eq!(prometheus.untested, BTreeSet::new());

@@ -20,6 +20,8 @@ mod backups;
 
 mod nodes;
 
+mod quotas;
+
 /// More would not be read, and the event log must have room for all of them (I8).
 const CONDITIONS_MAX: usize = 200;
 
@@ -28,6 +30,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| conditions::of_status(facts.status, facts.map.meta.as_ref(), facts.now_ms),
 
     nodes::conditions,
+
+    quotas::conditions,
 
     backups::conditions,
 ];

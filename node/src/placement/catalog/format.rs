@@ -19,7 +19,8 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
         Some(Change::Backup(wire::BackupChange {
             action: Some(wire::backup_change::Action::BeginRestore(begin)),
             ..
-        })) if !begin.subscriptions.is_empty() => format::V3,
+        })) if !begin.subscriptions.is_empty() || begin.collections.iter().any(sets_quota) => format::V3,
+        Some(Change::PutCollection(put)) if put.collection.as_ref().is_some_and(sets_quota) => format::V3,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {
@@ -27,6 +28,10 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
         }
         _ => 0,
     }
+}
+
+fn sets_quota(info: &wire::CollectionInfo) -> bool {
+    info.max_bytes.max(info.max_partition_bytes) > Some(0)
 }
 
 /// Whether applying `command` raises the format of `map`.

@@ -10,6 +10,7 @@ use borough_proto::wire::{self, HashRange, Hold};
 use bytes::Bytes;
 use prost::Message;
 
+use super::retention::Outline;
 use super::{Rule, Rules, decode, position_of};
 use crate::state::apply::{bytes_u64, subtract};
 use crate::state::{Apply, View};
@@ -78,6 +79,7 @@ impl Rules {
             all: self.all.map(|rule| rule.not_before(part.all)),
             trimmed: Some(part.trimmed),
             history: None,
+            reserves: None,
             ..*self
         };
         (HashRange { last: range.last.min(part.hashes.last), ..range }, Arc::new(rules))
@@ -111,7 +113,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Option<&Bytes>,
     ) -> Result<(), StoreError> {
         let bytes = |value: Option<&Bytes>| value.map_or(0, |value| bytes_u64(key.len() + value.len()));
-        let replaced = bytes(self.overlay.get(&key)?.as_ref());
+        let old = self.overlay.get(&key)?;
+        let replaced = bytes(old.as_ref());
+        if let Some(stored) = value.or(old.as_ref())
+            && let Ok(Outline { collection, images: Some(_), .. }) = Outline::decode(stored.clone())
+        {
+            self.count_change(collection, bytes(value).cast_signed() - replaced.cast_signed());
+        }
         self.header.changes_bytes = subtract(self.header.changes_bytes, replaced) + bytes(value);
         self.header.changes_last = self.header.changes_last.max(position_of(&key));
         match value {

@@ -91,7 +91,8 @@ pub fn oldest(header: &Header, rules: &Rules, filter: &ChangeFilter) -> Result<(
         None => Rule::default(),
     };
     let starts = rules.trimmed.iter().chain([&rule]).map(|rule| (rule.since, rule.since_ms));
-    Ok(starts.fold((header.changes_trimmed, header.changes_trimmed_ms), Ord::max))
+    let trimmed = rules.reserve_start(filter).unwrap_or((header.changes_trimmed, header.changes_trimmed_ms));
+    Ok(starts.fold(trimmed, Ord::max))
 }
 
 /// All records in (`after`, `through`].
@@ -115,10 +116,20 @@ pub fn read_page<V: View + ?Sized>(
     query: &Query,
     end: u64,
 ) -> Result<wire::ChangesPage, StoreError> {
+    page_of(rules, query, end, |after, end| scan(view, after, end))
+}
+
+/// The same for the records that `scan` finds between two positions.
+pub(super) fn page_of<R: Iterator<Item = Result<ChangeRecord, StoreError>>>(
+    rules: &Rules,
+    query: &Query,
+    end: u64,
+    scan: impl FnOnce(u64, u64) -> R,
+) -> Result<wire::ChangesPage, StoreError> {
     let end = end.min(query.through.highest(query.range));
     let mut page = wire::ChangesPage { position: end, ..Default::default() };
     let (after, mut bytes, mut skipped) = (query.after.lowest(query.range), 0, 0);
-    for record in scan(view, after, end) {
+    for record in scan(after, end) {
         let record = record?;
         let (position, size) = (record.position, record.encoded_len());
         let last = page.records.last().map(|last| (last.position, last.unit));

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::history::History;
+use super::reserve::Reserves;
 use crate::state::{Apply, Header, View, keys};
 use crate::store::StoreError;
 
@@ -40,6 +41,9 @@ pub struct Rules {
     /// Set only by [`Self::for_read`]: where its part of that history was trimmed.
     #[prost(message, optional, tag = "6")]
     pub trimmed: Option<Rule>,
+    /// Set once the size limit has been shared among collections. Format 3.
+    #[prost(message, optional, tag = "240")]
+    pub(super) reserves: Option<Reserves>,
 }
 
 impl Rules {

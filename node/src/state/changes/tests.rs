@@ -71,7 +71,8 @@ fn follow(shard: &Shard, query: &mut Query) -> Result<Vec<ChangeRecord>, Unreada
     let (rules, mut records) = (Rules::load(&shard.view, &shard.header()).unwrap(), Vec::new());
     loop {
         query.check(&shard.header(), &rules, end(shard))?;
-        let page = read_page(&shard.view, &rules, query, end(shard)).unwrap();
+        let reserved = read_reserve(&shard.view, &shard.header(), &rules, query, end(shard)).unwrap();
+        let page = reserved.unwrap_or_else(|| read_page(&shard.view, &rules, query, end(shard)).unwrap());
         if let Some(last) = page.records.last().filter(|last| !last.ends_unit) {
             assert_eq!(page.records[0].unit, last.unit, "only a unit that fills the page is split");
         }
@@ -303,4 +304,58 @@ fn a_page_skips_a_bounded_amount_of_other_changes() {
     let page = read_page(&shard.view, &rules, &query, end(&shard)).unwrap();
     assert!(page.more && page.records.is_empty());
     assert_eq!(follow(&shard, &mut query).unwrap().len(), 1);
+}
+
+fn upgrade() -> wire::Command {
+    wire::Command { format: format::V3, ..Default::default() }
+}
+
+#[test]
+fn a_busy_collection_does_not_trim_the_share_of_a_quiet_one() {
+    const LIMIT: u64 = 20_000;
+    let mut shard = shard_after([recording(LIMIT), vec![upgrade()]].concat());
+    let (start, body) = (end(&shard), format!(r#"{{"a":"{}"}}"#, "x".repeat(400)));
+    let quiet = |id: usize| wire::Op { collection: 2, ..put(&id.to_string(), "{}") };
+    let round = |shard: &mut Shard, id: usize| {
+        shard.apply(command(10, vec![unit(vec![quiet(id), quiet(id + 1000)])]));
+        (0..10).for_each(|_| drop(shard.op(10, put("busy", &body))));
+        let reserved = Rules::load(&shard.view, &shard.header()).unwrap().reserved_bytes();
+        assert!(shard.header().changes_bytes + reserved <= LIMIT + LIMIT / 8);
+    };
+    (0..20).for_each(|id| round(&mut shard, id));
+    assert!(read(&shard, 1, start).is_err());
+    assert_eq!(read(&shard, 2, start).unwrap().len(), 40);
+    assert!(
+        follow(&shard, &mut query(start, 100, ChangeFilter::default())).is_err(),
+        "it lacks the busy one"
+    );
+    let middle = end(&shard);
+    (20..200).for_each(|id| round(&mut shard, id));
+    assert!(read(&shard, 2, middle).is_err(), "a share has its limit too");
+    trim(&mut shard, 1000, 500);
+    assert!(stored(&shard, keys::RESERVED_CHANGE).is_empty() && stored(&shard, keys::CHANGE).is_empty());
+}
+
+proptest! {
+    #[test]
+    fn a_shared_limit_loses_no_record_silently(
+        log in logs([recording(600), vec![upgrade()]].concat()),
+        before_ms in 0..200_u64,
+    ) {
+        let mut shard = shard_after(log.clone());
+        let whole = shard_after([limits(u64::MAX, u64::MAX)].into_iter().chain(log.into_iter().skip(1)));
+        for before_ms in [0, before_ms] {
+            trim(&mut shard, 0, before_ms);
+            let rules = Rules::load(&shard.view, &shard.header()).unwrap();
+            for collection in [1, 2] {
+                let filter = ChangeFilter { collection: Some(collection), ..Default::default() };
+                let (after, _) = oldest(&shard.header(), &rules, &filter).unwrap();
+                let positions = |shard| read(shard, collection, after).unwrap().into_iter().map(|record| record.position);
+                prop_assert!(positions(&shard).eq(positions(&whole)));
+            }
+            let reserved = stored(&shard, keys::RESERVED_CHANGE);
+            let bytes = reserved.iter().map(|(key, value)| (keys::unscoped(key).len() + value.len()) as u64);
+            prop_assert_eq!(bytes.sum::<u64>(), rules.reserved_bytes());
+        }
+    }
 }

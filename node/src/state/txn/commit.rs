@@ -41,6 +41,9 @@ pub fn find_refusal(
 ) -> Option<Vec<wire::OpReply>> {
     let is_cause = |reply: &wire::OpReply| !reply.succeeded() && reply.status() != OpStatus::Aborted;
     let (number, cause) = replies.iter().enumerate().find(|(_, reply)| is_cause(reply))?;
+    if cause.status() == OpStatus::Blocked {
+        return Some(vec![cause.clone(); count]);
+    }
     Some(refused_at(count, positions.get(number).map_or(0, |&position| position as usize), cause.clone()))
 }
 

@@ -12,6 +12,7 @@ use super::{Event, Prepared, blocked, in_state, locks_of};
 use crate::fault::defect::{self, Defect};
 use crate::state::changes::{Change, kind_of};
 use crate::state::record::Record;
+use crate::state::size::size_of_record;
 use crate::state::{Apply, View, damaged, keys};
 use crate::store::StoreError;
 
@@ -80,6 +81,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let before = self.begin_unit();
         let ops = self.run(&unit.ops)?;
+        if ops.first().is_some_and(|op| op.status() == wire::OpStatus::Blocked) {
+            self.end_unit(before, false);
+            return Ok(blocked(unit));
+        }
         let mut step = wire::StepReply {
             changes: std::mem::take(&mut self.changes),
             conflicts: self.claim(claims)?,
@@ -104,6 +109,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(wire::UnitReply { ops, step: Some(Box::new(step)), ..Default::default() })
     }
 
+    /// The bytes that a prepared transaction adds to a partition if it commits.
+    pub(in crate::state) fn prepared_growth(&self, txn: Txn, partition: &[u8]) -> Result<i64, StoreError> {
+        let mut growth = 0;
+        for Intent { key, writes, record, .. } in self.prepare_record(txn)?.intents {
+            if writes && key.starts_with(partition) {
+                let (old, new) = (self.stored(&key)?, record.as_ref().map(Record::decode).transpose()?);
+                growth += size_of_record(&key, new.as_ref()) - size_of_record(&key, old.as_ref());
+            }
+        }
+        Ok(growth)
+    }
+
+    fn prepare_record(&self, txn: Txn) -> Result<PrepareRecord, StoreError> {
+        let bytes = self.overlay.get(&keys::transaction(keys::PREPARED, txn))?;
+        PrepareRecord::decode(bytes.ok_or_else(|| damaged("prepare record", &"not found"))?)
+            .map_err(|error| damaged("prepare record", &error))
+    }
+
     /// Answers `Pending` if the prepare was resolved before.
     pub(super) fn resolve(
         &mut self,
@@ -116,8 +139,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let Some(prepared) = prepared.cloned() else { return Ok(in_state(State::Pending)) };
         let key = keys::transaction(keys::PREPARED, txn);
         if resolve.commit {
-            let bytes = self.overlay.get(&key)?.ok_or_else(|| damaged("prepare record", &"not found"))?;
-            let record = PrepareRecord::decode(bytes).map_err(|error| damaged("prepare record", &error))?;
+            let record = self.prepare_record(txn)?;
             self.transaction = Some(txn.nonce);
             self.apply_intents(record.intents)?;
         }

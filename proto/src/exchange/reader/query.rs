@@ -1,10 +1,11 @@
-//! Scatter-gather over the index rows of all shards: pages and counts.
+//! Scatter-gather over the index rows of all shards: pages, counts and sizes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::{ForwardError, ReadContext, Reader, Why, failure};
+use crate::http_api::Size;
 use crate::index::plan::Plan;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::{ShardId, format, wire};
@@ -100,8 +101,36 @@ impl<C: ReadContext> Reader<'_, C> {
             Some(plan) => scan_of(plan),
             None => wire::IndexScan { collection, ..Default::default() },
         };
+        self.sum(self.shards(plan.and_then(|plan| plan.partition.as_deref()))?, range).await
+    }
+
+    /// The size of a collection, or of one of its partitions.
+    ///
+    /// # Errors
+    /// The first error of a shard; [`Why::OutdatedNode`] if a node cannot measure.
+    pub async fn size(
+        &mut self,
+        info: &wire::CollectionInfo,
+        partition: Option<&str>,
+    ) -> Result<Size, ForwardError> {
+        format::check_nodes_for(self.map.wire(), format::V3)
+            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
+        let bytes = self.sum(self.shards(partition)?, size_scan(info.id, partition)).await?;
+        Ok(Size::new(bytes, info, partition.is_some()))
+    }
+
+    /// Returns once every shard has answered with this reader's map or a newer one, and so knows the quotas in it.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    pub async fn confirm_map(&mut self, collection: u32) -> Result<(), ForwardError> {
+        // No document has the empty id.
+        let scan = wire::IndexScan { map_epoch: self.map.epoch(), ..size_scan(collection, Some("")) };
+        self.sum(self.shards(None)?, scan).await.map(drop)
+    }
+
+    async fn sum(&mut self, shards: Vec<ShardId>, range: wire::IndexScan) -> Result<u64, ForwardError> {
         let from = |start| wire::IndexScan { start, count: true, reverse: false, ..range.clone() };
-        let shards = self.shards(plan.and_then(|plan| plan.partition.as_deref()))?;
         let mut scans: Vec<_> = shards.into_iter().map(|shard| (shard, from(range.start.clone()))).collect();
         let mut total = 0;
         while !scans.is_empty() {
@@ -141,6 +170,10 @@ impl<C: ReadContext> Reader<'_, C> {
             None => self.map.shards().iter().map(|shard| ShardId(shard.id)).collect(),
         })
     }
+}
+
+fn size_scan(collection: u32, partition: Option<&str>) -> wire::IndexScan {
+    wire::IndexScan { collection, size: true, partition: partition.map(str::to_owned), ..Default::default() }
 }
 
 fn scan_of(plan: &Plan) -> wire::IndexScan {

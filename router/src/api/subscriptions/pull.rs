@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::{check_worker, duration_ms, find_for_worker, invalid, not_found, peek};
 use crate::api::call::Call;
 use crate::auth::Caller;
-use crate::http::answer::{Gathered, json};
+use crate::fair::Slot;
+use crate::http::answer::json;
 use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::patience::Hangup;
@@ -84,15 +85,15 @@ impl Pull<'_> {
         if Instant::now() >= self.wait_until {
             return Ok(None);
         }
-        let _waiting = (self.call.app.watches.admit()?, self.call.app.waiting());
+        let (slot, _waiting) = (self.call.app.watches.admit(self.call.client)?, self.call.app.waiting());
         let line = self.call.app.pulls.line(self.info.id);
-        let Some(_first) = self.while_waiting(line.lock()).await else { return Ok(None) };
+        let Some(_first) = self.while_waiting(&slot, line.lock()).await else { return Ok(None) };
         loop {
-            let Some(fresh) = self.while_waiting(self.survey()).await else { return Ok(None) };
+            let Some(fresh) = self.while_waiting(&slot, self.survey()).await else { return Ok(None) };
             survey = fresh?;
             Box::pin(self.authorize_again()).await?;
             let response = self.take(&mut survey).await?;
-            if response.is_some() || self.while_waiting(self.changed(&survey)).await.is_none() {
+            if response.is_some() || self.while_waiting(&slot, self.changed(&survey)).await.is_none() {
                 return Ok(response);
             }
         }
@@ -107,13 +108,13 @@ impl Pull<'_> {
     }
 
     /// `None` if the wait ends first. Events leased to a worker that has gone would each lose an attempt.
-    async fn while_waiting<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn while_waiting<T>(&self, slot: &Slot, work: impl Future<Output = T>) -> Option<T> {
         let hangup = OptionFuture::from(self.call.head.extensions.get::<Hangup>().map(Hangup::wait));
         tokio::select! {
             biased;
             Some(()) = hangup => None,
             () = sleep_until(self.wait_until) => None,
-            () = self.call.app.watches.stop.cancelled() => None,
+            () = slot.ended.cancelled() => None,
             result = work => Some(result),
         }
     }
@@ -181,7 +182,7 @@ impl Pull<'_> {
             if shares.is_empty() {
                 break;
             }
-            let room = Gathered::nothing(&self.call.app.answers);
+            let room = self.call.gathered();
             room.reserve(shares.iter().map(|(_, pull)| pull.bytes_max as usize).sum())?;
             let replies = self.lease(shares).await?;
             if !replies.is_empty() {

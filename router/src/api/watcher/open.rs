@@ -54,7 +54,7 @@ impl Watcher {
         query: WatchQuery,
         token: Option<&str>,
     ) -> Result<Self, Refusal> {
-        let slot = call.app.watches.admit()?;
+        let slot = call.app.watches.admit(call.client)?;
         let (range, collection, partition) = match &subject {
             Subject::Collection(name) => {
                 (query.slice.unwrap_or(HashRange::ALL), Some(call.collection(name).await?.id), None)
@@ -79,7 +79,7 @@ impl Watcher {
             history: None,
             positioned: call.arrived,
             checked: call.arrived,
-            _slot: slot,
+            slot,
         };
         if watcher.check().await.and_then(|()| watcher.check_images(query)).is_err() {
             // Another router may have changed the collection just now.
