@@ -1,7 +1,9 @@
-// Lists, creates and deletes collections and their indexes.
+// Lists, measures, creates and deletes collections, and manages their quotas and indexes.
 /** @import { Collection, Index } from "./types.js" */
-import { admin, may, query, session } from "./api.js";
+import { admin, fetchText, may, query, session } from "./api.js";
 import { div, h, replace } from "./dom.js";
+import { bytes } from "./format.js";
+import { collectionPath } from "./store.js";
 import { ask, badge, button, card, checkbox, code, field, form, submit, table, toast } from "./ui.js";
 
 /** @param {string} name */
@@ -37,6 +39,32 @@ export function createCollection() {
     const options = { sortKey: Boolean(sorted), defaultTtl: ttl ? `${ttl}s` : null, requirePreconditions: Boolean(strict) };
     await admin("PUT", path(name), options, { "if-none-match": "*" });
     location.assign(link(name));
+  });
+}
+
+/** The sizes of a collection and of an id in it, as far as the token may read them. @param {string} name @param {string} [id] */
+export function sizeBadges(name, id) {
+  /** @param {string} label @param {string} target */
+  async function size(label, target) {
+    const { bytes: used, maxBytes } = JSON.parse(await fetchText({ method: "GET", path: `${target}:size` }));
+    return badge("", `${label}${bytes(used)}${maxBytes ? ` of ${bytes(maxBytes)}` : ""}`);
+  }
+  const sizes = [size("", collectionPath(name))];
+  if (id) sizes.push(size("This id: ", `${collectionPath(name)}/${encodeURIComponent(id)}`));
+  return Promise.all(sizes.map((result) => result.catch(() => null)));
+}
+
+/** @param {Collection} collection @param {() => unknown} changed */
+export function editQuotas(collection, changed) {
+  const quota = { type: "number", min: 1, placeholder: "No limit" };
+  ask(`Quotas of ${collection.name}`, [
+    field("Whole collection (bytes)", "total", { ...quota, value: collection.maxBytes }),
+    field("Documents of each id (bytes)", "each", { ...quota, value: collection.maxPartitionBytes }),
+  ], submit("Save"), async ({ total, each }) => {
+    const options = { maxBytes: Number(total) || null, maxPartitionBytes: Number(each) || null };
+    const { maxBytes, maxPartitionBytes } = await admin("PUT", path(collection.name), options, { "if-match": "*" });
+    Object.assign(collection, { maxBytes, maxPartitionBytes });
+    changed();
   });
 }
 

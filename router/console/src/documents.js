@@ -1,7 +1,9 @@
 // The documents page. The collection and the search are in the URL, so that they can be shared.
 /** @import { Collection, Page } from "./types.js" */
 import { may, query, session } from "./api.js";
-import { collectionPicker, createCollection, deleteCollection, listCollections, showIndexes } from "./collections.js";
+import {
+  collectionPicker, createCollection, deleteCollection, editQuotas, listCollections, showIndexes, sizeBadges,
+} from "./collections.js";
 import { div, replace } from "./dom.js";
 import { createDocument } from "./editor.js";
 import { results } from "./results.js";
@@ -32,6 +34,7 @@ function ownPartition(name) {
 function browser(collection, params) {
   const { name, sortKey, defaultTtl } = collection;
   const output = div("", div("empty", "This token cannot read documents."));
+  const sizes = div("row");
   let reload = () => {};
 
   /** @param {Record<string, string>} search */
@@ -40,16 +43,28 @@ function browser(collection, params) {
     if (!may("read")) return;
     const found = results(collection, search);
     replace(output, found.element);
-    reload = found.reload;
+    const measure = async () => {
+      const badges = await sizeBadges(name, search.id);
+      if (found.element.parentNode) replace(sizes, badges);
+    };
+    reload = () => {
+      found.reload();
+      measure();
+    };
     reload();
   }
 
   const search = { id: ownPartition(name), ...Object.fromEntries(params) };
   run(search);
   return card(name, [
+    sizes,
     sortKey && badge("", "sorted"),
     defaultTtl && badge("", `TTL ${defaultTtl}`),
-    may("admin") && [button("Indexes", () => showIndexes(name)), button("Delete collection…", () => deleteCollection(name))],
+    may("admin") && [
+      button("Indexes", () => showIndexes(name)),
+      button("Quotas", () => editQuotas(collection, () => reload())),
+      button("Delete collection…", () => deleteCollection(name)),
+    ],
     may("write") && button("New document", () => createDocument(collection, () => reload()), { class: "primary" }),
   ], may("read") && div("pad", form(run, searchFields(collection, search))), output);
 }

@@ -7,7 +7,7 @@ export function parseScrape(text, at) {
   const scrape = { process: /^process_start_time_seconds (.*)/m.exec(text)?.[1] ?? "", at, errors: 0, buckets: new Map() };
   for (const [, name, labels, value] of text.matchAll(/^borough_router_(\w+)\{(.*)\} (\S+)$/gm)) {
     if (/route="(admin|other)"/.test(labels)) continue;
-    if (name === "requests_total" && labels.includes('status="5')) scrape.errors += Number(value);
+    if (name === "requests_total" && /status="5(?!07)/.test(labels)) scrape.errors += Number(value);
     if (name === "request_duration_seconds_bucket") {
       const bound = Number(/le="(.*?)"/.exec(labels)?.[1]) || Infinity;
       scrape.buckets.set(bound, (scrape.buckets.get(bound) ?? 0) + Number(value));

@@ -10,7 +10,10 @@ export interface Request { method: string; path: string; headers?: Record<string
 export interface Problem { status: number; type?: string; detail: string; outcome?: string }
 export interface Key { collection: string; id: string; sort?: string }
 export interface Stored { text: string; etag: string; expires?: string }
-export interface Collection { name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean }
+export interface Collection {
+  name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean;
+  maxBytes?: number; maxPartitionBytes?: number;
+}
 export interface Index { name: string; fields: { field: string }[]; unique?: boolean; state: string }
 export interface HotKey extends Key { nodes: number[]; readsPerSecond: number; writesPerSecond: number }
 

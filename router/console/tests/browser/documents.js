@@ -113,6 +113,21 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.sees("A filter needs an index");
 });
 
+test("sizes are shown, and a quota refuses a document", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/small", {});
+  await cluster.call("PUT", "/v1/small/1", { text: "hello" });
+  const user = await visit(t, cluster, { hash: "#documents?collection=small&id=1" });
+  await user.signIn();
+  await user.sees("This id: 17 B");
+  await user.press("Quotas");
+  await user.submit({ "Whole collection (bytes)": "2048", "Documents of each id (bytes)": "20" }, "Save");
+  await user.dialogsClosed();
+  for (const text of ["17 B of 2 KiB", "This id: 17 B of 20 B"]) await user.sees(text);
+  await user.press("New document");
+  await user.submit({ Id: "2", Document: '{"text": "far too long for it"}' }, "Create");
+  await user.sees("past its quota of 20 bytes");
+});
+
 test("a large response is truncated", async (t) => {
   await cluster.call("PUT", "/v1/users/large", { text: "}".repeat(300_000) });
   const user = await visit(t, cluster, { hash: "#requests" });
