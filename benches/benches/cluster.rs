@@ -22,6 +22,8 @@ mod recover;
 mod scrub;
 #[path = "cluster/split.rs"]
 mod split;
+#[path = "cluster/tenants.rs"]
+mod tenants;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 #[path = "cluster/usage.rs"]
@@ -83,6 +85,8 @@ enum Command {
     },
     /// Throughput, memory and recovery at a multiple of the peak load (open loop).
     Overload(overload::Args),
+    /// A light tenant's latency and refusals, alone and beside one that offers a multiple of the peak (open loop).
+    Tenants(tenants::Args),
     /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
     Backup(backup::Args),
     /// Time to write a backup from one killed node's directory.
@@ -223,6 +227,7 @@ fn run(cli: &Cli) -> Result<()> {
                 cost(&cluster, load).await?;
             }
             Command::Overload(args) => overload::run(&cluster, args).await?,
+            Command::Tenants(args) => Box::pin(tenants::run(&cluster, args)).await?,
             Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,

@@ -13,7 +13,7 @@ use super::{Usage, on};
 
 const RECOVERY_SLICE: f64 = 0.5;
 /// Enough to fill Raft's batches, and below `limits.queue-length-min`, so that nothing is refused.
-const PEAK_CONNECTIONS: usize = 512;
+pub const PEAK_CONNECTIONS: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -1,0 +1,85 @@
+//! A light tenant beside one that overloads the cluster. Each has a token of its own.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use borough::local_cluster::LocalCluster;
+use borough_benches::load::Load;
+use borough_benches::mix::Mix;
+use borough_benches::options::Options;
+use borough_benches::report::Report;
+use borough_benches::service::Service;
+use borough_client::Client;
+use borough_proto::http_api::TokenRequest;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::overload::PEAK_CONNECTIONS;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Duration of each phase, in seconds: the peak, the light tenant alone, and both tenants.
+    #[arg(long, default_value_t = 30.0)]
+    seconds: f64,
+    /// The heavy tenant's rate as a multiple of the peak.
+    #[arg(long, default_value_t = 3.0)]
+    factor: f64,
+    /// The light tenant's rate as a fraction of the peak.
+    #[arg(long, default_value_t = 0.02)]
+    light: f64,
+    /// The heavy tenant's connections; must be well above `limits.queue-length-min`.
+    #[arg(long, default_value_t = 6000)]
+    connections: usize,
+    #[arg(long, default_value = "put=1")]
+    mix: Mix,
+    #[arg(long, default_value_t = 300)]
+    value_bytes: usize,
+    #[arg(long, default_value_t = 10_000)]
+    keys: u64,
+}
+
+/// Finds the peak rate, and then measures the light tenant without and with the heavy one.
+pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    let Args { seconds, factor, connections, value_bytes, keys, .. } = *args;
+    let base = Options { seconds, value_bytes, keys, mix: args.mix.clone(), ..Options::default() };
+    let (heavy, light) = (tenant(cluster, "heavy").await?, tenant(cluster, "light").await?);
+    let saturating = Load::new(heavy.clone(), Options { connections: PEAK_CONNECTIONS, ..base.clone() })?;
+    saturating.preload().await?;
+    let peak = saturating.measure().await?.per_second;
+    println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
+    let light = Load::new(light, Options { rate: Some((peak * args.light).ceil()), ..base.clone() })?;
+    let alone = light.measure().await?;
+    print("light, alone", &alone);
+    let heavy = Load::new(heavy, Options { rate: Some((peak * factor).round()), connections, ..base })?;
+    // On a thread of its own, so that the light tenant's requests do not wait for the generator.
+    let flood = tokio::task::spawn_blocking(move || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(heavy.measure())
+    });
+    let beside = light.measure().await?;
+    print("light, beside the heavy tenant", &beside);
+    print("heavy", &flood.await??);
+    println!(
+        "the light tenant's p99 grew by a factor of {:.2}",
+        beside.all.p99_us as f64 / alone.all.p99_us as f64
+    );
+    Ok(())
+}
+
+async fn tenant(cluster: &LocalCluster, name: &str) -> Result<Service> {
+    let admin =
+        Client::builder().router(cluster.router_url()).deadline(Duration::from_secs(30)).build()?.admin();
+    let created = admin.create_token(&TokenRequest::new(name, ["read", "write"])).await?;
+    let service = Service::borough(&[cluster.router_url()], "users");
+    service.and_then(|service| service.with_token(created.token.reveal())).map_err(|fault| anyhow!(fault))
+}
+
+fn print(who: &str, report: &Report) {
+    let [p50, p99] = [report.all.p50_us, report.all.p99_us].map(|micros| micros as f64 / 1e3);
+    println!(
+        "{who}: {:.0} requests/s, p50 {p50:.1} ms, p99 {p99:.1} ms, {} refused, {} failed in all",
+        report.per_second,
+        report.refusals.requests,
+        report.failed()
+    );
+}
