@@ -310,11 +310,15 @@ pub struct SplitArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough cluster init --node 10.0.0.1:7070 --shards 64")]
+#[command(after_help = "Examples:\n  borough cluster init --node 10.0.0.1:7070 --shards 64\n  \
+    borough cluster init --if-absent --node a:7070,b:7070,c:7070 --wait 5m")]
 pub struct InitArgs {
-    /// gRPC address of an empty node
+    /// gRPC addresses of nodes, comma-separated. The first creates the cluster once all respond that they have none
     #[arg(long, value_name = "ADDR")]
     pub node: String,
+    /// Keep trying this long while nodes do not respond [default: 30s for several nodes, no retry for one]
+    #[arg(long, value_name = "DURATION", value_parser = time::duration)]
+    pub wait: Option<std::time::Duration>,
     /// Initial number of shards; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,

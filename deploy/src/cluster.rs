@@ -1,8 +1,9 @@
 //! `borough cluster init` and `borough cluster upgrade`.
 
 use std::error::Error as _;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 pub use borough_launch::init::channel;
 use borough_launch::init::{INIT_TIMEOUT, admin_token};
 use borough_proto::exchange::channel::cluster_client;
@@ -10,6 +11,8 @@ use borough_proto::http_api::{FormatUpgrade, valid_bearer_token};
 use borough_proto::secret::Secret;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{token, wire};
+use futures::future::join_all;
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -22,14 +25,17 @@ use crate::operations::admin;
 const REPLICAS: u32 = 3;
 /// Its digest is all that protects a token, so it must not be guessable.
 const TOKEN_BYTES_MIN: usize = 16;
+/// One node's time to say whether it belongs to a cluster.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between attempts.
+const RETRY: Duration = Duration::from_millis(500);
 
 /// Creates the cluster and prints its id.
 ///
 /// # Errors
-/// When the node cannot be reached, or belongs to a cluster already, unless that is what was asked for.
+/// When a node cannot be reached in time, or belongs to a cluster already, unless that is what was asked for.
 pub async fn init(args: InitArgs) -> Result<()> {
-    let given =
-        std::env::var("BOROUGH_TOKEN").ok().filter(|token| !token.is_empty() && args.certs.path().is_some());
+    let given = given_token(&args);
     ensure!(
         given.as_ref().is_none_or(|token| token.len() >= TOKEN_BYTES_MIN && valid_bearer_token(token)),
         "BOROUGH_TOKEN becomes the admin token, so it needs at least {TOKEN_BYTES_MIN} letters, digits and -._~+/; unset it to generate one"
@@ -44,10 +50,14 @@ pub async fn init(args: InitArgs) -> Result<()> {
     if reply.exposed && !args.insecure {
         say(&format!(
             "warning: node {} can be reached from other machines without TLS: whoever reaches it may read and change everything. See borough cert --help",
-            args.node
+            addresses(&args).first().unwrap_or(&"")
         ));
     }
     Ok(())
+}
+
+fn given_token(args: &InitArgs) -> Option<String> {
+    std::env::var("BOROUGH_TOKEN").ok().filter(|token| !token.is_empty() && args.certs.path().is_some())
 }
 
 /// Raises the data format.
@@ -75,40 +85,147 @@ pub fn cause(status: &tonic::Status) -> String {
     causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
+/// Why an attempt to create the cluster failed.
+enum Failure {
+    /// A node is not up, or not ready.
+    Transient(anyhow::Error),
+    Permanent(anyhow::Error),
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Permanent(error)
+    }
+}
+
+impl Failure {
+    fn of_call(addr: &str, status: &tonic::Status) -> Self {
+        let error = match (status.source(), status.code()) {
+            (Some(_), Code::Unavailable) => anyhow!("cannot connect to {addr}: {}", cause(status)),
+            (Some(_), _) | (None, Code::Unimplemented) => {
+                anyhow!("no response from a node at {addr} (is this its gRPC port?): {}", cause(status))
+            }
+            (None, _) => anyhow!("cannot initialise the cluster on {addr}: {}", status.message()),
+        };
+        if status.source().is_some() || status.code() == Code::Unavailable {
+            Self::Transient(error)
+        } else {
+            Self::Permanent(error)
+        }
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    addr: &str,
+    call: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let late = |_| Failure::Transient(anyhow!("no response from {addr} within {limit:?}"));
+    tokio::time::timeout(limit, call).await.map_err(late)?
+}
+
+fn addresses(args: &InitArgs) -> Vec<&str> {
+    args.node.split(',').map(str::trim).filter(|addr| !addr.is_empty()).collect()
+}
+
 /// Creates the cluster. For one that exists, the reply has only its id.
 async fn create(args: &InitArgs, secret: &Secret) -> Result<wire::InitReply> {
+    let nodes = addresses(args);
+    let several = nodes.len() > 1;
     let request = wire::InitRequest {
         shards: args.shards.unwrap_or(SHARDS),
         auto_split: args.shards.is_none(),
         replicas: args.replicas.unwrap_or(REPLICAS),
         // Run again after a node has lost its disk, this is not to make a second cluster beside the first.
-        sure: args.if_absent,
+        sure: args.if_absent || several,
         admin_token: Some(admin_token(secret)?),
         ..Default::default()
     };
-    let call = async {
-        let mut node = cluster_client(channel(&args.node, args.certs.path())?);
-        match node.init(request).await {
-            Ok(reply) => Ok(reply.into_inner()),
-            Err(status) if args.if_absent && status.code() == Code::AlreadyExists => {
-                let map = map(&mut node)
-                    .await
-                    .with_context(|| format!("cannot get the cluster map from {}", args.node))?;
-                check_agreement(args, &map)?;
-                say(&format!("cluster {} already exists; nothing was changed", map.cluster_id));
-                Ok(wire::InitReply { cluster_id: map.cluster_id, ..Default::default() })
+    let deadline = Instant::now() + args.wait.unwrap_or(if several { INIT_TIMEOUT } else { Duration::ZERO });
+    let (mut reported, mut attempts) = (String::new(), 0);
+    loop {
+        let attempt = async {
+            let addr = choose(args, &nodes, attempts).await?;
+            within(INIT_TIMEOUT, addr, create_on(args, addr, request.clone(), attempts > 0)).await
+        };
+        match attempt.await {
+            Ok(reply) => return Ok(reply),
+            Err(Failure::Transient(error)) if Instant::now() < deadline => {
+                let reason = format!("{error:#}");
+                if reason != reported {
+                    say(&format!("waiting: {reason}"));
+                    reported = reason;
+                }
             }
-            Err(status) if status.source().is_some() && status.code() == Code::Unavailable => {
-                bail!("cannot connect to {}: {}", args.node, cause(&status))
-            }
-            Err(status) if status.source().is_some() || status.code() == Code::Unimplemented => {
-                bail!("no response from a node at {} (is this its gRPC port?): {}", args.node, cause(&status))
-            }
-            Err(status) => bail!("cannot initialise the cluster on {}: {}", args.node, status.message()),
+            Err(Failure::Transient(error) | Failure::Permanent(error)) => return Err(error),
         }
+        attempts += 1;
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// The node to call: a member of a cluster, or else the first one. A silent node may hold a cluster, so an empty node
+/// is chosen only if all have responded.
+async fn choose<'a>(args: &InitArgs, nodes: &[&'a str], attempts: usize) -> Result<&'a str, Failure> {
+    let (&first, others) = nodes.split_first().context("--node needs an address")?;
+    if others.is_empty() {
+        return Ok(first);
+    }
+    let replies = join_all(nodes.iter().map(|addr| within(ASK_TIMEOUT, addr, ask(args, addr)))).await;
+    let members: Vec<(&str, &str)> = std::iter::zip(nodes, &replies)
+        .filter_map(|(&addr, reply)| Some((addr, reply.as_ref().ok()?.cluster_id.as_str())))
+        .filter(|(_, cluster)| !cluster.is_empty())
+        .collect();
+    // In turn, because a member that is cut off may have no map.
+    if let Some(&(addr, cluster)) = members.get(attempts % members.len().max(1)) {
+        return match members.iter().find(|(_, other)| *other != cluster) {
+            None => Ok(addr),
+            Some((stranger, other)) => Err(Failure::Permanent(anyhow!(
+                "{addr} belongs to cluster {cluster}, but {stranger} to cluster {other}; nothing was changed"
+            ))),
+        };
+    }
+    for (addr, reply) in std::iter::zip(nodes, replies) {
+        if !reply?.creating.is_empty() {
+            return Err(Failure::Transient(anyhow!("{addr} is already creating a cluster")));
+        }
+    }
+    Ok(first)
+}
+
+/// Asks which cluster the node belongs to, and changes nothing.
+async fn ask(args: &InitArgs, addr: &str) -> Result<wire::InitReply, Failure> {
+    let request = wire::InitRequest { asking: "cluster init".to_owned(), ..Default::default() };
+    let reply = cluster_client(channel(addr, args.certs.path())?).init(request).await;
+    reply.map(tonic::Response::into_inner).map_err(|status| Failure::of_call(addr, &status))
+}
+
+async fn create_on(
+    args: &InitArgs,
+    addr: &str,
+    request: wire::InitRequest,
+    is_retry: bool,
+) -> Result<wire::InitReply, Failure> {
+    let digest = request.admin_token.as_ref().map(|token| token.sha256.clone());
+    let mut node = cluster_client(channel(addr, args.certs.path())?);
+    let exists = match node.init(request).await {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) if status.code() == Code::AlreadyExists && (args.if_absent || is_retry) => status,
+        Err(status) => return Err(Failure::of_call(addr, &status)),
     };
-    let created = tokio::time::timeout(INIT_TIMEOUT, call);
-    created.await.with_context(|| format!("no response from {} within {INIT_TIMEOUT:?}", args.node))?
+    let map = map(&mut node).await.with_context(|| format!("cannot get the cluster map from {addr}"));
+    let map = map.map_err(Failure::Transient)?;
+    // An earlier attempt may have succeeded without a reply. The token that it generated must still be printed.
+    let mut tokens = map.security.iter().flat_map(|security| &security.tokens);
+    if given_token(args).is_none() && tokens.any(|token| Some(&token.sha256) == digest.as_ref()) {
+        return Ok(wire::InitReply { cluster_id: map.cluster_id, requires_tls: true, ..Default::default() });
+    }
+    if !args.if_absent {
+        return Err(Failure::of_call(addr, &exists));
+    }
+    check_agreement(args, &map)?;
+    say(&format!("cluster {} already exists; nothing was changed", map.cluster_id));
+    Ok(wire::InitReply { cluster_id: map.cluster_id, ..Default::default() })
 }
 
 /// The map of the cluster that the node belongs to, or is about to join: then it has none yet.
@@ -144,11 +261,9 @@ fn check_agreement(args: &InitArgs, map: &wire::ClusterMap) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use clap::Parser;
     use tempfile::TempDir;
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
     use tokio::task::{JoinHandle, JoinSet};
     use tokio_util::sync::CancellationToken;
     use tokio_util::task::TaskTracker;
@@ -188,16 +303,77 @@ mod tests {
         }
 
         async fn init(&self, options: &[&str]) -> Result<String> {
-            let command = ["borough", "cluster", "init", "--node", &self.addr];
-            let cli = Cli::try_parse_from(command.iter().chain(options)).unwrap();
-            let Command::Cluster(ClusterCommand::Init(args)) = cli.command else { panic!("{cli:?}") };
-            Ok(create(&args, &token::generate()).await?.cluster_id)
+            init_among(&[&self.addr], options).await
         }
 
         async fn stop(self) {
             self.stop.cancel();
             self.node.await.unwrap().unwrap();
         }
+    }
+
+    async fn init_among(nodes: &[&str], options: &[&str]) -> Result<String> {
+        let command = ["borough", "cluster", "init", "--node", &nodes.join(",")];
+        let cli = Cli::try_parse_from(command.iter().chain(options)).unwrap();
+        let Command::Cluster(ClusterCommand::Init(args)) = cli.command else { panic!("{cli:?}") };
+        Ok(create(&args, &token::generate()).await?.cluster_id)
+    }
+
+    /// Refuses connections until `listen` is called.
+    fn closed_port() -> (TcpSocket, String) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addr = socket.local_addr().unwrap().to_string();
+        (socket, addr)
+    }
+
+    /// The nodes have no `join`, so only the command keeps them from creating a cluster each.
+    #[tokio::test]
+    async fn several_nodes_get_one_cluster_whichever_are_up_or_empty() {
+        let tasks = TaskTracker::new();
+        let (first, second) = (Running::start(&tasks, &[]).await, Running::start(&tasks, &[]).await);
+        let (a, b) = (first.addr.as_str(), second.addr.as_str());
+        let (_port, down) = closed_port();
+        let patient = ["--if-absent", "--shards=1", "--wait=2m"];
+
+        for nodes in [[a, b, &down], [&down, a, b]] {
+            let error = init_among(&nodes, &["--if-absent", "--wait=1s"]).await.unwrap_err().to_string();
+            assert!(error.contains("cannot connect") || error.contains("no response"), "{error}");
+        }
+        // It would be refused if either node had a cluster by now.
+        let made = init_among(&[b, a], &patient[1..]).await.unwrap();
+        for nodes in [[a, b, &down], [&down, a, b]] {
+            assert_eq!(init_among(&nodes, &patient).await.unwrap(), made);
+            let error = init_among(&nodes, &patient[1..]).await.unwrap_err().to_string();
+            assert!(error.contains("already belongs"), "{error}");
+        }
+        // The member is the one that is down.
+        init_among(&[a, &down], &["--if-absent", "--wait=1s"]).await.unwrap_err();
+
+        let other = first.init(&["--shards=1"]).await.unwrap();
+        let error = init_among(&[a, b], &patient).await.unwrap_err().to_string();
+        assert!(error.contains(&made) && error.contains(&other), "{error}");
+        first.stop().await;
+        second.stop().await;
+    }
+
+    #[tokio::test]
+    async fn init_waits_for_a_node_that_starts_late() {
+        let tasks = TaskTracker::new();
+        let node = Running::start(&tasks, &[]).await;
+        let ((port, late), behind) = (closed_port(), node.addr.clone());
+        let proxy = tasks.spawn(async move {
+            tokio::time::sleep(2 * RETRY).await;
+            let (port, mut carried) = (port.listen(8).unwrap(), JoinSet::new());
+            while let Ok((mut caller, _)) = port.accept().await {
+                let mut node = TcpStream::connect(&behind).await.unwrap();
+                carried.spawn(async move { tokio::io::copy_bidirectional(&mut caller, &mut node).await });
+            }
+        });
+        let made = init_among(&[&late], &["--shards=1", "--wait=2m"]).await.unwrap();
+        assert_eq!(node.init(&["--if-absent"]).await.unwrap(), made);
+        proxy.abort();
+        node.stop().await;
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::{token, wire};
 use tonic::transport::Channel;
 
-/// How long to wait for the node.
+/// The time limit of one call to a node.
 pub const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A channel to the node at `addr`, with the admin certificate in `cert_dir` if there is one.
