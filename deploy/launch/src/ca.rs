@@ -169,3 +169,43 @@ pub(crate) fn needs_renewal(path: &Path) -> bool {
     !read_certificates(path)
         .is_ok_and(|chain| chain.iter().all(|certificate| certificate.check_dates().is_ok()))
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{DistinguishedName, SanType, date_time_ymd};
+
+    use super::*;
+
+    fn parse(params: &CertificateParams, algorithm: &'static rcgen::SignatureAlgorithm) -> Certificate {
+        let signed = params.self_signed(&KeyPair::generate_for(algorithm).unwrap()).unwrap();
+        let der = signed.der();
+        assert!((0..der.len()).all(|end| Certificate::parse(&der[..end].into()).is_none()));
+        parse_pem(signed.pem().as_bytes()).unwrap().remove(0)
+    }
+
+    #[test]
+    fn only_an_exact_dns_name_grants_a_role() {
+        let hosts = ["NODE.borough.internal", "*.borough.internal", "192.0.2.1", "::1"];
+        let mut params = params("router.borough.internal", hosts.map(String::from).into(), 1).unwrap();
+        params.distinguished_name.push(DnType::OrganizationName, "Zoë\n");
+        let admin = || "admin.borough.internal".try_into().unwrap();
+        params.subject_alt_names.extend([SanType::URI(admin()), SanType::Rfc822Name(admin())]);
+        let certificate = parse(&params, &rcgen::PKCS_ECDSA_P256_SHA256);
+        assert_eq!(certificate.names, hosts);
+        assert_eq!(certificate.roles(), [Role::Node]);
+        assert_eq!(certificate.subject, "router.borough.internal, Zoë?");
+        assert_eq!(certificate.issuer, certificate.subject);
+    }
+
+    #[test]
+    fn unusual_certificates_are_read() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.serial_number = Some(vec![0xff; 32].into());
+        // Dates change their encoding in 2050.
+        (params.not_before, params.not_after) = (date_time_ymd(1970, 1, 2), date_time_ymd(2050, 1, 1));
+        let certificate = parse(&params, &rcgen::PKCS_ED25519);
+        assert_eq!((certificate.subject.as_str(), certificate.names.len()), ("", 0));
+        assert_eq!((certificate.not_before_ms, certificate.not_after_ms), (86_400_000, 2_524_608_000_000));
+    }
+}

@@ -4,13 +4,16 @@ use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use yasna::{Tag, parse_der};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode as _;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::name::Name;
+use x509_cert::time::Time;
 
 use super::Role;
 use crate::http_api::format_time;
 use crate::token::now_ms;
-
-const SUBJECT_ALT_NAME: &[u64] = &[2, 5, 29, 17];
 
 /// A parsed certificate.
 #[derive(Debug, Clone)]
@@ -40,20 +43,16 @@ pub fn parse_pem(pem: &[u8]) -> Result<Vec<Certificate>, &'static str> {
 
 impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
-        let mut fields = sequence(sequence(der)?.first()?)?;
-        // The optional version has the context tag 0.
-        fields.retain(|field| field.first() != Some(&0xa0));
-        let [_serial, _algorithm, issuer, validity, subject, _key, optional @ ..] = fields.as_slice() else {
-            return None;
-        };
-        let validity = sequence(validity)?;
+        let parsed = CertificateInner::<Raw>::from_der(der).ok()?;
+        let fields = parsed.tbs_certificate();
+        let alternative = fields.get_extension::<SubjectAltName>().ok().flatten();
         Some(Self {
             der: der.clone().into_owned(),
-            subject: name(subject)?,
-            issuer: name(issuer)?,
-            names: optional.last().and_then(|extensions| alternative_names(extensions)).unwrap_or_default(),
-            not_before_ms: time_ms(validity.first()?)?,
-            not_after_ms: time_ms(validity.last()?)?,
+            subject: name(fields.subject()),
+            issuer: name(fields.issuer()),
+            names: alternative.iter().flat_map(|(_critical, names)| &names.0).filter_map(host).collect(),
+            not_before_ms: time_ms(fields.validity().not_before),
+            not_after_ms: time_ms(fields.validity().not_after),
         })
     }
 
@@ -79,50 +78,28 @@ impl Certificate {
     }
 }
 
-fn sequence(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    parse_der(der, |reader| reader.collect_sequence_of(|item| item.read_der())).ok()
-}
-
-/// The tag and content of one value.
-fn content(der: &[u8]) -> Option<(Tag, Vec<u8>)> {
-    parse_der(der, |reader| reader.read_tagged_der()).ok().map(|value| (value.tag(), value.value().to_vec()))
-}
-
-fn time_ms(der: &[u8]) -> Option<u64> {
-    let short = parse_der(der, |reader| reader.read_utctime()).map(|time| *time.datetime());
-    let time = short
-        .or_else(|_| parse_der(der, |reader| reader.read_generalized_time()).map(|time| *time.datetime()));
-    Some(u64::try_from(time.ok()?.unix_timestamp()).unwrap_or(0) * 1000)
+fn time_ms(time: Time) -> u64 {
+    time.to_unix_duration().as_secs() * 1000
 }
 
 /// The values of a distinguished name, separated by commas.
-fn name(der: &[u8]) -> Option<String> {
-    let mut values = Vec::new();
-    for set in sequence(der)? {
-        for pair in yasna::parse_ber(&set, |reader| reader.collect_set_of(|item| item.read_der())).ok()? {
-            values.push(text(&content(sequence(&pair)?.last()?)?.1));
-        }
-    }
-    Some(values.join(", "))
+fn name(name: &Name) -> String {
+    name.iter().map(|attribute| text(attribute.value.value())).collect::<Vec<_>>().join(", ")
 }
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "?")
 }
 
-fn alternative_names(extensions: &[u8]) -> Option<Vec<String>> {
-    let extension = sequence(&content(extensions)?.1)?.iter().find_map(|extension| {
-        let mut parts = sequence(extension)?;
-        let id = parse_der(parts.first()?, |reader| reader.read_oid()).ok()?;
-        parts.pop().filter(|_| id.components() == SUBJECT_ALT_NAME)
-    })?;
-    let names = sequence(&content(&extension)?.1)?.into_iter().filter_map(|name| match content(&name)? {
-        (tag, dns) if tag == Tag::context(2) => Some(text(&dns)),
-        (tag, ip) if tag == Tag::context(7) => {
-            let v4 = <[u8; 4]>::try_from(ip).map(IpAddr::from);
-            v4.or_else(|ip| <[u8; 16]>::try_from(ip).map(IpAddr::from)).ok().map(|ip| ip.to_string())
+/// A DNS name or an IP address. Other kinds of names, such as URIs and email addresses, must not grant a role.
+fn host(name: &GeneralName) -> Option<String> {
+    match name {
+        GeneralName::DnsName(dns) => Some(text(dns.as_bytes())),
+        GeneralName::IpAddress(ip) => {
+            let v4 = <[u8; 4]>::try_from(ip.as_bytes()).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(ip.as_bytes()).map(IpAddr::from);
+            v4.or(v6).ok().map(|ip| ip.to_string())
         }
         _ => None,
-    });
-    Some(names.collect())
+    }
 }
