@@ -34,6 +34,31 @@ need_conda() {
   done
 }
 
+# conda_environment NAME PACKAGE...: puts these versions of conda-forge packages first on the PATH.
+conda_environment() {
+  local prefix=$CARGO_TARGET_DIR/tools/$1
+  if ! grep -qsxF "$*" "$prefix/requested"; then
+    rm -rf "$prefix"
+    micromamba create --quiet --yes --prefix "$prefix" -c conda-forge "${@:2}" || return
+    echo "$*" >"$prefix/requested"
+  fi
+  PATH=$prefix/bin:$PATH
+}
+
+# Type-checks the binary and its libraries for macOS, without tests. Nothing is linked, so it needs no SDK.
+check_macos() (
+  local target=aarch64-apple-darwin ring
+  if [ ! -d "$(rustc --print target-libdir --target $target)" ]; then
+    conda_environment macos rust=1.96 rust-std-$target=1.96 || return
+  fi
+  ring=$(cargo pkgid --locked ring) || return
+  ring=${ring##*@}
+  # Cargo skips a build script if the configuration describes its native library. These two would compile C.
+  CARGO_PROFILE_DEV_OPT_LEVEL=0 nice -n 19 cargo check --locked -p borough --features otlp,s3,kafka \
+    --target $target --target-dir "$CARGO_TARGET_DIR/macos" \
+    --config "target.$target.ring_core_${ring//./_}_.rustc-link-lib=[]" --config "target.$target.jemalloc.rustc-link-lib=[]"
+)
+
 # Needs Node.js 20.19 or later, which is newer than Debian 12's.
 need_console_tools() {
   need_conda npm:nodejs

@@ -7,7 +7,9 @@ prepare_binary() {
   export BINARY
 }
 
-# on_test_machines ARG...: runs tests from deploy/package/tests in namespaces of their own.
+unittest=(python3 -B -m unittest discover --verbose --start-directory deploy/package/tests)
+
+# on_test_machines ARG...: runs installation tests in namespaces of their own.
 on_test_machines() {
   if [ "$EUID" -ne 0 ]; then
     echo "these tests need root, for debootstrap, mounts and network namespaces" >&2
@@ -19,12 +21,11 @@ on_test_machines() {
   export DEBIAN_ROOT
   if [ ! -e "$DEBIAN_ROOT/complete" ]; then
     rm -rf --one-file-system "$DEBIAN_ROOT"
-    unshare --mount debootstrap --variant=minbase --include=systemd,procps,curl,nginx,prometheus,man-db,zsh \
+    unshare --mount debootstrap --variant=minbase --include=systemd,procps,curl,nginx,man-db,zsh \
       bookworm "$DEBIAN_ROOT" | tail -n 3
     touch "$DEBIAN_ROOT/complete"
   fi
-  unshare --net --pid --kill-child --mount-proc \
-    python3 -B -m unittest discover --verbose --buffer --start-directory deploy/package/tests "$@"
+  unshare --net --pid --kill-child --mount-proc "${unittest[@]}" --buffer --pattern test_install.py "$@"
 }
 
 part_console() {
@@ -50,6 +51,28 @@ part_cargo-install() {
 part_manifests() {
   need_conda kubectl:kubernetes-client docker-compose:docker-compose actionlint:actionlint
   actionlint
+  need_python_tools
+  "${unittest[@]}" --pattern test_manifests.py
+}
+
+need_container_tools() {
+  .ci/sandbox --check
+  # The variable keeps the packages from starting their services.
+  SYSTEMD_OFFLINE=1 need dockerd:docker.io containerd:containerd runc:runc tini:tini iptables:iptables ip:iproute2 prometheus:prometheus python3:python3
+}
+
+part_compose() {
+  need_container_tools
+  conda_environment compose docker-compose=2.40 nginx=1.30
   prepare_binary
-  on_test_machines -k Compose -k Kubernetes
+  .ci/sandbox "${unittest[@]}" --pattern test_compose.py
+}
+
+part_kubernetes() {
+  need_container_tools
+  need /usr/lib/cni/bridge:containernetworking-plugins conntrack:conntrack openssl:openssl
+  conda_environment kubernetes kubernetes-{client,server,node}=1.34 etcd=3.4 coredns=1.8
+  need_python_tools
+  prepare_binary
+  .ci/sandbox "${unittest[@]}" --pattern test_kubernetes.py
 }

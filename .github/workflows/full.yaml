@@ -15,8 +15,9 @@ jobs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
       - uses: actions/checkout@v5
+      # GitHub's runners lack cgroup v1.
       - id: list
-        run: echo "parts=$(.ci/full --list | awk '$2 ~ /^[0-9]+$/ { print $1 }' | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(.ci/full --list | awk '$2 ~ /^[0-9]+$/ && !/cgroup v1/ { print $1 }' | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
   part:
     needs: list

@@ -62,7 +62,7 @@ services:
     <<: *borough
     restart: "on-failure:5"
     healthcheck: {disable: true}
-    command: [cluster, init, --if-absent, "--node=node-1:7070", --cert-dir=/run/secrets]
+    command: [cluster, init, --if-absent, "--node=node-1:7070,node-2:7070,node-3:7070", --wait=2m, --cert-dir=/run/secrets]
     depends_on: [node-1, node-2, node-3]
     secrets: [ca.crt, admin.crt, admin.key]
     environment:
@@ -72,16 +72,11 @@ services:
   router-2: *router
 
   nginx:
-    image: nginx:1.28
+    image: nginx:1.30
     restart: unless-stopped
     ports: ["127.0.0.1:8443:8443"]
     secrets: [https.crt, https.key]
     volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]
-    # nginx resolves the routers' names only when it starts.
-    depends_on:
-      init: {condition: service_completed_successfully}
-      router-1: {condition: service_healthy, restart: true}
-      router-2: {condition: service_healthy, restart: true}
 
   prometheus:
     image: prom/prometheus:v3.5.0
@@ -92,6 +87,9 @@ services:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../monitoring/alerts.yaml:/etc/prometheus/alerts.yaml:ro
       - prometheus:/prometheus
+    # Unless a service waits for `init`, `up --wait` takes its exit for a failure.
+    depends_on:
+      init: {condition: service_completed_successfully, required: false}
 
 secrets:
   ca.crt: {file: certs/ca.crt}

@@ -1,6 +1,7 @@
 # Three nodes and a router: docker compose -f deploy/docker/compose.yaml up --build
 # Then: curl http://127.0.0.1:8080/admin/v1/cluster
 # This cluster has no TLS and no tokens. compose.secure.yaml has both, with nginx and Prometheus.
+name: borough
 
 x-node: &node
   image: borough
@@ -14,8 +15,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # New volumes belong to root, so the image's non-root user could not write to them.
-  user: "0:0"
+  # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/operate/installation.md.
+  user: ${CONTAINER_USER:-65532}
 
 services:
   node-1:
@@ -23,30 +24,32 @@ services:
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
-    command: [node, --data-dir, /data, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-1:7070", --zone, a, --join, "node-2:7070,node-3:7070"]
-    volumes: ["node-1:/data"]
+    command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-1:7070", --zone, a, --join, "node-2:7070,node-3:7070"]
+    volumes: ["node-1:/var/lib/borough"]
   node-2:
     <<: *node
-    command: [node, --data-dir, /data, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-2:7070", --zone, b, --join, "node-1:7070,node-3:7070"]
-    volumes: ["node-2:/data"]
+    command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-2:7070", --zone, b, --join, "node-1:7070,node-3:7070"]
+    volumes: ["node-2:/var/lib/borough"]
   node-3:
     <<: *node
-    command: [node, --data-dir, /data, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-3:7070", --zone, c, --join, "node-1:7070,node-2:7070"]
-    volumes: ["node-3:/data"]
+    command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-3:7070", --zone, c, --join, "node-1:7070,node-2:7070"]
+    volumes: ["node-3:/var/lib/borough"]
 
   # Creates the cluster once all nodes respond. Does nothing if it already exists.
   init:
     <<: *node
     restart: "on-failure:5"
     healthcheck: {disable: true}
-    command: [cluster, init, --if-absent, --node, "node-1:7070"]
+    command: [cluster, init, --if-absent, --node, "node-1:7070,node-2:7070,node-3:7070", --wait, 2m]
     depends_on: [node-1, node-2, node-3]
 
   router:
     <<: *node
     command: [router, --listen, "0.0.0.0:8080", --nodes, "node-1:7070,node-2:7070,node-3:7070"]
     ports: ["127.0.0.1:8080:8080"]
-    depends_on: [node-1, node-2, node-3]
+    # Unless a service waits for `init`, `up --wait` takes its exit for a failure.
+    depends_on:
+      init: {condition: service_completed_successfully, required: false}
 
 volumes:
   node-1:

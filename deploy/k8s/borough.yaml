@@ -31,6 +31,8 @@ metadata:
   namespace: borough
 spec:
   serviceName: borough-node
+  # Scale by changing this number in your overlay. The next apply would undo `kubectl scale` and stop the added nodes.
+  # Before lowering it, run `borough cluster remove`; see docs/operate/installation.md.
   replicas: 3
   # Start all pods together: after a full stop, a single node has no quorum.
   podManagementPolicy: Parallel
@@ -58,22 +60,32 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: borough-node}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: borough-node}
       containers:
         - name: node
           image: borough:latest
+          imagePullPolicy: IfNotPresent
           args:
             - node
             - --data-dir=/var/lib/borough/node
             - --listen=0.0.0.0:7070
             - --admin-listen=0.0.0.0:7071
             - --advertise=$(POD_NAME).borough-node.borough.svc:7070
-            # A new node joins through one of these, or waits for the Job below to create the cluster.
+            # A new node joins through one of these, or waits for the Job borough-init to create the cluster.
             - --join=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, the node has no zone.
+            - name: BOROUGH_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             # One thread per requested CPU, rounded up. The default is one per CPU of the whole machine.
             - name: BOROUGH_THREADS
               valueFrom:
@@ -129,6 +141,39 @@ spec:
   selector:
     matchLabels: {app: borough-node}
 ---
+# Disruption budgets do not apply to scaling, and two nodes that stop together can take a shard's quorum with them.
+# Scaling to 0 is allowed, because it stops the cluster on purpose.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: borough-scale-down
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: borough}
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [statefulsets, statefulsets/scale]
+        resourceNames: [borough-node]
+  variables:
+    - {name: before, expression: "oldObject.?spec.?replicas.orValue(0)"}
+    - {name: after, expression: "object.?spec.?replicas.orValue(0)"}
+  validations:
+    - expression: variables.after == 0 || variables.after >= variables.before - 1
+      message: >-
+        stopping several nodes at once can make shards unavailable. Set `replicas` to the current number of nodes,
+        or lower it by one after each `borough cluster remove`
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: borough-scale-down
+spec:
+  policyName: borough-scale-down
+  validationActions: [Deny]
+---
 # Creates the cluster once all nodes respond. Does nothing if it already exists.
 apiVersion: batch/v1
 kind: Job
@@ -150,7 +195,13 @@ spec:
       containers:
         - name: init
           image: borough:latest
-          args: [cluster, init, --if-absent, --node, "borough-node-0.borough-node.borough.svc:7070"]
+          imagePullPolicy: IfNotPresent
+          args:
+            - cluster
+            - init
+            - --if-absent
+            - --node=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
+            - --wait=10m
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -188,9 +239,21 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: borough-router}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: borough-router}
       containers:
         - name: router
           image: borough:latest
+          imagePullPolicy: IfNotPresent
           args:
             - router
             - --listen=0.0.0.0:8080

@@ -19,7 +19,13 @@ spec:
       containers:
         - name: init
           image: borough:latest
-          args: [cluster, init, --if-absent, --node, "borough-node-0.borough-node.borough.svc:7070"]
+          imagePullPolicy: IfNotPresent
+          args:
+            - cluster
+            - init
+            - --if-absent
+            - --node=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
+            - --wait=10m
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,4 +1,4 @@
 # Three nodes and two routers, without TLS or tokens. For production, use overlays/tls.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [namespace.yaml, nodes.yaml, init.yaml, routers.yaml]
+resources: [namespace.yaml, nodes.yaml, scale-down.yaml, init.yaml, routers.yaml]

@@ -19,6 +19,8 @@ metadata:
   namespace: borough
 spec:
   serviceName: borough-node
+  # Scale by changing this number in your overlay. The next apply would undo `kubectl scale` and stop the added nodes.
+  # Before lowering it, run `borough cluster remove`; see docs/operate/installation.md.
   replicas: 3
   # Start all pods together: after a full stop, a single node has no quorum.
   podManagementPolicy: Parallel
@@ -46,22 +48,32 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: borough-node}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: borough-node}
       containers:
         - name: node
           image: borough:latest
+          imagePullPolicy: IfNotPresent
           args:
             - node
             - --data-dir=/var/lib/borough/node
             - --listen=0.0.0.0:7070
             - --admin-listen=0.0.0.0:7071
             - --advertise=$(POD_NAME).borough-node.borough.svc:7070
-            # A new node joins through one of these, or waits for the Job below to create the cluster.
+            # A new node joins through one of these, or waits for the Job borough-init to create the cluster.
             - --join=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, the node has no zone.
+            - name: BOROUGH_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             # One thread per requested CPU, rounded up. The default is one per CPU of the whole machine.
             - name: BOROUGH_THREADS
               valueFrom:

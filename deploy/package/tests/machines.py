@@ -7,34 +7,14 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 import unittest
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[3]
-BINARY = Path(os.environ["BINARY"])
+from commands import eventually, run
+
 DEBIAN = Path(os.environ["DEBIAN_ROOT"])
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-
-
-def run(*command: str | Path, env: Mapping[str, str] | None = None, stdin: str = "") -> str:
-    """Returns the output of a command that must succeed."""
-    done = subprocess.run(command, env=env, input=stdin, capture_output=True, text=True, timeout=300, check=False)
-    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
-    return done.stdout
-
-
-def eventually(check: Callable[[], object]) -> None:
-    """Repeats the check until it raises no AssertionError."""
-    deadline = time.monotonic() + 90
-    while time.monotonic() < deadline:
-        try:
-            check()
-            return
-        except AssertionError:
-            time.sleep(0.5)
-    check()
 
 
 class Machine:
@@ -42,7 +22,6 @@ class Machine:
         self.name, self.address, self.root, self.log = name, address, folder / "root", folder / "log"
         self.env = {"PATH": PATH}
         self.processes: list[subprocess.Popen[bytes]] = []
-        self.last_command: list[str] = []
         for part in ("root", "upper", "work"):
             (folder / part).mkdir(parents=True)
         layers = f"lowerdir={DEBIAN},upperdir={folder}/upper,workdir={folder}/work"
@@ -75,32 +54,13 @@ class Machine:
     def start(self, command: Sequence[str], user: str = "0") -> subprocess.Popen[bytes]:
         """Starts a command as PID 1 of a new namespace, as a container runtime does."""
         become = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--pdeathsig=KILL"]
-        self.last_command = [*self._enter(), *become, *command]
+        whole = [*self._enter(), *become, *command]
         with self.log.open("a") as log:
-            self.processes.append(subprocess.Popen(self.last_command, env=self.env, stdout=log, stderr=log))
+            self.processes.append(subprocess.Popen(whole, env=self.env, stdout=log, stderr=log))
         return self.processes[-1]
 
     def pid(self, index: int = -1) -> int:
         return int(run("pgrep", "-P", str(self.processes[index].pid)))
-
-    def start_image(self, image: str, args: Sequence[str], volumes: Sequence[str]) -> None:
-        """Runs the binary under test, or Debian's build of another program, in place of a container image."""
-        program = image.split(":")[0].split("/")[-1]
-        for volume in volumes:
-            run("install", "-d", "-o", "65532", self.path(volume))
-        if program == "borough":
-            self.copy(BINARY, "/usr/local/bin/borough")
-        if program == "nginx":
-            self.start(["nginx", "-g", "daemon off;"])
-        else:
-            self.start([program, *args], user="65532")
-
-    def finish_job(self) -> None:
-        """Waits for the last command to succeed, and restarts it when it fails."""
-        if self.processes[-1].wait(120) != 0:
-            eventually(lambda: run(*self.last_command, env=self.env))
-        # Deploying again repeats the job.
-        run(*self.last_command, env=self.env)
 
     def destroy(self) -> None:
         for process in self.processes:

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
-from machines import BINARY, REPOSITORY, Machine, NetworkTest, run
+from commands import BINARY, REPOSITORY, run
+from machines import Machine, NetworkTest
 
 
 @cache
@@ -135,6 +136,17 @@ class Install(NetworkTest):
             os.kill(machine.pid(index), signal.SIGTERM)
             unit.expect("STOPPING=1")
             self.assertEqual(unit.process.wait(60), 0)
+
+    def test_debians_nginx_accepts_the_packaged_configuration(self) -> None:
+        machine = self.machine("router-1")
+        self.machine("router-2")
+        install(machine, "Debian package")
+        machine.shell("""
+            for name in ca router; do borough cert $name --dir certs; done
+            for kind in crt key; do install -D certs/router.$kind /run/secrets/https.$kind; done
+            cp /usr/share/borough/nginx.conf /etc/nginx/conf.d/
+            nginx -t
+        """)
 
     def test_deb_never_restarts_services_or_deletes_data(self) -> None:
         machine = self.machine("a")

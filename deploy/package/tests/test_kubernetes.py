@@ -1,117 +1,164 @@
-"""Validates the manifests against Kubernetes' schemas, and runs their pods as plain processes until the probes pass."""
+"""Runs the manifests on a real kubelet, under the Pod Security level "restricted"."""
 
-import re
-from typing import Any
+import json
+import secrets
+import unittest
+from pathlib import Path
 
 import yaml
 
-from machines import REPOSITORY, Machine, NetworkTest, eventually, run
+from commands import Object, eventually, run
+from deployed import Cluster, check_prometheus
+from engine import DEPLOY, SANDBOX, step, write
+from kubelet import FOLDER, ZONE, get, kubectl, start_kubernetes
 
-K8S = REPOSITORY / "deploy/k8s"
-TOKEN = "kubernetes-test-token"
-Object = dict[str, Any]
+K8S = DEPLOY / "k8s"
+NODES = "statefulset/borough-node"
+ROUTERS = "deployment/borough-router"
 
 
-class Kubernetes(NetworkTest):
-    def render(self, folder: str) -> list[Object]:
-        objects = list(yaml.safe_load_all(run("kubectl", "kustomize", K8S / folder)))
-        built_in = self.folder / "built-in.yaml"
-        built_in.write_text(yaml.dump_all(item for item in objects if "cert-manager" not in item["apiVersion"]))
-        run("kubernetes-validate", "--strict", built_in)
-        return objects
+def render(folder: str) -> list[Object]:
+    return list(yaml.safe_load_all(kubectl("kustomize", K8S / folder)))
 
-    def apply(self, folder: str) -> None:
-        objects = self.render(folder)
-        self.data = {item["metadata"]["name"]: item["data"] for item in objects if item["kind"] == "ConfigMap"}
-        self.data["borough-admin-token"] = {"token": TOKEN}
-        certificates = [item["spec"] for item in objects if item["kind"] == "Certificate"]
+
+def apply(folder: str, *options: str, replicas: int | None = None, one_machine: bool = True) -> None:
+    """Applies an overlay without cert-manager's objects, and with CPU requests that fit two cores."""
+    objects = [item for item in render(folder) if "cert-manager" not in item["apiVersion"]]
+    for item in objects:
+        if item["kind"] in ("StatefulSet", "Deployment"):
+            pod = item["spec"]["template"]["spec"]
+            pod["containers"][0]["resources"]["requests"]["cpu"] = "150m"
+            if one_machine:
+                pod.pop("affinity", None)
+        if replicas and (item["kind"], item["metadata"]["name"]) == ("StatefulSet", "borough-node"):
+            item["spec"]["replicas"] = replicas
+    kubectl(
+        "apply", "--filename=-", "--validate=strict", "--warnings-as-errors", *options, stdin=yaml.dump_all(objects)
+    )
+
+
+def issue(spec: Object) -> None:
+    """Stands in for cert-manager: creates the secret that a Certificate asks for."""
+    ca, own = FOLDER / spec["issuerRef"]["name"], FOLDER / spec["secretName"]
+    key, certificate = own.with_suffix(".key"), own.with_suffix(".crt")
+    run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", key)
+    command = [
+        "openssl",
+        "req",
+        "-x509",
+        "-key",
+        str(key),
+        "-out",
+        str(certificate),
+        "-subj",
+        f"/CN={spec['commonName']}",
+    ]
+    if "isCA" in spec:
+        run(*command)
+        return
+    names = ",".join(f"DNS:{name}" for name in spec["dnsNames"])
+    uses = ",".join(use.replace(" auth", "Auth") for use in spec["usages"] if "auth" in use)
+    command += ["-CA", f"{ca}.crt", "-CAkey", f"{ca}.key", "-addext", "basicConstraints=CA:FALSE"]
+    run(*command, "-addext", f"subjectAltName={names}", "-addext", f"extendedKeyUsage={uses}")
+    files = [f"--from-file={file}" for file in (f"ca.crt={ca}.crt", f"tls.crt={certificate}", f"tls.key={key}")]
+    kubectl("create", "secret", "generic", spec["secretName"], *files)
+
+
+def service_address(name: str) -> str:
+    return str(get("service", name)["spec"]["clusterIP"])
+
+
+def wait_for_rollout(workload: str) -> None:
+    kubectl("rollout", "status", workload, "--timeout=800s")
+
+
+class Kubernetes(unittest.TestCase):
+    def test_manifests(self) -> None:
+        step("start Kubernetes")
+        try:
+            start_kubernetes()
+            kubectl("apply", "--filename", K8S / "base/namespace.yaml")
+            levels = [f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")]
+            kubectl("label", "namespace", "borough", *levels)
+            for check in (
+                self.all_overlays_are_accepted,
+                self.the_single_overlay_serves,
+                self.production_nodes_do_not_share_a_machine,
+                self.the_monitoring_overlay_serves,
+                self.rolling_restarts_fail_no_write,
+                self.applying_again_does_not_stop_added_nodes,
+                self.a_node_is_removed_and_added_again,
+            ):
+                step(check.__name__.replace("_", " "))
+                check()
+            self.cluster.read_back()
+        except AssertionError:
+            for log in [*SANDBOX.glob("*.log"), *Path("/var/log/pods").glob("*/*/*.log")]:
+                print(f"== {log}\n{log.read_text()[-2000:]}")
+            print(kubectl("get", "pods,pvc,events"))
+            raise
+
+    def all_overlays_are_accepted(self) -> None:
+        for folder in ("base", *(f"overlays/{overlay.name}" for overlay in (K8S / "overlays").iterdir())):
+            apply(folder, "--dry-run=server", one_machine=False)
+
+    def the_single_overlay_serves(self) -> None:
+        apply("overlays/single")
+        cluster = Cluster(f"{service_address('borough')}:8080")
+        cluster.first_use(nodes=1)
+        cluster.read_back()
+        kubectl("delete", "statefulset,deployment,job,pvc", "--all", "--cascade=foreground")
+
+    def production_nodes_do_not_share_a_machine(self) -> None:
+        def check() -> None:
+            pods = get("pods", "--selector=app=borough-node")["items"]
+            self.assertEqual(sum("anti-affinity" in json.dumps(pod["status"]) for pod in pods), 2)
+
+        # No container starts, because the secrets are missing.
+        apply("overlays/tls", one_machine=False)
+        eventually(check)
+        kubectl("delete", "statefulset,deployment,job", "--all", "--cascade=foreground")
+
+    def the_monitoring_overlay_serves(self) -> None:
+        token = f"bo_{secrets.token_hex(20)}"
+        kubectl("create", "secret", "generic", "borough-admin-token", "--from-file=token=/dev/stdin", stdin=token)
+        certificates = [item["spec"] for item in render("overlays/tls") if item["kind"] == "Certificate"]
         for spec in sorted(certificates, key=lambda spec: "isCA" not in spec):
-            self.data[spec["secretName"]] = self.issue(spec)
-        workloads = [item for item in objects if "template" in item.get("spec", {})]
-        pods = {self.machine(host): item["spec"]["template"]["spec"] for item in workloads for host in hosts(item)}
-        for machine, pod in pods.items():
-            self.start(machine, pod)
-        self.machines["borough-init"].finish_job()
-        for machine, pod in pods.items():
-            probe(machine, pod["containers"][0])
+            issue(spec)
+        apply("overlays/monitoring")
+        write(Path("/etc/hosts"), f"127.0.0.1 localhost\n{service_address('borough')} borough.borough.svc\n")
+        self.cluster = Cluster("borough.borough.svc:8080", FOLDER / "borough-ca.crt", token)
+        self.cluster.first_use(nodes=3)
+        (job,) = get("pods", "--selector=job-name=borough-init")["items"]
+        self.assertEqual(job["status"]["containerStatuses"][0]["restartCount"], 0)
+        self.assertEqual([node["zone"] for node in self.cluster.members()], [ZONE] * 3)
+        instances = check_prometheus(f"{service_address('borough-prometheus')}:9090")
+        self.assertLess({f"borough-node-{number}" for number in range(3)}, set(instances))
+        wait_for_rollout(NODES)
 
-    def issue(self, spec: Object) -> dict[str, str]:
-        """Creates the secret that a cert-manager Certificate asks for."""
-        ca, own = self.folder / spec["issuerRef"]["name"], self.folder / spec["secretName"]
-        key = run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout")
-        own.write_text(key)
-        command = ["openssl", "req", "-x509", "-key", str(own), "-subj", f"/CN={spec['commonName']}"]
-        if "isCA" not in spec:
-            names = ",".join(f"DNS:{name}" for name in spec["dnsNames"])
-            uses = ",".join(use.replace(" auth", "Auth") for use in spec["usages"] if "auth" in use)
-            command += ["-CA", str(ca), "-addext", "basicConstraints=CA:FALSE"]
-            command += ["-addext", f"subjectAltName={names}", "-addext", f"extendedKeyUsage={uses}"]
-        certificate = run(*command)
-        own.write_text(key + certificate)
-        root = certificate if "isCA" in spec else self.data[ca.name]["tls.crt"]
-        return {"tls.key": key, "tls.crt": certificate, "ca.crt": root}
+    def rolling_restarts_fail_no_write(self) -> None:
+        with self.cluster.under_load():
+            for workload in (NODES, ROUTERS):
+                kubectl("rollout", "restart", workload)
+                wait_for_rollout(workload)
 
-    def start(self, machine: Machine, pod: Object) -> None:
-        (container,) = pod["containers"]
-        for variable in container.get("env", []):
-            machine.env[variable["name"]] = variable.get("value") or self.resolve(machine, variable["valueFrom"])
-        mounts = {mount["name"]: mount["mountPath"] for mount in container.get("volumeMounts", [])}
-        for volume in pod.get("volumes", []):
-            source = volume.get("secret") or volume["configMap"]
-            files = self.data[source.get("secretName") or source["name"]]
-            folder = mounts.pop(volume["name"])
-            for item in source.get("items", [{"key": key, "path": key} for key in files]):
-                machine.write(f"{folder}/{item['path']}", files[item["key"]])
-        args = [re.sub(r"\$\((\w+)\)", lambda name: machine.env[name[1]], arg) for arg in container["args"]]
-        machine.start_image(container["image"], args, list(mounts.values()))
+    def applying_again_does_not_stop_added_nodes(self) -> None:
+        with self.cluster.under_load():
+            kubectl("scale", NODES, "--replicas=5")
+            self.cluster.wait_balanced(5)
+            with self.assertRaisesRegex(AssertionError, "stopping several nodes at once"):
+                apply("overlays/monitoring")
+            with self.assertRaisesRegex(AssertionError, "stopping several nodes at once"):
+                kubectl("scale", NODES, "--replicas=3")
+            kubectl("scale", NODES, "--replicas=0", "--dry-run=server")
+            self.assertEqual(get(NODES)["spec"]["replicas"], 5)
+            apply("overlays/monitoring", replicas=5)
 
-    def resolve(self, machine: Machine, source: Object) -> str:
-        match source:
-            case {"secretKeyRef": {"name": name, "key": key}}:
-                return str(self.data[name][key])
-            case {"fieldRef": {"fieldPath": "metadata.name"}}:
-                return machine.name.split(".")[0]
-            case {"resourceFieldRef": {"resource": "requests.cpu"}}:
-                return "1"
-        self.fail(f"unsupported: {source}")
-
-    def test_base_equals_the_single_file(self) -> None:
-        self.assertCountEqual(self.render("base"), yaml.safe_load_all((K8S / "borough.yaml").read_text()))
-
-    def test_backup_is_valid(self) -> None:
-        self.assertIn("CronJob", [item["kind"] for item in self.render("overlays/backup")])
-
-    def test_single(self) -> None:
-        self.apply("overlays/single")
-        self.check_cluster(self.machines["borough-router"], nodes=1)
-
-    def test_tls_with_monitoring(self) -> None:
-        self.apply("overlays/monitoring")
-        client = self.machines["borough-init"]
-        client.write("/etc/hosts", f"{self.machines['borough-router'].address} borough.borough.svc\n")
-        client.env.update(BOROUGH_ROUTER="https://borough.borough.svc:8080", BOROUGH_CA="/etc/borough/ca.crt")
-        self.check_cluster(client, nodes=3)
-        self.check_token_required(client)
-        prometheus = self.machines["borough-prometheus-0.borough-prometheus.borough.svc"]
-        self.assertIn("ShardsUnavailable", prometheus.shell("curl -sS localhost:9090/api/v1/rules"))
-
-
-def hosts(workload: Object) -> list[str]:
-    name, spec = workload["metadata"]["name"], workload["spec"]
-    if workload["kind"] != "StatefulSet":
-        return [name]
-    return [
-        f"{name}-{n}.{spec['serviceName']}.{workload['metadata']['namespace']}.svc"
-        for n in range(spec.get("replicas", 1))
-    ]
-
-
-def probe(machine: Machine, container: Object) -> None:
-    ports = {port["name"]: port["containerPort"] for port in container.get("ports", [])}
-    probes = [value["httpGet"] for key, value in container.items() if key.endswith("Probe")]
-    urls = [f"{get.get('scheme', 'http')}://{machine.address}:{ports[get['port']]}{get['path']}" for get in probes]
-    # Like the kubelet, without verifying certificates.
-    checks = [f"curl -fsS --insecure {url}" for url in urls] + [
-        f": </dev/tcp/{machine.address}/{port}" for port in ports.values()
-    ]
-    eventually(lambda: machine.shell("\n".join(checks)))
+    def a_node_is_removed_and_added_again(self) -> None:
+        with self.cluster.under_load():
+            self.cluster.remove("borough-node-4.")
+            apply("overlays/monitoring", replicas=4)
+            kubectl("delete", "pvc", "data-borough-node-4")
+            self.cluster.wait_balanced(4)
+            apply("overlays/monitoring", replicas=5)
+            self.cluster.wait_balanced(5)

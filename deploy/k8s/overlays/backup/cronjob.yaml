@@ -20,6 +20,7 @@ spec:
           containers:
             - name: backup
               image: borough:latest
+              imagePullPolicy: IfNotPresent
               args:
                 - backup
                 - run

@@ -4,6 +4,13 @@ metadata: {name: borough-node, namespace: borough}
 spec:
   template:
     spec:
+      # A machine that ran two nodes could take a shard's quorum with it.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: borough-node}
       containers:
         - name: node
           env:
