@@ -333,22 +333,23 @@ mod tests {
         let tasks = TaskTracker::new();
         let (first, second) = (Running::start(&tasks, &[]).await, Running::start(&tasks, &[]).await);
         let (a, b) = (first.addr.as_str(), second.addr.as_str());
-        let (_port, down) = closed_port();
+        let (_port, closed) = closed_port();
+        let down = closed.as_str();
         let patient = ["--if-absent", "--shards=1", "--wait=2m"];
 
-        for nodes in [[a, b, &down], [&down, a, b]] {
+        for nodes in [[a, b, down], [down, a, b]] {
             let error = init_among(&nodes, &["--if-absent", "--wait=1s"]).await.unwrap_err().to_string();
             assert!(error.contains("cannot connect") || error.contains("no response"), "{error}");
         }
         // It would be refused if either node had a cluster by now.
         let made = init_among(&[b, a], &patient[1..]).await.unwrap();
-        for nodes in [[a, b, &down], [&down, a, b]] {
+        for nodes in [[a, b, down], [down, a, b]] {
             assert_eq!(init_among(&nodes, &patient).await.unwrap(), made);
             let error = init_among(&nodes, &patient[1..]).await.unwrap_err().to_string();
             assert!(error.contains("already belongs"), "{error}");
         }
         // The member is the one that is down.
-        init_among(&[a, &down], &["--if-absent", "--wait=1s"]).await.unwrap_err();
+        init_among(&[a, down], &["--if-absent", "--wait=1s"]).await.unwrap_err();
 
         let other = first.init(&["--shards=1"]).await.unwrap();
         let error = init_among(&[a, b], &patient).await.unwrap_err().to_string();

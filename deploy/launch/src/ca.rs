@@ -179,7 +179,7 @@ mod tests {
     fn parse(params: &CertificateParams, algorithm: &'static rcgen::SignatureAlgorithm) -> Certificate {
         let signed = params.self_signed(&KeyPair::generate_for(algorithm).unwrap()).unwrap();
         let der = signed.der();
-        assert!((0..der.len()).all(|end| Certificate::parse(&der[..end].into()).is_none()));
+        assert!((0..der.len()).all(|end| Certificate::parse(&der[..end].to_vec().into()).is_none()));
         parse_pem(signed.pem().as_bytes()).unwrap().remove(0)
     }
 
