@@ -104,6 +104,19 @@ impl Admin {
         self.typed("upgrade the cluster".to_owned(), out, Outcome::Applied).await
     }
 
+    /// Starts to change the number of replicas of every shard, and raises the data format to 3. While that runs,
+    /// calling it again with the same number returns the same operation.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a number outside 1 to 7; [`Error::Conflict`] when there are too few nodes, one is too
+    /// old, or another number is being set.
+    pub async fn set_replicas(&self, replicas: u32) -> Result<OperationStatus> {
+        let operation = format!("set the replica count to {replicas}");
+        let body = crate::request::encode(&operation, &borough_proto::http_api::SetReplicas::new(replicas))?;
+        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setReplicas".to_owned()).json(body);
+        self.typed(operation, out.repeatable(), Outcome::Applied).await
+    }
+
     /// What a rebalance would do now.
     ///
     /// # Errors

@@ -69,6 +69,15 @@ tests:
       - expr: count(ALERTS{alertname="UnderReplicated", severity="warning", alertstate="firing"})
         eval_time: 960s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: WritesBlocked (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="writes_blocked"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: WritesBlocked, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="WritesBlocked", severity="page", alertstate="firing"})
+        eval_time: 120s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: DiskFull (warning)
     interval: 30s
     input_series:

@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: Some shards lack a replica and are not being repaired
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-failed-node'
+      - alert: WritesBlocked
+        expr: max(borough_cluster_conditions{kind="writes_blocked"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Shards refuse writes, because they have no quorum with disk space
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-full-disk'
       - alert: DiskFull
         expr: borough_disk_full == 1
         for: 1m

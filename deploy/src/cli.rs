@@ -206,6 +206,14 @@ pub enum ClusterCommand {
     Hot(HotArgs),
     /// Spread replicas and leaders evenly over the nodes
     Rebalance(RebalanceArgs),
+    /// Change the number of replicas of every shard
+    ///
+    /// Requests continue meanwhile. The cluster needs at least that many nodes. 3 replicas survive the loss of one
+    /// node, and 5 the loss of two. Cancelling the operation returns to the previous number.
+    ///
+    /// This raises the data format to 3, like `borough cluster upgrade`.
+    #[command(after_help = "Example:\n  borough cluster set-replicas 5 --wait")]
+    SetReplicas(SetReplicasArgs),
     /// Pause an operation. Moves in progress finish; no new ones start
     #[command(after_help = "Example:\n  borough cluster pause 7")]
     Pause(OperationArgs),
@@ -282,6 +290,19 @@ pub struct NodeArg {
 pub struct DrainArgs {
     /// Node id, as shown by `cluster status`
     pub node: u64,
+    #[command(flatten)]
+    pub target: Target,
+    /// Wait for completion and show progress
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct SetReplicasArgs {
+    /// Replicas of each shard, 1 to 7
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::REPLICAS_MAX)))]
+    pub replicas: u32,
     #[command(flatten)]
     pub target: Target,
     /// Wait for completion and show progress

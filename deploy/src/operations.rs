@@ -1,4 +1,4 @@
-//! `borough cluster rebalance|pause|resume|cancel|drain|undrain|remove|split|merge`: starts, controls and follows operations.
+//! `borough cluster rebalance|set-replicas|pause|resume|cancel|drain|undrain|remove|split|merge`: starts, controls and follows operations.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -10,7 +10,9 @@ use borough_proto::http_api::{ClusterStatus, MoveStatus, OperationStatus, Planne
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::cli::{DrainArgs, NodeArg, OperationArgs, RebalanceArgs, ShardArgs, SplitArgs, Target};
+use crate::cli::{
+    DrainArgs, NodeArg, OperationArgs, RebalanceArgs, SetReplicasArgs, ShardArgs, SplitArgs, Target,
+};
 use crate::documents::client;
 use crate::exit::{print, say};
 use crate::terminal::{confirm, new_table};
@@ -59,6 +61,24 @@ fn agreed() -> Result<bool> {
         bail!("cannot ask for confirmation without a terminal; pass --yes to rebalance or --plan to preview");
     }
     Ok(confirm("Move these replicas?")?)
+}
+
+/// Changes the number of replicas of every shard.
+///
+/// # Errors
+/// When the cluster refuses or, with `--wait`, the change does not complete.
+pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
+    let admin = admin(&args.target)?;
+    let started = match admin.set_replicas(args.replicas).await {
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            bail!("the router is too old for this command, or --router has a wrong path: {error}")
+        }
+        result => result?,
+    };
+    if args.replicas < 3 {
+        say("warning: with fewer than 3 replicas, losing any node makes shards unavailable");
+    }
+    if args.wait { watch(&admin, started).await } else { told(&started) }
 }
 
 /// Pauses an operation.

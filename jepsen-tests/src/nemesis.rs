@@ -189,7 +189,9 @@ impl Nemesis {
             Self::LinkDelay => "slow links between some nodes and routers",
             Self::LinkLoss => "connections between nodes and routers break at random",
             Self::LinkReorder => "requests and responses are reordered on some or all nodes",
-            Self::Membership => "a node joins, another is drained and removed",
+            Self::Membership => {
+                "a node joins, the replica count may change, and a node is drained and removed"
+            }
             Self::RollingRestart => "graceful restart of each node, then each router",
             Self::DiskFull => "the disk is full on some or all nodes",
             Self::SlowFsync => "each fsync takes up to 1.5 s longer on some nodes, or on all",

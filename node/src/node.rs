@@ -5,7 +5,7 @@ pub(crate) mod damage;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::fence::{Lineage, Run};
@@ -107,6 +107,26 @@ pub struct Advertised {
 impl Node {
     pub fn node_id(&self) -> NodeId {
         self.identity.get().map_or(NodeId(0), |identity| identity.node)
+    }
+
+    /// How full this node's disk was at the last check.
+    pub(crate) fn disk_level(&self) -> wire::DiskLevel {
+        if !self.disk_full.load(Ordering::Relaxed) {
+            return wire::DiskLevel::Free;
+        }
+        self.groups.reserve.level(self.disk_free_bytes.load(Ordering::Relaxed)).max(wire::DiskLevel::Full)
+    }
+
+    /// How full the disks are that an entry needs if this node proposes it to `group`.
+    pub(crate) fn disk_level_of(&self, group: GroupId) -> wire::DiskLevel {
+        self.disk_level().max(self.groups.reserve.of_quorum(group))
+    }
+
+    /// Why the catalog cannot change, if that is for lack of disk space.
+    pub(crate) fn catalog_lacks_space(&self) -> Option<&'static str> {
+        (self.groups.reserve.of_quorum(GroupId::META) == wire::DiskLevel::Exhausted).then_some(
+            "the disks that hold the catalog are full, and their reserve is used up; grow the volumes",
+        )
     }
 
     /// `VERSION+fFORMAT.RUN`, as the catalog records it.

@@ -175,6 +175,7 @@ impl ClusterMap {
             || old.cluster_id() != self.cluster_id()
             || old.epoch() > self.epoch()
             || resharded
+            || old.wire.replication_factor != self.wire.replication_factor
         {
             return wire::MapUpdate {
                 full: Some(self.wire.clone()),

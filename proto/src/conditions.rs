@@ -49,6 +49,7 @@ kinds! {
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";
 
     DISK_FULL "disk_full" "disks";
+    WRITES_BLOCKED "writes_blocked" "disks";
     DISK_FILLING "disk_filling" "disks";
 
     QUOTA_FULL "quota_full" "quotas";

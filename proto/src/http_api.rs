@@ -13,6 +13,7 @@ mod health;
 mod index;
 mod object;
 mod record;
+mod replicas;
 mod size;
 mod subscription;
 mod transaction;
@@ -26,6 +27,7 @@ pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, Las
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
 pub use record::{BatchRestore, Record, parse_time};
+pub use replicas::SetReplicas;
 pub use size::Size;
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
@@ -323,7 +325,7 @@ pub struct ShardStatus {
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
     pub id: String,
-    /// `rebalance`, `drain`, `repair`, `index`, `split` or `merge`. An index build counts shards as its moves.
+    /// `rebalance`, `drain`, `repair`, `index`, `split`, `merge` or `replicas`. An index build counts shards as its moves.
     /// The moves of a split or merge are its new shards, without `from` and `to`.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::operation_kinds))]
     pub kind: String,

@@ -39,7 +39,7 @@ pub(crate) fn node_states() -> Object {
 
 /// `kind` of an operation.
 pub(crate) fn operation_kinds() -> Object {
-    one_of(["rebalance", "drain", "repair", "index", "split", "merge"])
+    one_of(["rebalance", "drain", "repair", "index", "split", "merge", "replicas"])
 }
 
 /// `state` of an operation.

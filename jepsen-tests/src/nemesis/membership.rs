@@ -1,10 +1,11 @@
-//! Nodes that join, are drained and removed, as an operator would do it.
+//! Nodes that join, are drained and removed, and replica counts that change, as an operator would do it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_proto::http_api::OperationStatus;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
@@ -15,9 +16,12 @@ use crate::wait::until;
 
 const JOIN_LIMIT: Duration = Duration::from_secs(30);
 const DRAIN_LIMIT: Duration = Duration::from_secs(90);
+const RAISE_LIMIT: Duration = Duration::from_secs(3);
+/// How often the replica count is raised.
+const RAISE_SHARE: f64 = 0.5;
 const END_LIMIT: Duration = Duration::from_secs(30);
 
-/// A node joins; one of `awake` is drained and removed.
+/// A node joins; one of `awake` is drained and removed. In between, the replica count sometimes rises and falls again.
 pub async fn replace_one(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -> anyhow::Result<Value> {
     let newcomer = field.with(|cluster| -> anyhow::Result<usize> {
         let node = cluster.another_node()?;
@@ -36,6 +40,14 @@ pub async fn replace_one(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -
     .await?;
     let at = *choose(rng, awake, 1)?.first().context("no node")?;
     let (id, left) = (identity(field, at)?, field.name(at));
+    // It raises the data format, which would end rollbacks to another build.
+    let raised = rng.random_bool(RAISE_SHARE) && field.with(|cluster| cluster.options().binary.is_none());
+    if raised {
+        let replicas = field.with(|cluster| cluster.options().replicas) + 1;
+        // Other faults may get it refused, or hold it up until it is cancelled.
+        drop(tokio::time::timeout(RAISE_LIMIT, set_replicas(field, replicas)).await);
+        restore_replicas(field).await?;
+    }
     let gave = until(JOIN_LIMIT, "the drain to begin", || async {
         let status = field.status().await?;
         let node = status.nodes.iter().find(|node| node.id == id).context("it is not in the status")?;
@@ -46,7 +58,33 @@ pub async fn replace_one(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -
     })
     .await?;
     remove(field, id).await?;
-    Ok(json!({"joined": joined, "left": left, "gave": gave}))
+    Ok(json!({"joined": joined, "left": left, "gave": gave, "raised": raised}))
+}
+
+async fn set_replicas(field: &Field<'_>, replicas: u32) -> anyhow::Result<()> {
+    router(field)?.post("/admin/v1/cluster:setReplicas", &json!({"replicas": replicas})).expect(202).await?;
+    until(DRAIN_LIMIT, "the replica count to change", || async {
+        let status = field.status().await?;
+        ensure!(status.shards.iter().all(|shard| shard.replicas.len() == replicas as usize), "it has not");
+        Ok(())
+    })
+    .await
+}
+
+/// Returns to the cluster's first replica count, by cancelling a change or starting another.
+async fn restore_replicas(field: &Field<'_>) -> anyhow::Result<()> {
+    let replicas = field.with(|cluster| cluster.options().replicas);
+    until(DRAIN_LIMIT, "the first replica count", || async {
+        let status = field.status().await?;
+        let open = status.operations.iter().find(|it| it.kind == "replicas" && it.ended_ms.is_none());
+        let (path, body) = match open {
+            _ if status.replication_factor == replicas => return Ok(()),
+            Some(raising) => (format!("/admin/v1/operations/{}:cancel", raising.id), json!({})),
+            None => ("/admin/v1/cluster:setReplicas".to_owned(), json!({"replicas": replicas})),
+        };
+        anyhow::bail!("{}", router(field)?.post(&path, &body).send().await?)
+    })
+    .await
 }
 
 fn identity(field: &Field<'_>, at: usize) -> anyhow::Result<u64> {
@@ -105,6 +143,7 @@ async fn removed_ends(field: &Field<'_>, at: usize) -> anyhow::Result<()> {
 
 /// Ends what was cut short: a drain that was begun is waited for, and its node removed; one that was removed ends.
 pub async fn finish(field: &Field<'_>) -> anyhow::Result<()> {
+    restore_replicas(field).await?;
     let status = until(JOIN_LIMIT, "the status document", || field.status()).await?;
     // One that is being drained may look down, and one that is drained has no operation any more.
     let under_way = status.operations.iter().filter(|it| it.kind == "drain" && it.ended_ms.is_none());

@@ -62,7 +62,7 @@ async fn bounded_disk() -> anyhow::Result<()> {
 }
 
 /// Bytes that the files below `path` take on the disk, sparse ones included only where they are written.
-fn bytes_of(path: &Path) -> anyhow::Result<u64> {
+pub fn bytes_of(path: &Path) -> anyhow::Result<u64> {
     use std::os::unix::fs::MetadataExt as _;
     let mut total = 0;
     let Ok(entries) = std::fs::read_dir(path) else { return Ok(0) };

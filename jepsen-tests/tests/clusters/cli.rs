@@ -97,7 +97,7 @@ async fn borough(http: &Http, args: &[&str]) -> anyhow::Result<Output> {
 }
 
 /// The same, and it must succeed; its output.
-async fn good(http: &Http, args: &[&str]) -> anyhow::Result<String> {
+pub async fn good(http: &Http, args: &[&str]) -> anyhow::Result<String> {
     let output = borough(http, args).await?;
     let told = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "borough {}: {}: {told}", args.join(" "), output.status);
@@ -105,7 +105,7 @@ async fn good(http: &Http, args: &[&str]) -> anyhow::Result<String> {
 }
 
 /// The same, and it must fail with `code` and say why on its standard error alone.
-async fn bad(http: &Http, args: &[&str], code: i32) -> anyhow::Result<String> {
+pub async fn bad(http: &Http, args: &[&str], code: i32) -> anyhow::Result<String> {
     let output = borough(http, args).await?;
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     check_eq!(output.status.code(), Some(code), "exit code of borough {}: {told}", args.join(" "));

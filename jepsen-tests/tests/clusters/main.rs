@@ -35,6 +35,7 @@ mod slow {
     pub mod defects;
     pub mod dev_startup;
     pub mod elastic;
+    pub mod full_disks;
     pub mod full_follower;
     pub mod growth;
     pub mod identity;
@@ -49,6 +50,7 @@ mod slow {
     pub mod recovery;
     pub mod relay;
     pub mod remedies;
+    pub mod replica_count;
     pub mod replicas;
     pub mod resharding;
     pub mod tenants;

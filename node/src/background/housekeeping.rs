@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::wire::DiskLevel;
+
+use super::shrink::Shrinker;
 use super::ticker;
 use crate::idempotency::Budget;
 use crate::node::Node;
-use crate::shard::sweep::sweep;
+use crate::shard::Shard;
+use crate::shard::sweep::{sweep, unswept};
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
@@ -31,17 +35,35 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             }
             return Err(format!("{group} stopped: {failure}"));
         }
-        if !node.disk_full.load(Ordering::Relaxed) {
-            let mut led = node.led_shards();
-            led.retain(|shard| !shard.machine.header().is_closed());
-            let budget = Budget::of(&node);
-            sweep(led, &node.map.get(), |header| budget.limits(header)).await;
-        }
+        let (led, budget) = (to_sweep(&node).await, Budget::of(&node));
+        sweep(led, &node.map.get(), |header| budget.limits(header)).await;
         node.groups.learn_latency();
         node.disk_trend
             .lock()
             .note(tokio::time::Instant::now(), node.disk_free_bytes.load(Ordering::Relaxed));
     }
+}
+
+/// The shards that this node leads and that have the disk space for a sweep.
+async fn to_sweep(node: &Node) -> Vec<Shard> {
+    let reserve = &node.groups.reserve;
+    let level = |shard: &Shard| node.disk_level_of(shard.group.group);
+    let full: Vec<_> =
+        node.shards.load().values().filter(|it| level(it) != DiskLevel::Free).cloned().collect();
+    let unswept = Arc::new(unswept(full, node.map.get()).await);
+    reserve.unswept.store(Arc::clone(&unswept));
+    // Removing a collection takes space until the files are rewritten, so full disks do one shard at a time.
+    let mut turn = !reserve.shrinking.load(Ordering::Relaxed);
+    let mut led = node.led_shards();
+    led.sort_by_key(|shard| shard.group.group);
+    led.retain(|shard| match level(shard) {
+        _ if shard.machine.header().is_closed() => false,
+        DiskLevel::Free => true,
+        DiskLevel::Exhausted => false,
+        _ if unswept.contains(&shard.group.group) => std::mem::take(&mut turn),
+        level => level == DiskLevel::Full,
+    });
+    led
 }
 
 /// Asks the engine whether it still works, also where nobody writes.
@@ -66,24 +88,21 @@ pub async fn watch_engine(node: Arc<Node>) -> Result<(), String> {
     }
 }
 
-/// Reclaims the disk space of removed replicas.
+/// Reclaims the disk space of removed replicas and deleted documents.
 pub async fn reclaim(node: Arc<Node>) {
-    let mut ticks = ticker(HOUSEKEEPING_EVERY);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = node.stop.cancelled() => return,
-        }
-        let groups = Arc::clone(&node.groups);
-        let reclaiming = crate::blocking::spawn(move || groups.reclaim());
-        tokio::select! {
-            done = reclaiming => if let Ok(Err(error)) = done {
+    let (mut ticks, mut shrinker) = (ticker(HOUSEKEEPING_EVERY), Shrinker::default());
+    let rounds = async {
+        loop {
+            ticks.tick().await;
+            let groups = Arc::clone(&node.groups);
+            if let Ok(Err(error)) = crate::blocking::spawn(move || groups.reclaim()).await {
                 tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
-            },
-            // It may take minutes, and leaves whole what it was doing.
-            () = node.stop.cancelled() => return,
+            }
+            shrinker.run_if_due(&node).await;
         }
-    }
+    };
+    // A round may take minutes, and loses nothing if it is interrupted.
+    node.stop.run_until_cancelled(Box::pin(rounds)).await;
 }
 
 /// Purges logs as they grow and discards abandoned snapshot transfers.
@@ -96,9 +115,11 @@ pub async fn compact(node: Arc<Node>) {
         }
         tokio::select! {
             () = async {
+                // More often than the other checks, so that fast writers take little of the reserve.
+                check_disk(&node);
                 let has_room = || {
                     check_disk(&node);
-                    !node.disk_full.load(Ordering::Relaxed)
+                    node.disk_level() < DiskLevel::Low
                 };
                 node.groups.compact_where_due(has_room).await;
                 node.groups.discard_useless_snapshots().await;
@@ -111,10 +132,12 @@ pub async fn compact(node: Arc<Node>) {
 pub(super) fn check_disk(node: &Node) {
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
+    let reserve = &node.groups.reserve;
+    reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
     let full = free < node.config.limits.disk_free_bytes_min;
     if node.disk_full.swap(full, Ordering::Relaxed) != full {
         if full {
-            tracing::error!(free, "disk is full: writes are refused, reads are served");
+            tracing::error!(free, "disk is full: writes are refused; reads and deletions are served");
         } else {
             tracing::info!(free, "disk has free space again: accepting writes");
         }

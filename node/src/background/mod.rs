@@ -12,6 +12,7 @@ pub mod raft_timers;
 pub mod recovery;
 pub mod report;
 pub(crate) mod scrub;
+mod shrink;
 pub mod subscriptions;
 
 use std::time::Duration;

@@ -76,6 +76,10 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     let sending = call_leader(Instant::now(), members, |target| send_to(node, target, report.clone()));
     let Ok((leader, reply)) = Box::pin(sending).await else { return };
     node.meta_term.fetch_max(reply.term, Ordering::SeqCst);
+    let full = reply.full_groups.iter().filter_map(|(&group, &level)| {
+        Some((borough_proto::GroupId(group), wire::DiskLevel::try_from(level).ok()?))
+    });
+    node.groups.reserve.hear(full.collect());
     if leader != node.node_id() {
         node.observed.lock().hear_of(reply.term, leader, &reply.silences);
     }
@@ -169,6 +173,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         map_epoch: node.map.get().epoch(),
         disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
         disk_full: node.disk_full.load(Ordering::Relaxed),
+        disk_level: node.disk_level().into(),
         disk_used_bytes: node.wal.disk_bytes(),
         cache_bytes: node.cache.bytes(),
         cache_hit_ratio: node.cache.hit_ratio(),

@@ -52,7 +52,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     };
     let term = meta.view().term;
     match call {
-        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) | Call::Reshard(_) => {
+        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) | Call::Reshard(_) | Call::SetReplicas(_) => {
             hear_all(node, term, Duration::MAX).await
         }
         Call::Get(_) | Call::Undrain(_) | Call::Control(_) | Call::RaiseFormat(_) => {
@@ -117,6 +117,10 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 Ok(start) => start,
                 Err(why) => return refused(Kind::Refused, why),
             },
+        },
+        Call::SetReplicas(replicas) => match set_replicas(&catalog, map, &node.observed.lock(), replicas) {
+            Ok(change) => change,
+            Err(why) => return refused(Kind::Refused, why),
         },
         Call::RaiseFormat(format) => Change::RaiseFormat(format),
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
@@ -187,6 +191,27 @@ fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
         }
         None => refused(Kind::NotFound, absence(catalog, id)),
     }
+}
+
+/// The catalog checks the rest, but does not know which nodes are up.
+fn set_replicas(
+    catalog: &wire::Catalog,
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    replicas: u32,
+) -> Result<Change, String> {
+    let members = map.nodes.iter().filter(|info| info.state() == wire::NodeState::Member);
+    let (up, silent): (Vec<_>, Vec<_>) =
+        members.map(|info| NodeId(info.id)).partition(|&id| observed.is_up(id));
+    if up.len() < replicas as usize && !silent.is_empty() && catalog::replicas::current(catalog).is_none() {
+        return Err(format!(
+            "{replicas} replicas need {replicas} nodes that are up, but the cluster has {}. Not up: {}",
+            up.len(),
+            crate::placement::balance::list(&silent)
+        ));
+    }
+    tracing::info!(from = map.replication_factor, to = replicas, "replica count requested");
+    Ok(Change::SetReplicas(wire::SetReplicas { replicas, stamp_ms: now_ms() }))
 }
 
 fn drain(

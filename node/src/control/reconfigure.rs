@@ -2,10 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
+use crate::clock::now_ms;
 use crate::node::Node;
+use crate::raft::{Group, proposal};
+
+/// How long the replicas that would remain get to acknowledge an entry.
+const PROBE_MAX: Duration = Duration::from_secs(2);
+const PROBE_POLL: Duration = Duration::from_millis(10);
 
 /// Does the next step towards the membership or leader asked for, if this node leads the group.
 pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire::ReconfigureReply {
@@ -35,6 +42,17 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
     if !request.voters.is_empty() {
         let voters: BTreeMap<_, _> =
             request.voters.iter().map(|voter| (ReplicaId(voter.id), NodeId(voter.node))).collect();
+        // A move that only removes a replica.
+        let shrinks = info.is_some_and(|info| {
+            let has = |role| info.replicas.iter().any(|replica| replica.role() == role);
+            has(wire::ReplicaRole::Leaving)
+                && !has(wire::ReplicaRole::Learner)
+                && voters.len() < info.replicas.len()
+        });
+        if shrinks && group.group != GroupId::META && !has_quorum(&group, &voters).await {
+            let reason = "too few of the replicas that would remain are responding".to_owned();
+            return waits(reason, Some(node.node_id()));
+        }
         if let Err(reason) = group.reconfigure(&voters).await {
             return waits(reason, Some(node.node_id()));
         }
@@ -46,4 +64,21 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         return waits(reason, Some(node.node_id()));
     }
     wire::ReconfigureReply { done: true, waits: String::new(), leader_node: node.node_id().get() }
+}
+
+/// Whether a quorum of `voters` acknowledges a new entry. A change to voters that cannot would stop the shard, and the
+/// meta leader needs seconds to notice that a node has failed.
+async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool {
+    let probing = async {
+        let empty = proposal(&wire::Command { stamp_ms: now_ms(), ..Default::default() });
+        let Ok((index, _)) = group.propose(empty).await else { return false };
+        let has_it = |replica: ReplicaId, node: NodeId| {
+            replica == group.replica || group.acknowledged_by(node).is_some_and(|it| it.index >= index)
+        };
+        while voters.iter().filter(|(replica, node)| has_it(**replica, **node)).count() * 2 <= voters.len() {
+            tokio::time::sleep(PROBE_POLL).await;
+        }
+        true
+    };
+    tokio::time::timeout(PROBE_MAX, probing).await.unwrap_or(false)
 }

@@ -19,6 +19,8 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
         observed.report(report);
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
+        let full = crate::placement::disks::full_groups(node.map.get().wire(), &observed);
+        let full_groups = full.into_iter().map(|(group, level)| (group.get(), level.into())).collect();
         return wire::ReportReply {
             map_epoch,
             leader_node,
@@ -26,6 +28,7 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
             term: view.term,
             silences,
             remote_sizes,
+            full_groups,
         };
     }
     let leader = meta.and_then(|meta| meta.leader_node());

@@ -11,6 +11,7 @@ pub mod changes;
 pub mod format;
 pub mod indexes;
 pub mod operations;
+pub(crate) mod replicas;
 pub mod reshard;
 mod security;
 mod subscriptions;
@@ -55,6 +56,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::EndOperation(end)) => operations::end(catalog, &end),
         Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Reshard(change)) => reshard::change(catalog, change),
+        Some(Change::SetReplicas(set)) => replicas::set(catalog, set),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),

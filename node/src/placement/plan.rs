@@ -11,6 +11,7 @@ use borough_proto::{GroupId, NodeId, ReplicaId, ShardId};
 
 use super::balance::{self, Cluster, Standing};
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
+use super::catalog::replicas;
 use super::catalog::reshard::is_reshard;
 use super::observe::{Health, Observed};
 
@@ -129,11 +130,34 @@ fn owner_of(
     let drain = (OperationKind::Drain, step.from);
     match map.nodes.iter().find(|node| node.id == step.from) {
         Some(node) if node.state() == NodeState::Draining && !is_paused(catalog, drain) => drain,
+        _ if changes_count(step, catalog, map, observed) => (OperationKind::Replicas, 0),
         Some(node) if step.to != 0 && observed.health(NodeId(node.id)) != Health::Down => {
             (OperationKind::Rebalance, 0)
         }
         Some(_) | None => (OperationKind::Repair, 0),
     }
+}
+
+/// Whether the move is part of a change of the replica count. That includes the moves that even out nodes and zones,
+/// but not repairs, which must go on while it is paused.
+fn changes_count(
+    step: &wire::Move,
+    catalog: &wire::Catalog,
+    map: &wire::ClusterMap,
+    observed: &Observed,
+) -> bool {
+    let (Some(operation), Some(shard)) = (replicas::current(catalog), GroupId(step.group).shard()) else {
+        return false;
+    };
+    let Some(info) = map.shards.iter().find(|info| info.id == shard.get()) else { return false };
+    if step.from == 0 {
+        // A damaged replica is removed only after its group has grown.
+        let intact = !info.replicas.iter().any(|replica| observed.has_lost(NodeId(replica.node), replica.id));
+        return intact
+            && info.replicas.len() >= operation.previous_replicas.min(map.replication_factor) as usize;
+    }
+    observed.health(NodeId(step.from)) != Health::Down
+        && !info.replicas.iter().any(|replica| replica.node == step.from && steps::is_gone(replica, observed))
 }
 
 fn is_paused(catalog: &wire::Catalog, owner: Owner) -> bool {
@@ -157,7 +181,8 @@ fn start(
         let owner = owner_of(&step, catalog, map, observed);
         // A paused operation gets its missing moves when it resumes. A group has one move at a time, the most
         // urgent first.
-        if !is_paused(catalog, owner) && seen.insert(step.group) {
+        if !is_paused(catalog, owner) && !steps::is_premature(&step, map, observed) && seen.insert(step.group)
+        {
             wanted.entry(owner).or_default().push(step);
         }
     }
@@ -166,6 +191,9 @@ fn start(
     });
     if !known || (!asked && (!allowed.rebalance || catalog.balance_held)) {
         wanted.remove(&(OperationKind::Rebalance, 0));
+    }
+    if !known {
+        wanted.remove(&(OperationKind::Replicas, 0));
     }
     let start = |((kind, node), moves): (Owner, _)| {
         Step::Start(wire::StartOperation { kind: kind.into(), node, moves, ..Default::default() })
@@ -412,6 +440,9 @@ fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> 
         OperationState::Running if operation.kind() == OperationKind::Drain => {
             !holds_replicas(map, operation.node)
         }
+        OperationState::Running if operation.kind() == OperationKind::Replicas => {
+            !outlook.has_more(operation) && count_obstacle(map).is_none()
+        }
         OperationState::Running => !outlook.has_more(operation),
         OperationState::Cancelling => true,
         _ => false,
@@ -419,6 +450,21 @@ fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> 
     let idle = |operation: &&wire::Operation| !operation.moves.iter().any(is_unfinished);
     let ended = catalog.operations.iter().filter(over).filter(idle);
     ended.map(|operation| Step::End { operation: operation.id }).collect()
+}
+
+/// Why a change of the replica count is not complete, although it has no moves left.
+pub(super) fn count_obstacle(map: &wire::ClusterMap) -> Option<String> {
+    let wanted = map.replication_factor as usize;
+    if let Some(running) = map.running_reshard() {
+        return Some(format!(
+            "operation {} is making new shards, which are changed afterwards",
+            running.operation
+        ));
+    }
+    let info = map.shards.iter().find(|info| info.replicas.len() != wanted)?;
+    let has = info.replicas.len();
+    let reason = if has < wanted { "; it needs another node that is up and has disk space" } else { "" };
+    Some(format!("shard {} has {has} replicas instead of {wanted}{reason}", info.id))
 }
 
 /// Transfers that balance the number of leaders per node to within one, as far as replica placement allows.

@@ -66,6 +66,7 @@ pub fn status(
         OperationKind::Repair => "repair",
         OperationKind::Split => "split",
         OperationKind::Merge => "merge",
+        OperationKind::Replicas => "replicas",
     };
     let state = match operation.state() {
         OperationState::Running | OperationState::Cancelling | OperationState::Unspecified => "running",
@@ -114,10 +115,10 @@ fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &
         if operation.kind() != OperationKind::Drain {
             let more = observed.outlook().is_some_and(|outlook| outlook.has_more(operation));
             if !more {
-                return None;
+                return plan::count_obstacle(map).filter(|_| operation.kind() == OperationKind::Replicas);
             }
             let silent = plan::silent_members(map, observed);
-            let repairs = operation.kind() == OperationKind::Rebalance
+            let repairs = matches!(operation.kind(), OperationKind::Rebalance | OperationKind::Replicas)
                 && observed.outlook().is_some_and(plan::Outlook::repairs);
             return Some(match silent.first() {
                 _ if repairs => "missing replicas are made anew first".to_owned(),

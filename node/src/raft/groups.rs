@@ -19,6 +19,7 @@ use super::group::Group;
 use super::log_storage::LogStorage;
 use super::network::NetworkFactory;
 use super::peers::Peers;
+use super::reserve::Reserve;
 use super::snapshot::{SnapshotReceiver, SnapshotSender};
 use super::state_machine::{Machine, ReplicaState, StateMachine};
 use crate::config::Config;
@@ -86,6 +87,7 @@ pub struct Groups {
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
     pub receiver: SnapshotReceiver,
+    pub(crate) reserve: Reserve,
     sender: Arc<SnapshotSender>,
     settings: Arc<RaftSettings>,
     purge_after_bytes: u64,
@@ -148,6 +150,7 @@ impl Groups {
             confirmer: Confirmer::new(Arc::clone(&peers), peers.tasks()),
             peers,
             receiver: SnapshotReceiver::default(),
+            reserve: Reserve::new(config.limits.disk_free_bytes_min),
             sender: SnapshotSender::new(
                 config.limits.snapshot_bytes_per_second,
                 config.limits.snapshots_give_way,

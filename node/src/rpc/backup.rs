@@ -119,6 +119,9 @@ impl BackupService {
     }
 
     async fn propose(&self, change: Change, deadline: Instant) -> Result<wire::BackupReply, Fault> {
+        if let Some(reason) = self.node.catalog_lacks_space() {
+            return Err(Fault::new(FaultCode::DiskFull, reason));
+        }
         let reply =
             meta_leader::propose(&self.node, wire::CatalogCommand { change: Some(change) }, deadline).await;
         let reply = reply.map_err(|error| Fault::new(FaultCode::OutcomeUnknown, error.to_string()))?;

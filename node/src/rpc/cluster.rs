@@ -11,6 +11,7 @@ use futures::Stream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use wire::catalog_command::Change;
+use wire::operate_request::Call;
 
 use crate::control::bootstrap::init;
 use crate::control::meta_leader::{self, Asked, MetaError, Target};
@@ -36,6 +37,9 @@ fn meta_status(error: &MetaError) -> Status {
 
 impl ClusterService {
     pub(super) async fn propose(&self, change: Change) -> Result<wire::CatalogReply, Status> {
+        if let Some(reason) = self.0.catalog_lacks_space() {
+            return Err(Status::resource_exhausted(reason));
+        }
         let command = wire::CatalogCommand { change: Some(change) };
         meta_leader::propose(&self.0, command, Instant::now() + PATIENCE)
             .await
@@ -205,6 +209,10 @@ impl wire::cluster_server::Cluster for ClusterService {
         let Some(call) = request.call else {
             return Err(Status::invalid_argument("this version does not support the call"));
         };
+        let reads = matches!(call, Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }));
+        if let Some(reason) = node.catalog_lacks_space().filter(|_| !reads) {
+            return Err(Status::resource_exhausted(reason));
+        }
         let plan_reshard = move |wanted| crate::reshard::schedule::plan(node, wanted, None);
         if request.forwarded {
             return Ok(Response::new(operate(node, call, plan_reshard).await));

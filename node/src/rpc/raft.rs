@@ -61,8 +61,11 @@ impl wire::raft_server::Raft for RaftService {
         tasks.spawn(async move {
             let refused = match node.groups.voter(ReplicaId(header.to)) {
                 Some(group) if group.group.get() == header.group => {
+                    let reserve = &node.groups.reserve;
+                    let full =
+                        if reserve.takes_snapshot(group.group) { &reserve.low } else { &node.disk_full };
                     let receiving =
-                        node.groups.receiver.receive(&group, header, chunks, sender.clone(), &node.disk_full);
+                        node.groups.receiver.receive(&group, header, chunks, sender.clone(), full);
                     tokio::select! {
                         result = receiving => result.err(),
                         () = node.stop.cancelled() => Some("the node is stopping".to_owned()),
@@ -152,7 +155,9 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     // Replica ids are never reused: a frame for another replica of the group is refused.
     let body = match node.groups.voter(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
-            if node.disk_full.load(Ordering::Relaxed) {
+            // Entries can use up the reserve between two periodic checks.
+            let free = || crate::disk::free_bytes(node.dir.path()).unwrap_or(0);
+            if node.disk_full.load(Ordering::Relaxed) && !node.groups.reserve.follows(replica.group, free) {
                 let limit = node.config.limits.disk_free_bytes_min;
                 replica.handle_on_full_disk(frame, || crate::raft::has_reserve(node.dir.path(), limit)).await
             } else {

@@ -1,12 +1,12 @@
 //! Sweeps of the shards that a node leads. Each is a log entry that removes a bounded amount; others follow while there is more.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::{ClusterMap, wire};
+use borough_proto::{ClusterMap, GroupId, wire};
 use tokio::time::Instant;
 
 use super::Shard;
@@ -33,6 +33,21 @@ pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: impl Fn(&Header
             turns.push_back(shard);
         }
     }
+}
+
+/// Those of `shards` that still have documents of a deleted collection.
+pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSet<GroupId> {
+    if shards.is_empty() {
+        return BTreeSet::new();
+    }
+    let finding = crate::blocking::spawn(move || {
+        let has_deleted = |shard: &&Shard| {
+            let held = state::collections_held(&shard.group.state.space().space);
+            held.is_ok_and(|held| held.into_iter().any(|id| map.is_deleted(id)))
+        };
+        shards.iter().filter(has_deleted).map(|shard| shard.group.group).collect::<BTreeSet<_>>()
+    });
+    finding.await.unwrap_or_default()
 }
 
 /// Ids that were given out, from 1 on, and belong to no collection or index any more.

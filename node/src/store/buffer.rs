@@ -91,6 +91,15 @@ impl Engine for BufferedEngine {
         self.inner.reclaim()
     }
 
+    fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
+        for &id in spaces {
+            let space = self.slots.enter(id).open();
+            // The last removals may still be buffered.
+            space.map_or(Ok(()), |space| space.flush())?;
+        }
+        self.inner.shrink(spaces, keep_free, urgent)
+    }
+
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

@@ -10,7 +10,7 @@ use borough_proto::ReplicaId;
 
 use super::{SpaceId, StoreError};
 
-const TRASH_PREFIX: &str = "trash-";
+pub(super) const TRASH_PREFIX: &str = "trash-";
 const ASIDE_PREFIX: &str = "damaged-";
 
 pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {

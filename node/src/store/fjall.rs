@@ -53,6 +53,8 @@ const PREFIX_BYTES: usize = 16;
 /// Removed spaces are reclaimed once at least one in this many entries is a tombstone. Each tombstone hides
 /// at least one more entry.
 const TOMBSTONES_ONE_OF: u64 = 4;
+/// On a full disk, a compaction must be expected to free one in this many bytes or entries.
+const URGENT_GAIN_ONE_OF: u64 = 10;
 /// A database up to this size is compacted if it has any tombstones.
 const SMALL_DATABASE_BYTES: u64 = 64 << 20;
 /// How often to check whether the memtables have been flushed.
@@ -190,6 +192,21 @@ impl Engine for FjallEngine {
         let reclaimed = store.reclaim();
         drop(store);
         unsynced::mark_on_failure(&self.parent, reclaimed.and_then(|()| self.remove_if_empty()))
+    }
+
+    fn shrink(&self, _spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
+        let Some(store) = self.store.read().clone() else { return Ok(true) };
+        let shrunk = if urgent {
+            store.shrink(keep_free)
+        } else {
+            store.has_garbage.store(true, Ordering::Relaxed);
+            Ok(true)
+        };
+        drop(store);
+        unsynced::mark_on_failure(
+            &self.parent,
+            shrunk.and_then(|fitted| self.remove_if_empty().map(|()| fitted)),
+        )
     }
 
     fn check(&self) -> Result<(), StoreError> {
@@ -364,13 +381,7 @@ impl Store {
                 return Ok(());
             }
             self.has_garbage.store(false, Ordering::Relaxed);
-            // Tombstones free nothing by themselves. Flush them so that compaction sees them.
-            self.data.rotate_memtable()?;
-            while self.data.sealed_memtable_count() > 0 {
-                // fjall does not signal the end of a flush, and a failed flush never ends.
-                self.check()?;
-                std::thread::sleep(FLUSH_POLL);
-            }
+            self.flush_memtable()?;
             let (bytes, removals) = (tree.disk_space(), tree.tombstone_count());
             let entries = u64::try_from(tree.approximate_len()).unwrap_or(u64::MAX);
             if removals == 0
@@ -378,12 +389,55 @@ impl Store {
             {
                 return Ok(());
             }
-            self.data.major_compact()?;
-            // fjall deletes the old tables only after a later write and a memtable rotation.
-            self.registry.remove(prefix(NO_SPACE))?;
-            self.registry.rotate_memtable()?;
-            Ok(())
+            Ok(self.compact()?)
         })
+    }
+
+    /// Compacts the whole database if that frees any noticeable space. Returns false if the live data does not fit.
+    fn shrink(&self, keep_free: u64) -> Result<bool, StoreError> {
+        self.run("shrink", || {
+            let tree = &self.data.tree;
+            let free = || crate::disk::free_bytes(&self.dir).map_err(|error| fjall::Error::Io(error.into()));
+            self.flush_memtable()?;
+            if tree.tombstone_count() == 0 {
+                return Ok(true);
+            }
+            let (stored_bytes, stored_entries) = (tree.disk_space(), tree.approximate_len() as u64);
+            let (room, mut bytes, mut entries) = (free()?.saturating_sub(keep_free), 0, 0);
+            for entry in self.data.iter() {
+                let (key, value) = entry.into_inner()?;
+                (bytes, entries) = (bytes + (key.len() + value.len()) as u64, entries + 1);
+                if bytes.min(stored_bytes) > room {
+                    tracing::warn!(room, "too little disk space to rewrite the remaining data");
+                    return Ok(false);
+                }
+            }
+            // Tables are compressed, so the bytes alone may hide a gain.
+            let gains = |live: u64, stored: u64| live < stored - stored / URGENT_GAIN_ONE_OF;
+            if gains(bytes, stored_bytes) || gains(entries, stored_entries) {
+                self.compact()?;
+            }
+            Ok(true)
+        })
+    }
+
+    /// Tombstones free nothing by themselves. They must be in a table for a compaction to see them.
+    fn flush_memtable(&self) -> fjall::Result<()> {
+        self.data.rotate_memtable()?;
+        while self.data.sealed_memtable_count() > 0 {
+            // fjall does not signal the end of a flush, and a failed flush never ends.
+            self.check()?;
+            std::thread::sleep(FLUSH_POLL);
+        }
+        Ok(())
+    }
+
+    fn compact(&self) -> fjall::Result<()> {
+        self.data.major_compact()?;
+        // fjall deletes the old tables only after a later write and a memtable rotation.
+        self.registry.remove(prefix(NO_SPACE))?;
+        self.registry.rotate_memtable()?;
+        Ok(())
     }
 }
 

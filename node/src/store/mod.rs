@@ -166,6 +166,16 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Frees the disk space of keys that were removed from `spaces`, where that is worth the cost. If it is `urgent`,
+    /// a small gain is. Blocks while it copies the remaining data, which stays usable and leaves `keep_free` bytes of
+    /// the disk free. Returns false if a copy did not fit.
+    ///
+    /// # Errors
+    /// [`StoreError`] when files cannot be written; nothing is lost.
+    fn shrink(&self, _spaces: &[SpaceId], _keep_free: u64, _urgent: bool) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
     /// Checks for failures of background work, which an idle engine would not otherwise report.
     ///
     /// # Errors

@@ -11,13 +11,14 @@
 //! - Its threads can deadlock when writes outrun the disk. `parts` applies backpressure to writers. sled's
 //!   background flusher cannot be throttled and is disabled, so writers also do its segment cleaning.
 //! - A database reuses space but never frees it. In measurements the file stays at five to eight times the
-//!   live bytes under any number of overwrites, and at its peak size after removals. Databases are therefore
-//!   never rewritten.
+//!   live bytes under any number of overwrites, and at its peak size after removals. `rewrite` therefore
+//!   replaces a database with a copy after large removals.
 
 mod eviction;
 #[cfg(target_os = "linux")]
 mod fsync;
 mod parts;
+mod rewrite;
 mod verify;
 
 use std::collections::HashMap;
@@ -80,6 +81,7 @@ impl SledEngine {
     pub fn open(dir: &Path, cache_bytes: u64, spaces_expected: usize) -> Result<Self, StoreError> {
         create_dir(dir)?;
         empty_trash(dir)?;
+        rewrite::recover(dir)?;
         let (shares, slots) = (Mutex::default(), Slots::default());
         Ok(Self { dir: dir.to_owned(), cache_bytes, spaces_expected, shares, slots })
     }
@@ -129,6 +131,10 @@ impl Engine for SledEngine {
         Box::new(open.into_iter().flat_map(verify::segments))
     }
 
+    fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
+        self.rewrite_where_due(spaces, keep_free, urgent)
+    }
+
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
         *self.shares.lock() = shares;
     }
@@ -155,6 +161,7 @@ struct SledSpace {
     /// Write-locked while a large batch is applied in parts. The value is true if that failed partway.
     in_parts: RwLock<bool>,
     checkpoint: Mutex<Checkpoint>,
+    rewrite: rewrite::Rewrite,
 }
 
 impl fmt::Debug for SledSpace {
@@ -208,6 +215,7 @@ impl SledSpace {
             applying: Mutex::default(),
             in_parts: RwLock::new(false),
             checkpoint: Mutex::new(checkpoint),
+            rewrite: rewrite::Rewrite::default(),
         })
     }
 
@@ -370,6 +378,7 @@ impl Space for SledSpace {
             drop(self.between_batches()?);
             eviction.begin(db, || data_bytes(&self.dir))?;
             let ops = self.operations(db, &batch, chunked)?;
+            self.rewrite.repeat(&ops);
             let weight = parts::weight(&ops);
             eviction.accessed(ops.len(), weight)?;
             if weight <= BATCH_WEIGHT_MAX {

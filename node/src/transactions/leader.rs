@@ -8,7 +8,7 @@ use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::Instant;
 
-use super::{Entry, Host, participant, shard_of, unreadable};
+use super::{Entry, Host, participant, reserve, shard_of, unreadable};
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
@@ -73,11 +73,9 @@ impl Leader {
     }
 
     fn admit(&self, command: &wire::Command) -> Result<(), Fault> {
-        if self.node.disk_full.load(Ordering::Relaxed) {
-            let fault = Fault::new(
-                FaultCode::DiskFull,
-                "the node's disk is full: it serves reads and refuses writes",
-            );
+        let level = self.node.disk_level_of(self.shard.group.group);
+        if level != wire::DiskLevel::Free && level > reserve::allowed_until(command) {
+            let fault = Fault::new(FaultCode::DiskFull, reserve::refusal(level));
             // No other node can accept the write until leadership moves.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }

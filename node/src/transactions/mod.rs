@@ -10,6 +10,7 @@ mod leader;
 pub mod participant;
 mod plan;
 pub mod recovery;
+mod reserve;
 #[cfg(test)]
 mod tests;
 pub mod verify;

@@ -72,7 +72,7 @@ fn redundancy(replicas: u32, nodes: usize) -> Option<Condition> {
         (2, _) => ("the cluster has two nodes, so losing either one stops writes".to_owned(), add_nodes),
         (_, ..3) => (
             format!("the replication factor is {replicas}, so losing any node makes shards unavailable"),
-            "move the data to a cluster created with `borough cluster init --replicas 3`",
+            "run `borough cluster set-replicas 3`",
         ),
         _ => return None,
     };

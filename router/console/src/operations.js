@@ -4,7 +4,7 @@ import { admin } from "./api.js";
 import { div, h, patch } from "./dom.js";
 import { bytes, duration, plural, time } from "./format.js";
 import { live, members, refresh, staleNotice, watch } from "./live.js";
-import { ask, badge, button, card, code, dialog, heading, muted, submit, table } from "./ui.js";
+import { ask, badge, button, card, code, dialog, field, heading, muted, submit, table } from "./ui.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";
@@ -42,6 +42,7 @@ function operationRow(operation) {
   const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
   let effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
+  if (kind === "replicas") effect = "The shards return to the previous replica count.";
   if (reshards) effect = "The copies are deleted, and the shards stay as they are.";
   // New shards all complete at the same moment, so their bar shows bytes.
   const [value, max] = reshards && isOpen(operation) ? [operation.bytesDone, operation.bytesTotal] : [movesDone, movesTotal];
@@ -87,10 +88,20 @@ async function planRebalance() {
   ], submit("Start rebalance"), () => post("rebalances"));
 }
 
+function setReplicas() {
+  const count = { type: "number", min: 1, max: 7, required: true, value: live.cluster?.replicationFactor };
+  ask("Change the replica count", [
+    h("p", {}, "3 replicas survive the loss of one node, and 5 the loss of two. Requests continue meanwhile."),
+    field("Replicas of each shard", "replicas", count),
+  ], submit("Set replicas"), (values) =>
+    admin("POST", "cluster:setReplicas", { replicas: Number(values.replicas) }).then(refresh));
+}
+
 /** @type {Page} */
 export function operations(root, _params, signal) {
   watch(() => patch(root,
     heading("Operations", "Rebalances, drains, repairs, index builds, splits and merges",
+      button("Set replicas…", setReplicas),
       button("Plan a rebalance", planRebalance, { class: "primary" })),
     staleNotice(),
     live.cluster && [

@@ -76,6 +76,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Whoami => tokens::whoami(call),
         Target::RequireTokens { guard } => Box::pin(tokens::require(call, *guard)).await,
         Target::Cluster => Box::pin(admin::cluster(call)).await,
+        Target::SetReplicas => Box::pin(operations::set_replicas(call, body)).await,
         Target::Upgrade => Box::pin(operations::upgrade(call)).await,
         Target::HotKeys => Box::pin(diagnostics::hot_keys(call)).await,
         Target::Diagnostics => Box::pin(diagnostics::diagnostics(call)).await,

@@ -1,8 +1,11 @@
 //! The control plane: where replicas are, the work that moves them, and the data format.
 
+use axum::body::Body;
 use axum::response::Response;
+use borough_proto::error::ProblemType;
 use borough_proto::format;
-use borough_proto::http_api::FormatUpgrade;
+use borough_proto::http_api::{FormatUpgrade, SetReplicas};
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
 use http::StatusCode;
@@ -12,6 +15,7 @@ use super::admin::reached;
 use super::call::Call;
 use super::preconditions::check_post;
 use crate::http::answer::{empty, json, json_value};
+use crate::http::json::parse;
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -79,6 +83,25 @@ pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Respons
     started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
 }
 
+/// `POST /admin/v1/cluster:setReplicas`: the operation that was started, or is under way for the same count.
+///
+/// # Errors
+/// 400; 409 when there are too few nodes, one is too old, or another count is being set; 503, 504.
+pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let SetReplicas { replicas, .. } =
+        parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    if !(1..=REPLICAS_MAX).contains(&replicas) {
+        let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
+    }
+    check_nodes(call, format::V3).await?;
+    let reply = ask(call, Request::SetReplicas(replicas)).await?;
+    reached(call, reply.epoch).await?;
+    started(reply)
+}
+
 /// `POST /admin/v1/cluster:upgrade`.
 ///
 /// # Errors
@@ -94,16 +117,22 @@ pub async fn upgrade(call: &Call<'_>) -> Result<Response, Refusal> {
 
 /// Raises the data format to `wanted` if it is lower, and returns what it was.
 pub(super) async fn raise_format(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
+    let previous = check_nodes(call, wanted).await?;
+    if previous < wanted {
+        reached(call, ask(call, Request::RaiseFormat(wanted)).await?.epoch).await?;
+    }
+    Ok(previous)
+}
+
+/// Checks that every node supports the format `wanted`, and returns the cluster's format. An old node does not know
+/// the calls that need it, so it could not say why it refuses them.
+async fn check_nodes(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
     if format::of(&*call.map().await?) < wanted {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
     let map = call.map().await?;
-    if format::of(&map) < wanted {
-        // An old node does not know the call, so it could not say why it refuses.
-        format::check_nodes_for(map.wire(), wanted)
-            .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-        reached(call, ask(call, Request::RaiseFormat(wanted)).await?.epoch).await?;
-    }
+    format::check_nodes_for(map.wire(), wanted)
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     Ok(format::of(&map))
 }
 

@@ -100,6 +100,8 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
     },
     Cluster,
+    /// `/admin/v1/cluster:setReplicas`
+    SetReplicas,
     /// `/admin/v1/cluster:upgrade`
     Upgrade,
     HotKeys,
@@ -192,6 +194,7 @@ impl<'a> Target<'a> {
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
+            "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),

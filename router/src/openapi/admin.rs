@@ -6,7 +6,7 @@ use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade,
-    OperationList, OperationStatus, RebalancePlan,
+    OperationList, OperationStatus, RebalancePlan, SetReplicas,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
@@ -16,6 +16,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
 #[openapi(paths(
     cluster_status,
     upgrade_cluster,
+    set_replicas,
     hot_keys,
     diagnostics,
     findings,
@@ -56,6 +57,16 @@ fn cluster_status() {}
     responses((status = 200, description = "The cluster has the newest format.", body = FormatUpgrade),
         (status = 409, response = Problem), CallProblems))]
 fn upgrade_cluster() {}
+
+/// Change the number of replicas of every shard
+///
+/// Requests continue meanwhile. Sending it again returns the same operation while that runs. It raises the data format
+/// to 3. 409 means that there are too few nodes, that one is too old, or that another count is being set.
+#[utoipa::path(post, path = "/admin/v1/cluster:setReplicas", operation_id = "setReplicas", tag = "admin", params(Timeout),
+    request_body(content = SetReplicas, example = json!({"replicas": 3})),
+    responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
+        (status = 409, response = Problem), BodyProblems, CallProblems))]
+fn set_replicas() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

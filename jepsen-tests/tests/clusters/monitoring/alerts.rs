@@ -140,6 +140,9 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     shim.set(Word::DiskFull, 1)?;
     prometheus.expect(&["DiskFull", "DiskFillsUp"]).await?;
     shim.set(Word::DiskFull, 0)?;
+    cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, 200 << 20))?;
+    prometheus.expect(&["WritesBlocked"]).await?;
+    cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, 0))?;
     prometheus.wait_for("absent(ALERTS)").await?;
     for number in 0..200 {
         cluster.http().put("/v1/users/keyed", &json!({})).key(&format!("{number:0256}")).send().await?;

@@ -34,6 +34,8 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     // All nodes are old, including the meta leader.
     borough(old, "cluster upgrade", 1, "is too old for this command").await?;
     borough(new, "cluster upgrade", 1, "is too old for data format 3").await?;
+    borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
+    borough(new, "cluster set-replicas 3", 1, "is too old for data format 3").await?;
     for router in [old, new] {
         until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
     }
@@ -69,6 +71,8 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let raised = format!("from {created_with} to 3; nodes can no longer be rolled back");
     until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
     borough(new, "cluster upgrade", 0, "already 3").await?;
+    borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
+    borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
     ensure!(!advice.contains("cluster upgrade"), "{advice}");
     load.progress(20, LIMIT).await?;

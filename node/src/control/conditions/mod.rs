@@ -18,6 +18,8 @@ use crate::placement::status;
 
 mod backups;
 
+mod disks;
+
 mod nodes;
 
 mod quotas;
@@ -28,6 +30,8 @@ const CONDITIONS_MAX: usize = 200;
 #[rustfmt::skip]
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| conditions::of_status(facts.status, facts.map.meta.as_ref(), facts.now_ms),
+
+    disks::conditions,
 
     nodes::conditions,
 

@@ -21,6 +21,7 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
             ..
         })) if !begin.subscriptions.is_empty() || begin.collections.iter().any(sets_quota) => format::V3,
         Some(Change::PutCollection(put)) if put.collection.as_ref().is_some_and(sets_quota) => format::V3,
+        Some(Change::SetReplicas(_)) => format::V3,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,
         Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {

@@ -93,7 +93,8 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
         operation.moves.extend(moves);
         return wire::CatalogReply { changed: touched, operation: operation.id, ..Default::default() };
     }
-    if moves.is_empty() && !start.asked && kind != OperationKind::Drain {
+    // The change of the replica count for which the moves were planned may have been cancelled since.
+    if kind == OperationKind::Replicas || (moves.is_empty() && !start.asked && kind != OperationKind::Drain) {
         return wire::CatalogReply::default();
     }
     let (node, remove, started_ms) = (start.node, start.remove, start.stamp_ms);
@@ -260,6 +261,9 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
                 reinstate(catalog, node);
             } else if operation.kind() == OperationKind::Rebalance {
                 catalog.balance_held = true;
+            } else if operation.kind() == OperationKind::Replicas {
+                let previous = operation.previous_replicas;
+                super::replicas::set_factor(catalog, previous);
             }
             done(true)
         }

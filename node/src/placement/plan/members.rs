@@ -8,16 +8,16 @@ use borough_proto::{GroupId, NodeId};
 use super::final_nodes;
 use crate::placement::balance::{Cluster, Standing};
 
-/// The most members of the meta group.
+/// The most members of the meta group, unless shards have more replicas.
 const META_REPLICAS_MAX: usize = 5;
 /// A dead member is kept while fewer than this many are alive. When it returns it can then restore a quorum,
 /// even if another member has died meanwhile.
 const META_ALIVE_MIN: usize = 3;
 
 /// The desired size of the meta group. An even number above two only adds a node that can fail.
-fn target(nodes: usize) -> usize {
-    match nodes.min(META_REPLICAS_MAX) {
-        4 => 3,
+fn target(nodes: usize, most: usize) -> usize {
+    match nodes.min(most) {
+        count @ (4 | 6) => count - 1,
         count => count,
     }
 }
@@ -32,10 +32,13 @@ pub(super) fn moves(
     let mut members = final_nodes(info, in_progress);
     let stays = |node: &&wire::NodeInfo| node.state() == NodeState::Member;
     let expected: BTreeSet<NodeId> = map.nodes.iter().filter(stays).map(|node| NodeId(node.id)).collect();
+    // A meta leader of an older release would shrink a larger group again.
+    let factor = if map.format >= borough_proto::format::V3 { cluster.replication_factor } else { 0 };
+    let most = META_REPLICAS_MAX.max(factor);
     let mut moves = Vec::new();
     // Each move gets closer to the target, and each node leaves or joins at most once.
     while moves.len() <= map.nodes.len() * 2
-        && let Some(step) = next(&members, cluster, &expected)
+        && let Some(step) = next(&members, cluster, &expected, most)
     {
         members.retain(|member| member.get() != step.from);
         members.extend(Some(NodeId(step.to)).filter(|_| step.to != 0));
@@ -46,7 +49,12 @@ pub(super) fn moves(
 
 /// The meta group's next move. It moves members off leaving nodes, then reaches the target size, then spreads
 /// them over zones. `expected` has the nodes that are to stay in the cluster, including dead ones.
-fn next(members: &[NodeId], cluster: &Cluster, expected: &BTreeSet<NodeId>) -> Option<wire::Move> {
+fn next(
+    members: &[NodeId],
+    cluster: &Cluster,
+    expected: &BTreeSet<NodeId>,
+    most: usize,
+) -> Option<wire::Move> {
     let standing: BTreeMap<NodeId, (Standing, &str)> =
         cluster.nodes.iter().map(|node| (node.id, (node.standing, node.zone.as_str()))).collect();
     let leaves =
@@ -72,7 +80,7 @@ fn next(members: &[NodeId], cluster: &Cluster, expected: &BTreeSet<NodeId>) -> O
     let gone = leaving().min_by_key(|node| !expected.contains(node)).copied();
     let drained = leaving().any(|node| !expected.contains(node));
     let keep = members.iter().filter(|node| !leaves(node)).count();
-    let target = target(staying);
+    let target = target(staying, most);
     let (from, to) = match (gone, newcomer) {
         (Some(_), _) if keep >= target && (keep >= META_ALIVE_MIN || (drained && keep > 0)) => (gone, None),
         (Some(_), Some(_)) => (gone, newcomer),

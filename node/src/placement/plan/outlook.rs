@@ -43,10 +43,12 @@ impl Outlook {
         most(recorded(operation), planned.copied().unwrap_or_default())
     }
 
-    /// Whether the operation has moves that are not recorded yet. A rebalance cannot be complete until
-    /// repairs are done.
+    /// Whether the operation has moves that are not recorded yet. A rebalance or a change of the replica
+    /// count cannot be complete until repairs are done.
     pub fn has_more(&self, operation: &wire::Operation) -> bool {
-        let repairs = || operation.kind() == OperationKind::Rebalance && self.repairs();
+        let repairs = || {
+            matches!(operation.kind(), OperationKind::Rebalance | OperationKind::Replicas) && self.repairs()
+        };
         self.total(operation).0 > recorded(operation).0 || (is_active(operation) && repairs())
     }
 

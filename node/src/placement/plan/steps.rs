@@ -88,7 +88,9 @@ pub(super) fn moves(
             let Some(info) = info else { continue };
             let act = match step.step() {
                 MoveStep::Pending
-                    if is_obsolete(operation, step, map, observed) || (replan && relocates(step)) =>
+                    if is_obsolete(operation, step, map, observed)
+                        || is_outdated(step, info, map, observed)
+                        || (replan && relocates(step)) =>
                 {
                     Act::TakeBack
                 }
@@ -98,6 +100,18 @@ pub(super) fn moves(
                 MoveStep::Pending
                     if operation.state() == OperationState::Paused
                         && needs_repair(info, catalog, map, observed) =>
+                {
+                    Act::TakeBack
+                }
+                MoveStep::Pending if is_premature(step, map, observed) => Act::TakeBack,
+                MoveStep::Pending
+                    if removes_live(step, info, observed) && !keeps_quorum(step, info, observed) =>
+                {
+                    Act::Wait(format!("{} would have no quorum without node {}", group.title(), step.from))
+                }
+                // The replica is needed for a quorum after all.
+                MoveStep::Copying
+                    if removes_live(step, info, observed) && !keeps_quorum(step, info, observed) =>
                 {
                     Act::TakeBack
                 }
@@ -122,6 +136,31 @@ pub(super) fn moves(
         }
     }
     steps
+}
+
+/// Whether the move removes a working replica of a shard without replacing it.
+fn removes_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
+    step.to == 0
+        && step.group != GroupId::META.get()
+        && info.replicas.iter().any(|replica| replica.node == step.from && is_live(replica, observed))
+}
+
+/// Whether the move removes a working replica of a shard that has one that is gone, which must go first.
+pub(super) fn is_premature(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
+    let shard = GroupId(step.group).shard().filter(|_| step.to == 0);
+    shard.and_then(|shard| map.shards.iter().find(|info| info.id == shard.get())).is_some_and(|info| {
+        removes_live(step, info, observed) && info.replicas.iter().any(|replica| is_gone(replica, observed))
+    })
+}
+
+fn is_live(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
+    observed.is_up(NodeId(replica.node)) && !is_gone(replica, observed)
+}
+
+/// Whether a quorum of the replicas that stay is live.
+fn keeps_quorum(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
+    let stay = info.replicas.iter().filter(|replica| replica.node != step.from);
+    stay.clone().filter(|replica| is_live(replica, observed)).count() * 2 > stay.count()
 }
 
 /// Why a move cannot begin now.
@@ -230,8 +269,20 @@ fn removes_needed_witness(step: &wire::Move, info: &wire::ShardInfo, observed: &
         })
 }
 
+/// Whether the move adds or removes a replica of a shard for a replication factor that has changed since.
+fn is_outdated(
+    step: &wire::Move,
+    info: &wire::ShardInfo,
+    map: &wire::ClusterMap,
+    observed: &Observed,
+) -> bool {
+    let (has, wanted) = (info.replicas.len(), map.replication_factor as usize);
+    (step.from == 0 && step.group != GroupId::META.get() && has >= wanted)
+        || (removes_live(step, info, observed) && has <= wanted)
+}
+
 /// Whether the replica is gone, because its node is down or has lost it.
-fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
+pub(super) fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
     let node = NodeId(replica.node);
     observed.health(node) == Health::Down || observed.has_lost(node, replica.id)
 }

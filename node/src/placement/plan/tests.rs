@@ -8,6 +8,7 @@ use wire::catalog_command::Change;
 
 mod members;
 mod repairs;
+mod replicas;
 mod room;
 
 fn observed(nodes: &[u64], leaders: &[(u32, u64)]) -> Observed {

@@ -38,6 +38,8 @@ pub(super) fn segments(space: Weak<SledSpace>) -> impl Iterator<Item = Result<us
 fn verify(space: &SledSpace, offset: u64) -> Result<usize, StoreError> {
     let path = space.dir.join("db");
     let read = || {
+        // A rewrite renames the directory.
+        let _in_place = space.open.read();
         let file = File::open(&path)?;
         crate::disk::uncache(&file, offset, SEGMENT_BYTES);
         let mut segment = vec![0; SEGMENT_BYTES];

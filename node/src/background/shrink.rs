@@ -1,0 +1,117 @@
+//! Decides when the engine returns the space of deleted documents to the file system.
+//!
+//! Rewriting files costs about as much as the data that remains. It is therefore done for a shard that has lost half of
+//! its bytes, and on a full disk for every shard that has changed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use borough_proto::ReplicaId;
+use tokio::time::Instant;
+
+use crate::node::Node;
+use crate::shard::Shard;
+use crate::shard::sweep::unswept;
+use crate::store::{Engine as _, SpaceId};
+
+/// The smallest loss of document bytes that is worth a rewrite while the disk has space.
+const DELETED_BYTES_MIN: u64 = 4 << 20;
+/// How long shrinking stays urgent after the disk was full. The first shard may free just enough to end that.
+const URGENT_FOR: Duration = Duration::from_secs(600);
+/// After an attempt, a shard waits this many times as long as it took, and at least [`PAUSE_MIN`].
+const PAUSE_TIMES: u32 = 10;
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+
+/// What was seen of one replica.
+#[derive(Default)]
+struct Seen {
+    /// Document bytes at the last look, and the most since it was last shrunk.
+    bytes: u64,
+    peak_bytes: u64,
+    /// The applied index at which it was last shrunk urgently.
+    shrunk_at: u64,
+    paused_until: Option<Instant>,
+}
+
+impl Seen {
+    /// Takes note of the replica's size and position, and returns whether to shrink it.
+    fn is_due(&mut self, bytes: u64, applied: u64, full: bool, was_full: bool) -> bool {
+        let deleting = bytes < std::mem::replace(&mut self.bytes, bytes);
+        self.peak_bytes = self.peak_bytes.max(bytes);
+        let deleted = self.peak_bytes - bytes;
+        let wanted = (full && applied != self.shrunk_at)
+            || (was_full && deleted > bytes / 8)
+            || deleted >= bytes.max(DELETED_BYTES_MIN);
+        wanted && !deleting && self.paused_until.is_none_or(|until| until <= Instant::now())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Shrinker {
+    seen: HashMap<ReplicaId, Seen>,
+    full_at: Option<Instant>,
+}
+
+impl Shrinker {
+    /// Call it about once a second.
+    pub(super) async fn run_if_due(&mut self, node: &Arc<Node>) {
+        let full = node.disk_full.load(Ordering::Relaxed);
+        if full {
+            self.full_at = Some(Instant::now());
+        }
+        let urgent = self.full_at.is_some_and(|at| at.elapsed() < URGENT_FOR);
+        let mut due: Vec<Shard> = node.shards.load().values().cloned().collect();
+        self.seen.retain(|&replica, _| node.groups.replica(replica).is_some());
+        due.retain(|shard| {
+            let (bytes, applied) = (shard.machine.header().document_bytes, shard.group.state.applied());
+            self.seen.entry(shard.group.replica).or_default().is_due(bytes, applied, full, urgent)
+        });
+        let unswept = unswept(due.clone(), node.map.get()).await;
+        due.retain(|shard| !unswept.contains(&shard.group.group));
+        // Even a flush takes space.
+        let (reserve, free) = (&node.groups.reserve, node.disk_free_bytes.load(Ordering::Relaxed));
+        if due.is_empty() || free <= reserve.floor_bytes() {
+            return;
+        }
+        let space = |shard: &Shard| {
+            let state = &shard.group.state;
+            (SpaceId { replica: state.id, generation: state.space().number }, state.applied())
+        };
+        let (spaces, applied): (Vec<_>, Vec<_>) = due.iter().map(space).unzip();
+        drop(due);
+        let keep_free = if urgent { reserve.floor_bytes() } else { node.config.limits.disk_free_bytes_min };
+        let (engine, ids, started) = (Arc::clone(&node.engine), spaces.clone(), Instant::now());
+        reserve.shrinking.store(true, Ordering::Relaxed);
+        let result = crate::blocking::spawn(move || engine.shrink(&ids, keep_free, urgent)).await;
+        reserve.shrinking.store(false, Ordering::Relaxed);
+        if let Ok(Err(error)) = &result
+            && !error.is_dropped()
+        {
+            tracing::warn!(%error, "failed to free the disk space of deleted data");
+        }
+        let paused_until = Some(Instant::now() + (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN));
+        for (id, applied) in spaces.into_iter().zip(applied) {
+            let seen = self.seen.entry(id.replica).or_default();
+            seen.paused_until = paused_until;
+            if matches!(result, Ok(Ok(true))) {
+                (seen.peak_bytes, seen.shrunk_at) = (seen.bytes, if urgent { applied } else { 0 });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_is_shrunk_after_large_deletions_have_ended_or_on_a_full_disk() {
+        let mut seen = Seen::default();
+        let due = [100, 60, 60, 40, 40].map(|mib: u64| seen.is_due(mib << 20, 1, false, false));
+        assert_eq!(due, [false, false, false, false, true]);
+        let mut seen = Seen { shrunk_at: 1, ..Seen::default() };
+        assert_eq!([1, 2].map(|applied| seen.is_due(100, applied, true, true)), [false, true]);
+    }
+}

@@ -1,0 +1,24 @@
+//! The condition of shards that refuse writes, because they have no quorum without a full disk.
+
+use borough_proto::conditions::{Condition, Kind};
+use borough_proto::wire::DiskLevel;
+
+use super::Facts;
+use crate::placement::disks::full_groups;
+
+const WAYS_OUT: &str = "grow the volumes, add a node with `borough node --join ADDR`, or delete data with \
+                        `borough collection delete NAME`; writes then resume by themselves";
+
+pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
+    let full = full_groups(facts.map, facts.observed);
+    let shards = full.iter().filter(|(group, _)| group.shard().is_some()).count();
+    let (rest, remedy) = match full.iter().map(|(_, level)| *level).max() {
+        None | Some(DiskLevel::Free) => return Vec::new(),
+        Some(DiskLevel::Full) => ("reads, deletions and backups still work", WAYS_OUT),
+        Some(DiskLevel::Low) => ("the reserve is too low even for deleting documents", WAYS_OUT),
+        Some(DiskLevel::Exhausted) => ("the reserve is used up, so only reads work", "grow the volumes"),
+    };
+    let message =
+        format!("disks are full, so {shards} of {} shards refuse writes; {rest}", facts.map.shards.len());
+    (shards > 0).then(|| Kind::WRITES_BLOCKED.error("cluster", message, remedy)).into_iter().collect()
+}
