@@ -105,6 +105,24 @@ tests:
       - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
         eval_time: 360s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: DamageFound (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_damage_found_total', values: '0x10 1x100'}
+    alert_rule_test: [{eval_time: 5m, alertname: DamageFound, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DamageFound", severity="warning", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: DataAtRisk (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="repair_blocked"}', values: '1x100'}
+    alert_rule_test: [{eval_time: 4m, alertname: DataAtRisk, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DataAtRisk", severity="page", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: SlowLog (warning)
     interval: 30s
     input_series:

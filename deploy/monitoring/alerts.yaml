@@ -97,6 +97,20 @@ groups:
         annotations:
           summary: Idempotency keys are evicted within an hour, or writes with new keys are refused
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#no-room-for-idempotency-keys'
+      - alert: DamageFound
+        expr: borough_replicas_damaged > 0 or increase(borough_damage_found_total[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has found damaged data, so its disk may be failing'
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#corrupt-data'
+      - alert: DataAtRisk
+        expr: max(borough_cluster_conditions{kind=~"repair_blocked|replicas_differ"}) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A damaged replica cannot be rebuilt, or replicas hold different data
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#when-a-replica-cannot-be-rebuilt'
       - alert: SlowLog
         expr: histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -43,6 +43,10 @@ kinds! {
     SHARDS_UNAVAILABLE "shards_unavailable" "shards";
     SHARDS_UNDER_REPLICATED "shards_under_replicated" "shards";
 
+    REPLICA_DAMAGED "replica_damaged" "integrity";
+    REPAIR_BLOCKED "repair_blocked" "integrity";
+    REPLICAS_DIFFER "replicas_differ" "integrity";
+
     LOW_REDUNDANCY "low_redundancy" "redundancy";
     SHARED_ZONE "shared_zone" "zones";
     OPERATION_STUCK "operation_stuck" "operations";

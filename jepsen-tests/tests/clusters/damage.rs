@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::conditions::Kind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
@@ -12,11 +13,13 @@ use jepsen_tests::wait::until;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::json;
 
+use super::remedies::{Operator, shown_everywhere};
+
 const DAMAGED: &str = "borough_replicas_damaged";
 const FOUND: &str = "borough_damage_found_total";
 
 /// A document with a value that no engine compresses.
-struct Marked {
+pub struct Marked {
     path: String,
     value: String,
 }
@@ -123,7 +126,8 @@ fn holds(path: &Path, value: &str) -> Result<()> {
     let found = if path.is_dir() {
         std::fs::read_dir(path)?.flatten().any(|entry| holds(&entry.path(), value).is_ok())
     } else {
-        path.extension().is_none() && places(&std::fs::read(path)?, value.as_bytes()).next().is_some()
+        path.extension().is_none_or(|extension| extension == "seg")
+            && places(&std::fs::read(path)?, value.as_bytes()).next().is_some()
     };
     ensure!(found, "not in {}", path.display());
     Ok(())
@@ -236,21 +240,39 @@ async fn log_header(cluster: &mut Cluster) -> Result<()> {
     marked.is_read(cluster).await
 }
 
-async fn needed(cluster: &mut Cluster) -> Result<()> {
+/// Kills a node that holds a document, and damages that document in the log of another. Returns the document and the
+/// killed node.
+pub async fn block_repair(cluster: &mut Cluster) -> Result<(Marked, u64)> {
     let marked = Marked::write(cluster).await?;
-    let dead = cluster.node_mut(3)?;
-    dead.kill()?;
-    dead.retired = true;
-    let node = cluster.node_mut(2)?;
+    let holders =
+        cluster.nodes.iter().filter(|node| holds(&node.data_dir.join("log"), &marked.value).is_ok());
+    let holders = holders.map(|node| Ok(node.identity()?.node)).collect::<Result<Vec<_>>>()?;
+    let &[_, damaged, dead] = holders.as_slice() else { anyhow::bail!("it is on {holders:?}") };
+    cluster.node_mut(dead)?.kill()?;
+    let node = cluster.node_mut(damaged)?;
     node.kill()?;
     marked.flip(node, "log")?;
     node.launch().await?;
-    // The record and the vote both survive a restart.
+    // The record of the damage and the vote both survive a restart.
     restart(node, "0s").await?;
     reports(node, DAMAGED, |damaged| damaged > 0.0).await?;
+    Ok((marked, dead))
+}
+
+async fn needed(cluster: &mut Cluster) -> Result<()> {
+    let (marked, dead) = block_repair(cluster).await?;
+    cluster.node_mut(dead)?.retired = true;
     marked.is_read(cluster).await?;
     let http = cluster.http();
     until(HEAL_LIMIT, "a write", || async { http.put("/v1/users/later", &json!({})).expect(200).await })
         .await?;
-    Ok(())
+    let operator = Operator::at(http.base());
+    let finding = operator.finds("needs that replica's vote").await?;
+    shown_everywhere(cluster, Kind::REPAIR_BLOCKED).await?;
+    cluster.add_node().await?;
+    until(HEAL_LIMIT, "the removal", || operator.follow(&finding.fix, "cluster remove", &[])).await?;
+    operator.passes("integrity").await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    equal(cluster).await?;
+    marked.is_read(cluster).await
 }

@@ -152,6 +152,7 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     cluster.http().put("/v1/full/1", &json!({})).expect(201).await?;
     prometheus.expect(&["CollectionNearQuota"]).await?;
     failing_backups(&mut cluster, &backups, &mut prometheus).await?;
+    damaged_replica(&mut cluster, &mut prometheus).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
     check_eq!(prometheus.untested, BTreeSet::new());
     Ok(())
@@ -230,6 +231,13 @@ async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut
     }
     cluster.wait_whole(HEAL_LIMIT).await?;
     prometheus.expect(&["NoRecentBackup"]).await
+}
+
+async fn damaged_replica(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
+    let (_, dead) = crate::slow::damage::block_repair(cluster).await?;
+    prometheus.expect(&["DamageFound", "DataAtRisk"]).await?;
+    cluster.node_mut(dead)?.launch().await?;
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
 }
 
 async fn dead_nodes(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {

@@ -18,6 +18,8 @@ use crate::placement::status;
 
 mod backups;
 
+mod damage;
+
 mod disks;
 
 mod nodes;
@@ -30,6 +32,8 @@ const CONDITIONS_MAX: usize = 200;
 #[rustfmt::skip]
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| conditions::of_status(facts.status, facts.map.meta.as_ref(), facts.now_ms),
+
+    damage::conditions,
 
     disks::conditions,
 
