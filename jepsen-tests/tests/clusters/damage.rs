@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_backup::{Point, Storage, read_documents};
 use borough_proto::conditions::Kind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -154,6 +155,7 @@ async fn damage_heals_on_fjall() -> Result<()> {
     let mut cluster = Cluster::start(options("fjall", 3)).await?;
     let mut cases = Cases::new();
     cases.run("the scrub finds damage behind the caches", scrubbed(&mut cluster, "engine")).await;
+    cases.run("without a quorum every copy is kept", two_log_headers(&mut cluster)).await;
     if cases.failed() {
         println!("{}", cluster.logs(60));
     }
@@ -275,4 +277,58 @@ async fn needed(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_whole(HEAL_LIMIT).await?;
     equal(cluster).await?;
     marked.is_read(cluster).await
+}
+
+/// Stops all nodes, runs the `borough recover` in `advice`, and finds the document in its backup.
+async fn recovers(cluster: &mut Cluster, advice: &str, marked: &Marked) -> Result<()> {
+    let mut dirs = Vec::new();
+    for node in &mut cluster.nodes {
+        node.terminate().await?;
+        dirs.push(node.data_dir.display().to_string());
+    }
+    let backup = cluster.dir().join("recovered");
+    let (dirs, to) = (dirs.join(" "), backup.display().to_string());
+    let operator = Operator::at(cluster.router.http.base());
+    operator.follow(advice, "recover", &[("BACKUP", to.as_str()), ("DIR...", dirs.as_str())]).await?;
+    let documents = read_documents(&Storage::directory(&backup)?, Point::Latest).await?;
+    let has_value = |body: &[u8]| places(body, marked.value.as_bytes()).next().is_some();
+    ensure!(
+        documents.into_iter().any(|(_, record)| has_value(&record.body)),
+        "the backup lacks the document"
+    );
+    Ok(())
+}
+
+async fn two_log_headers(cluster: &mut Cluster) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    for id in [2, 3] {
+        break_log(cluster.node_mut(id)?).await?;
+    }
+    let mut advice = String::new();
+    for id in [2, 3] {
+        let node = cluster.node_mut(id)?;
+        node.launch().await?;
+        reports(node, DAMAGED, |damaged| damaged > 1.0).await?;
+        ensure!(node.data_dir.join("damaged-log-1").exists(), "the damaged log was not kept");
+        advice = node.process()?.stderr();
+    }
+    recovers(cluster, &advice, &marked).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_is_kept() -> Result<()> {
+    let mut cluster = Cluster::start(options("sled", 1)).await?;
+    let marked = Marked::write(&cluster).await?;
+    let node = cluster.node_mut(1)?;
+    age(node, &marked, "200ms").await?;
+    marked.flip(node, "log")?;
+    let finding = Operator::at(cluster.router.http.base()).finds("it has no intact replica").await?;
+    marked.is_read(&cluster).await?;
+    recovers(&mut cluster, &finding.fix, &marked).await?;
+    let node = cluster.node_mut(1)?;
+    node.launch().await?;
+    break_log(node).await?;
+    let refusal = format!("{:#}", node.launch().await.err().context("it started without its log")?);
+    ensure!(refusal.contains("borough recover") && !refusal.contains("empty"), "{refusal}");
+    Ok(())
 }

@@ -69,7 +69,7 @@ pub(crate) fn record(
         tracing::error!(
             group = title, %replica, %damage,
             "a replica is damaged: setting it aside until it is rebuilt from its peers. If its group has no quorum \
-             left, run `borough doctor`, and `borough recover` as a last resort"
+             left, keep every data directory; the last resort is `borough recover --data-dir DIR... --to BACKUP`"
         );
     }
     if !registry.is_damaged(replica) {

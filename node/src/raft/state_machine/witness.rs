@@ -55,7 +55,9 @@ impl ReplicaState {
         let purged = log.state().purged.map(|(term, index)| log_id(term, index));
         let stored =
             engine.open_space(space).and_then(|space| read_position(&VersionedSpace::new(space), id));
-        let stored = stored.ok().filter(|position| position.applied >= purged);
+        // From a position past the log's end, Raft would purge entries that the engine may not have flushed (I2).
+        let last = log.last().map(|(term, index)| log_id(term, index)).or(purged);
+        let stored = stored.ok().filter(|position| (purged..=last).contains(&position.applied));
         let position = stored.unwrap_or_else(|| Position::new(purged, StoredMembership::default()));
         let memory = Arc::new(MemoryEngine::new());
         let record = (Bytes::from_static(APPLIED_KEY), Some(position.record.encode_to_vec().into()));
