@@ -10,7 +10,7 @@ use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::http::Http;
-use jepsen_tests::preload::{self, Word};
+use jepsen_tests::preload::{self, layout::Word};
 use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
 use rand::rngs::StdRng;
