@@ -31,8 +31,10 @@ function nodeRow(node) {
   const reports = live.updated && (node.state === "up" || node.state === "draining");
   const led = h("progress", { value: node.leaders, max: node.replicas || 1, "aria-hidden": "true" });
   const figures = [bytes(node.bytes), bytes(node.diskFreeBytes), `${number(node.cache.hitRatio * 100)}%`];
+  const own = live.cluster?.conditions?.filter(({ subject, kind }) => subject === `node ${node.id}` && kind !== "node_down") ?? [];
+  const states = div("row", badge(node.state), own.map(({ severity, kind }) => badge(severity, kind.replaceAll("_", " "))));
   return [
-    h("b", {}, `Node ${node.id}`), badge(node.state), code(node.addr), node.zone || "–",
+    h("b", {}, `Node ${node.id}`), states, code(node.addr), node.zone || "–",
     [led, `${node.leaders} of ${node.replicas}`], ...figures.map((figure) => (reports ? figure : "–")), muted(node.version),
   ];
 }

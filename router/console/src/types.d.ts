@@ -32,7 +32,7 @@ export interface Cluster {
   conditions?: Condition[];
 }
 
-export interface Condition { kind: string; severity: string; message: string; remedy: string }
+export interface Condition { kind: string; severity: string; subject: string; message: string; remedy: string }
 export interface Finding { check: string; level: string; problem?: string; fix?: string }
 export interface ClusterEvent { timeMs: number; kind: string; severity?: string; message: string }
 

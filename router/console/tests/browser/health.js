@@ -59,3 +59,10 @@ test("subscriptions show their backlogs, one page at a time", async (t) => {
   await user.press("Next", "link");
   await user.seesRow(/idle-29 caught up/);
 });
+
+test("a node's own conditions show in its row", async (t) => {
+  const user = await visit(t, cluster);
+  cluster.run("node", `--data-dir=${cluster.processes.nodes[0].dataDir}-limited`, "--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0",
+    `--join=${cluster.processes.nodes[0].addr}`, "--set=limits.idempotency-bytes-max=65536");
+  await user.seesRow(/Node 4 up keys evicted/);
+});
