@@ -44,12 +44,17 @@ fn object(head: &Parts, applied: bool) -> String {
     format!("{:.200}", path.split('/').take(segments).collect::<Vec<_>>().join("/"))
 }
 
+/// A response extension: the replica count that the call has set.
+#[derive(Clone, Copy)]
+pub struct Replicas(pub u32);
+
 /// An admin call that may change something. It is logged when dropped, so a disconnect does not hide it.
 pub struct Change<'a> {
     head: &'a Parts,
     caller: Caller<'a>,
     status: Option<u16>,
     created: Option<String>,
+    replicas: Option<Replicas>,
 }
 
 impl<'a> Change<'a> {
@@ -57,12 +62,14 @@ impl<'a> Change<'a> {
         let changes = !head.method.is_safe()
             && head.uri.path().starts_with("/admin/")
             && head.uri != "/admin/v1/rebalances?validateOnly=true";
-        changes.then(|| Self { head, caller, status: None, created: None })
+        changes.then(|| Self { head, caller, status: None, created: None, replicas: None })
     }
 
     pub fn end(mut self, result: &Result<Response, Refusal>) {
         self.status =
             Some(result.as_ref().map_or_else(Refusal::status, |response| response.status().as_u16()));
+        self.replicas =
+            result.as_ref().ok().and_then(|response| response.extensions().get::<Replicas>().copied());
         let created = result.as_ref().ok().filter(|response| response.status() == 201);
         self.created =
             created.and_then(|response| Some(response.headers().get(LOCATION)?.to_str().ok()?.to_owned()));
@@ -83,6 +90,7 @@ impl Drop for Change<'_> {
             object = self.created.take().unwrap_or_else(|| object(self.head, outcome == "applied")),
             outcome,
             status = self.status,
+            replicas = self.replicas.map(|replicas| replicas.0),
             peer = peer(self.head).map(display),
             request_id = request_id(self.head),
             "admin request"

@@ -99,7 +99,9 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
     check_nodes(call, format::V3).await?;
     let reply = ask(call, Request::SetReplicas(replicas)).await?;
     reached(call, reply.epoch).await?;
-    started(reply)
+    let mut response = started(reply)?;
+    response.extensions_mut().insert(crate::audit::Replicas(replicas));
+    Ok(response)
 }
 
 /// `POST /admin/v1/cluster:upgrade`.
