@@ -53,7 +53,8 @@ async fn to_sweep(node: &Node) -> Vec<Shard> {
     let unswept = Arc::new(unswept(full, node.map.get()).await);
     reserve.unswept.store(Arc::clone(&unswept));
     // Removing a collection takes space until the files are rewritten, so full disks do one shard at a time.
-    let mut turn = !reserve.shrinking.load(Ordering::Relaxed);
+    let mut turn = !reserve.shrinking.load(Ordering::Relaxed)
+        && reserve.removes_collections(node.disk_free_bytes.load(Ordering::Relaxed));
     let mut led = node.led_shards();
     led.sort_by_key(|shard| shard.group.group);
     led.retain(|shard| match level(shard) {

@@ -1,7 +1,8 @@
 //! The reserve: the disk space below `limits.disk-free-bytes-min`, and which groups may use it.
 //!
-//! Writes stop when a disk is full, and deletions when it is low. The catalog and the removal of deleted collections
-//! stop at the floor. A leader goes by its own disk and by those of its best quorum, which the meta leader tells it.
+//! Writes stop when a disk is full, and deletions when it is low. The removal of deleted collections stops a little
+//! above the floor, and the catalog at the floor. A leader goes by its own disk and by those of its best quorum, which
+//! the meta leader tells it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -55,6 +56,12 @@ impl Reserve {
     /// The free bytes that no change may use.
     pub(crate) fn floor_bytes(&self) -> u64 {
         low_bytes(self.limit) / 2
+    }
+
+    /// Whether a deleted collection is still removed with `free` bytes. That takes space at first, and one that is too
+    /// large to finish must leave some for the catalog.
+    pub(crate) fn removes_collections(&self, free: u64) -> bool {
+        free > self.floor_bytes() * 3 / 2
     }
 
     /// The level of this node's disk when it has `free` bytes.
@@ -115,6 +122,7 @@ mod tests {
         assert_eq!(follows(shard), [false; 3]);
         reserve.unswept.store(Arc::new([shard].into()));
         assert_eq!(follows(shard), [true, false, false]);
+        assert_eq!([97, 96].map(|mib: u64| reserve.removes_collections(mib << 20)), [true, false]);
         assert_eq!(Reserve::new(0).level(0), DiskLevel::Free);
     }
 }

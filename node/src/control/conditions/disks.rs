@@ -7,7 +7,9 @@ use super::Facts;
 use crate::placement::disks::full_groups;
 
 const WAYS_OUT: &str = "grow the volumes, add a node with `borough node --join ADDR`, or delete data with \
-                        `borough collection delete NAME`; writes then resume by themselves";
+                        `borough collection delete NAME`; writes then resume by themselves. Deleting frees \
+                        space only if a copy of the remaining data fits into the free space: on sled twice the data \
+                        of one shard, on fjall the data of the node";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let full = full_groups(facts.map, facts.observed);
