@@ -136,6 +136,8 @@ async fn every_remedy_works_on_sled() -> Result<()> {
     for name in ["leaked", "lost"] {
         good(http, &["token", "create", name, "--right", "read"]).await?;
     }
+    http.create_collection("brief", &json!({"defaultTtl": "5s"})).await?;
+    drill.put("/v1/brief/1", "expires").await?;
 
     drill.fill(EXHAUSTED, "its reserve is used up").await?;
     until(HEAL_LIMIT, "the catalog to refuse changes", || async {
@@ -150,6 +152,13 @@ async fn every_remedy_works_on_sled() -> Result<()> {
 
     drill.fill(FULL, "only reads and deletions").await?;
     shown_everywhere(&drill.cluster, Kind::WRITES_BLOCKED).await?;
+    until(HEAL_LIMIT, "the expired document to be removed", || async {
+        for node in &drill.cluster.nodes {
+            check_eq!(node.metric("borough_swept_documents_total").await?, Some(1.0));
+        }
+        Ok(())
+    })
+    .await?;
     good(http, &["token", "revoke", "leaked"]).await?;
     http.delete("/v1/junk/0").expect(204).await?;
     let writes: Vec<_> = (1..5).map(|id| json!({"delete": {"id": id.to_string()}})).collect();

@@ -1,14 +1,15 @@
-//! `borough cluster set-replicas` under load: from one replica to three, five and three again.
+//! `borough cluster set-replicas` under load: from one replica to three, five and three again, and a cancelled rise.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::Client;
+use borough_client::{Admin, Client};
 use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, Preload};
 use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::preload::{self, layout::Word};
 use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
 use serde_json::json;
@@ -39,11 +40,48 @@ async fn reaches(cluster: &Cluster, operation: &str, count: usize) -> Result<()>
     Ok(())
 }
 
+/// A full disk keeps a rise from three to five from completing, so that it can be paused and cancelled partway.
+async fn a_cancelled_rise_is_reversed(cluster: &Cluster, admin: &Admin) -> Result<()> {
+    let status = cluster.status().await?;
+    let shard = status.shards.first().context("no shard")?;
+    let is_outside = |node: &&Node| node.identity().is_ok_and(|own| !shard.replicas.contains(&own.node));
+    let full = cluster.nodes.iter().find(is_outside).context("the shard is on every node")?;
+    full.shim()?.set(Word::FreeBytes, 200 << 20)?;
+    until(HEAL_LIMIT, "the disk to be full", || async {
+        check_eq!(full.metric("borough_disk_full").await?, Some(1.0));
+        Ok(())
+    })
+    .await?;
+
+    let id = until(HEAL_LIMIT, "the call", || async { Ok(admin.set_replicas(5).await?) }).await?.id;
+    until(HEAL_LIMIT, "a move to be done", || async {
+        let found = admin.operation(&id).await?;
+        ensure!(found.moves_done > 0, "{found:?}");
+        Ok(())
+    })
+    .await?;
+    check_eq!(admin.pause(&id).await?.state, "paused");
+    cluster.http().post(ROUTE, &json!({"replicas": 4})).refused(ProblemType::Conflict).await?;
+    check_eq!(admin.resume(&id).await?.state, "running");
+    admin.cancel(&id).await?;
+    full.shim()?.set(Word::FreeBytes, 0)?;
+    until(HEAL_LIMIT, "the previous count", || async {
+        check_eq!(admin.operation(&id).await?.state, "cancelled");
+        let status = cluster.status().await?;
+        check_eq!(status.replication_factor, 3);
+        ensure!(status.operations.iter().all(|it| it.ended_ms.is_some()), "{:?}", status.operations);
+        ensure!(status.shards.iter().all(|shard| shard.replicas.len() == 3), "{:?}", status.shards);
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_count_rises_and_falls_under_load() -> Result<()> {
     let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
-    let mut cluster =
-        Cluster::start(Options { nodes: 5, shards: 3, replicas: 1, zones, ..Options::default() }).await?;
+    let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
+    let options = Options { nodes: 5, shards: 3, replicas: 1, zones, preload, ..Options::default() };
+    let mut cluster = Cluster::start(options).await?;
     let http = &cluster.http();
     let admin = Client::builder().router(http.base()).build()?.admin().deadline(Duration::from_secs(30));
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
@@ -73,6 +111,11 @@ async fn the_count_rises_and_falls_under_load() -> Result<()> {
     reaches(&cluster, &lowering.id, 3).await?;
     let view = http.get("/admin/v1/cluster?source=router").expect(200).await?.json()?;
     check_eq!(view.get("replicationFactor"), Some(&json!(3)));
+    let log = cluster.router.process.as_ref().context("no router")?.log_tail(100_000);
+    let has_count = |line: &str| line.contains("replicas=5") || line.contains(r#""replicas":5"#);
+    ensure!(log.lines().any(|line| line.contains("admin request") && has_count(line)), "{log}");
+
+    a_cancelled_rise_is_reversed(&cluster, &admin).await.with_context(|| cluster.logs(20))?;
     load.stop(40).await?;
     let report = compare(&cluster).await?;
     ensure!(report.is_valid(), "{report}");
