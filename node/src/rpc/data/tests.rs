@@ -32,7 +32,7 @@ use crate::state::txn::step_unit;
 use crate::transactions::{self, Leader};
 
 const SHARDS: u32 = 4;
-/// Of one shard in one message: more than are answered at once, and more than may be queued.
+/// Reads of one shard in one message. More than are answered at once, and more than may be queued.
 const SAME: u64 = 1_500;
 const COLLECTION: u32 = 1;
 const BODY: &str = "{\"n\":1}";
@@ -49,12 +49,12 @@ fn change_read(mut request: wire::DataRequest, change: impl FnOnce(&mut wire::Re
     request
 }
 
-/// Sends `requests` as one message and ends the stream: what is answered until the other side ends it, too.
+/// Sends `requests` as one message and closes the stream. Returns all replies.
 async fn answers(address: &str, requests: Vec<wire::DataRequest>) -> Vec<wire::DataReply> {
     answers_timed(address, requests).await.into_iter().map(|(reply, _)| reply).collect()
 }
 
-/// [`answers`], each with when it came.
+/// [`answers`], each with its arrival time.
 async fn answers_timed(address: &str, requests: Vec<wire::DataRequest>) -> Vec<(wire::DataReply, Instant)> {
     let count = requests.len();
     let number = |(call, request)| wire::DataRequest { call: call as u64, ..request };
@@ -96,7 +96,7 @@ fn id(map: &ClusterMap, shard: u32, name: &str) -> String {
     ids.find(|id| map.shard_of_id(id).is_some_and(|info| info.id == shard)).unwrap()
 }
 
-/// Stands in front of a node. While it is not open, what comes is kept.
+/// A proxy in front of a node. While it is closed, it holds all traffic.
 async fn serve(listener: TcpListener, to: SocketAddr, open: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     while let Ok((from, _)) = listener.accept().await {
@@ -120,14 +120,14 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut open: watch:
 
 struct Two {
     running: Vec<Running>,
-    /// Of the nodes themselves; others reach them by way of what can be closed.
+    /// The nodes' own addresses. Their peers reach them through the proxies.
     addresses: Vec<String>,
     open: watch::Sender<bool>,
     forwarder: std::sync::Arc<Forwarder>,
     stop: CancellationToken,
-    /// Of each shard, an id that is written.
+    /// For each shard, an id that has been written.
     ids: Vec<String>,
-    /// And the log index of that.
+    /// The log index of that write.
     index: Vec<u64>,
 }
 
@@ -191,7 +191,7 @@ impl Two {
         index.unwrap()
     }
 
-    /// The place of the node that leads `shard` now.
+    /// The position of the node that leads `shard` now.
     async fn leader(&self, shard: u32) -> usize {
         let mut found = None;
         until("a node leads the shard", async || {
@@ -276,7 +276,7 @@ fn each_request_of_a_mixed_message_gets_its_own_reply() {
             assert!(matches!(&rest[5].result, Some(Answer::Write(_))), "{:?}", rest[5]);
             assert!(bodies(&rest[7]).is_empty());
 
-            // A replica that does not lead answers none of those that must be fresh.
+            // A follower serves no linearizable read.
             let follower = &two.addresses[1 - leader];
             let replies = answers(follower, requests[..3].to_vec()).await;
             let refused = replies.iter().all(|reply| fault(reply) == Some(FaultCode::NotLeader));
@@ -287,8 +287,8 @@ fn each_request_of_a_mixed_message_gets_its_own_reply() {
     }));
 }
 
-/// Without a quorum nothing is read that must be fresh. While the question for one hangs, a read is answered at its own
-/// deadline, however many there are and whatever others of the message wait for.
+/// Without a quorum no linearizable read succeeds. While the confirmation hangs, each read fails at its own
+/// deadline, however many there are and whatever the rest of the message waits for.
 #[test]
 fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
     runtime().block_on(boxed(async {
@@ -301,7 +301,7 @@ fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
         };
         until("a read is answered before the question is given up", async || {
             let leader = two.leader(0).await;
-            // Frozen, not closed: whoever is asked does not answer.
+            // The connections stay open, but the peer never replies.
             two.open.send_replace(false);
             let mut some_in_time = false;
             let short = read(0, &[&two.ids[0]]);
@@ -326,7 +326,7 @@ fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
     }));
 }
 
-/// What became of operations that were sent in one command, each in a unit of its own.
+/// The replies to operations that are sent in one command, each in its own unit.
 async fn written(alone: &Alone, shard: &Shard, ops: Vec<wire::Op>) -> Result<Vec<wire::OpReply>, FaultCode> {
     let units = ops.into_iter().map(|op| unit(vec![op])).collect();
     let command = wire::Command { units, ..Default::default() };
@@ -338,7 +338,7 @@ async fn written(alone: &Alone, shard: &Shard, ops: Vec<wire::Op>) -> Result<Vec
     }
 }
 
-/// A hundred patches of a few bytes each may be of documents that no message carries together.
+/// A hundred small patches can produce documents that together exceed the message size limit.
 #[tokio::test(start_paused = true)]
 async fn only_a_single_patch_returns_the_merged_document() {
     let alone = Alone::start(Duration::from_millis(1)).await;

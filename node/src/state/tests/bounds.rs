@@ -1,4 +1,4 @@
-//! What a single log entry may take: documents that a sweep removes, and those that are part of an outcome.
+//! Bounds on one log entry: the documents that a sweep removes, and those in an outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -45,7 +45,7 @@ fn a_sweep_ends_by_bytes_and_empties_one_collection_at_a_time() {
     assert!(shard.read("stays", 10).is_some());
 }
 
-/// Copies each value for whoever reads it, as an engine does, and counts the copies that there are.
+/// Copies each value that is read, as an engine does, and counts the live copies.
 #[derive(Debug, Default)]
 struct Copying {
     view: MemoryView,
@@ -88,7 +88,7 @@ impl View for Copying {
     }
 }
 
-/// An entry that is in the log is applied again after each start: one that takes too much memory would never end that.
+/// An entry is applied again after each restart, so one that exhausts memory would cause a crash loop.
 #[test]
 fn a_sweep_holds_few_documents_at_once_however_many_it_removes() {
     let mut shard = Shard::default();
@@ -105,7 +105,7 @@ fn a_sweep_holds_few_documents_at_once_however_many_it_removes() {
     assert!(most < 5, "{most} values at once");
 }
 
-/// Merged documents are kept with the outcome, so patches of a few bytes can make one that no message carries.
+/// An outcome includes merged documents, so small patches can make it exceed the message size limit.
 #[test]
 fn an_oversized_outcome_is_detected_before_it_is_proposed() {
     let mut shard = Shard::default();

@@ -71,7 +71,7 @@ fn a_failed_precondition_reports_the_current_version() {
     let (exists, failed, missing) = (OpStatus::Exists, OpStatus::PreconditionFailed, OpStatus::NotFound);
     let (created, replaced, checked) = (OpStatus::Created, OpStatus::Replaced, OpStatus::Checked);
     let (merged, deleted) = (OpStatus::Merged, OpStatus::Deleted);
-    // On a document that stands at version 1 << 16, then on none: put, check, merge, delete.
+    // Put, check, merge and delete, on a document at version 1 << 16 and then on a missing one.
     let rows: [(&str, Set, [OpStatus; 8]); 6] = [
         ("absent", absent, [exists, exists, exists, exists, created, checked, missing, missing]),
         ("present", present, [replaced, checked, merged, deleted, failed, failed, missing, missing]),
@@ -158,7 +158,7 @@ fn a_sweep_removes_what_has_expired_and_nothing_else() {
     shard.apply(sweep(110, KEEP_KEYS));
     assert_eq!(shard.header().documents, 2);
     assert!(shard.read("d", 0).is_some() && shard.read("e", 0).is_some());
-    // An entry that points to a document with another deadline goes alone.
+    // A stale index entry is removed without its document.
     shard.view.write(Batch {
         changes: vec![(keys::expiry(5, &super::super::document_key(1, "e", None)), Some(Bytes::new()))],
     });

@@ -138,6 +138,19 @@ async fn a_document_that_stays_locked_is_contended_and_nothing_is_applied() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_prepare_without_a_reply_is_not_committed() {
+    let cluster = Cluster::new(0);
+    cluster.empty_replies.store(true, Relaxed);
+    let ops = [0, 1].map(|shard| put(&cluster.id_in(shard, "a"), "{}"));
+    let fault = cluster.write(command(0, vec![unit(ops.to_vec())]), in_ms(5000)).await.unwrap_err();
+    assert_eq!((fault.code(), fault.outcome()), (FaultCode::Internal, Outcome::NotApplied));
+    sleep_ms(100).await;
+    for machine in [0, 1].map(|shard| cluster.leader(shard).replica.machine) {
+        assert_eq!((machine.header().documents, machine.locks.table().lock_count()), (0, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_transaction_follows_its_documents_when_a_participant_is_replaced() {
     let cluster = Cluster::new(0);
     let ops = [0, 1, 2].map(|shard| put(&cluster.id_in(shard, "a"), "{}"));

@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -91,6 +91,8 @@ pub struct Cluster {
     pub delay_ms: AtomicU64,
     /// The wall clock at the start.
     pub epoch_ms: AtomicU64,
+    /// Participants answer none of the steps in their replies.
+    pub empty_replies: AtomicBool,
     started: Instant,
     rng: Mutex<StdRng>,
     tasks: TaskTracker,
@@ -114,6 +116,7 @@ impl Cluster {
             fault_percent: AtomicU64::new(0),
             delay_ms: AtomicU64::new(4),
             epoch_ms: AtomicU64::new(1000),
+            empty_replies: AtomicBool::new(false),
             started: Instant::now(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             tasks: TaskTracker::new(),
@@ -320,7 +323,11 @@ impl Host for Leader {
             let duplicate = send();
             self.spawn(sleep_ms(self.cluster.below(50)).then(|()| duplicate).map(drop));
         }
-        send().await.map_err(|fault| fault.with_outcome(Outcome::NotApplied))
+        let mut entry = send().await.map_err(|fault| fault.with_outcome(Outcome::NotApplied))?;
+        if self.cluster.empty_replies.load(Relaxed) {
+            entry.0.units.clear();
+        }
+        Ok(entry)
     }
 
     async fn read(&self, key: wire::DocumentKey, deadline: Instant) -> Result<Option<wire::Document>, Fault> {
