@@ -49,7 +49,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
                 && !has(wire::ReplicaRole::Learner)
                 && voters.len() < info.replicas.len()
         });
-        if shrinks && group.group != GroupId::META && !has_quorum(&group, &voters).await {
+        if shrinks && !has_quorum(&group, &voters).await {
             let reason = "too few of the replicas that would remain are responding".to_owned();
             return waits(reason, Some(node.node_id()));
         }
@@ -70,7 +70,10 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
 /// meta leader needs seconds to notice that a node has failed.
 async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool {
     let probing = async {
-        let empty = proposal(&wire::Command { stamp_ms: now_ms(), ..Default::default() });
+        let empty = match group.group.shard() {
+            Some(_) => proposal(&wire::Command { stamp_ms: now_ms(), ..Default::default() }),
+            None => proposal(&wire::CatalogCommand::default()),
+        };
         let Ok((index, _)) = group.propose(empty).await else { return false };
         let has_it = |replica: ReplicaId, node: NodeId| {
             replica == group.replica || group.acknowledged_by(node).is_some_and(|it| it.index >= index)

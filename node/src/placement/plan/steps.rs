@@ -95,6 +95,14 @@ pub(super) fn moves(
                     Act::TakeBack
                 }
                 MoveStep::Pending if removes_needed_witness(step, info, observed) => Act::TakeBack,
+                // Another node failed just before the move began. Its leader has refused the change, and the move
+                // must make way for that node's replacement.
+                MoveStep::Copying
+                    if removes_needed_witness(step, info, observed)
+                        && removed_voter(group, info, observed).is_none() =>
+                {
+                    Act::TakeBack
+                }
                 // The group needs a repair, which must not wait for this operation to resume. The move is
                 // replanned when it does.
                 MoveStep::Pending

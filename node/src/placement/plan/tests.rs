@@ -493,14 +493,14 @@ fn a_node_that_is_down_is_replaced_and_one_that_comes_back_is_left_alone() {
     );
 }
 
-/// Plans for a while with the replicas of shard 0 on `damaged` nodes as witnesses. Returns the fewest replicas that the
+/// Plans some rounds with the replicas of shard 0 on `damaged` nodes as witnesses. Returns the fewest replicas that the
 /// shard had, and how many of the damaged ones it still has.
-fn with_witnesses(catalog: &mut wire::Catalog, up: &[u64], damaged: &[u64]) -> (usize, usize) {
+fn with_witnesses(catalog: &mut wire::Catalog, up: &[u64], damaged: &[u64], rounds: usize) -> (usize, usize) {
     let replicas = |catalog: &wire::Catalog| catalog.map.as_ref().unwrap().shards[0].replicas.clone();
     let mut lost = replicas(catalog);
     lost.retain(|replica| damaged.contains(&replica.node));
     let mut fewest = usize::MAX;
-    for _ in 0..40 {
+    for _ in 0..rounds {
         let mut observed = seen(catalog, up);
         for replica in &lost {
             let mut report = observed.latest(NodeId(replica.node)).unwrap().clone();
@@ -521,8 +521,12 @@ fn with_witnesses(catalog: &mut wire::Catalog, up: &[u64], damaged: &[u64]) -> (
 fn witnesses_are_replaced_one_at_a_time_and_only_if_a_quorum_remains() {
     let mut catalog = cluster(3, 1);
     run(&mut catalog, &[1, 2, 3]);
-    assert_eq!(with_witnesses(&mut catalog.clone(), &[1, 2, 3], &[2, 3]), (2, 0));
-    assert_eq!(with_witnesses(&mut catalog, &[1, 2], &[2]), (3, 1));
+    assert_eq!(with_witnesses(&mut catalog.clone(), &[1, 2, 3], &[2, 3], 40), (2, 0));
+    assert_eq!(with_witnesses(&mut catalog.clone(), &[1, 2], &[2], 40), (3, 1));
+    with_witnesses(&mut catalog, &[1, 2, 3], &[2], 2);
+    assert!(!all_voters(&catalog), "the removal has not begun");
+    assert_eq!(with_witnesses(&mut catalog, &[1, 2], &[2], 40), (3, 1));
+    assert!(all_voters(&catalog));
 }
 
 #[test]
