@@ -115,7 +115,7 @@ class Install(NetworkTest):
         self.assertEqual(machine.shell("systemd-analyze verify borough-{node,router}.service 2>&1"), "")
         machine.shell("systemctl enable borough-node borough-router")
         boot = machine.shell("SYSTEMD_LOG_LEVEL=debug systemd-analyze verify --man=no multi-user.target 2>&1")
-        self.assertEqual(re.findall(r"(?m)^\s+(\w+): borough-", boot), ["Wants", "Wants"])
+        self.assertEqual(re.findall(r"(?m)^\s+(?!References)(\w+): borough-", boot), ["Wants", "Wants"])
         without_certificates = machine.start(["borough", "node", "--config=/etc/borough/node.toml"], "borough")
         self.assertEqual(without_certificates.wait(60), 78)
         machine.shell(
