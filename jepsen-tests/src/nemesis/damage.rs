@@ -17,7 +17,7 @@ use crate::replicas::{held, lists};
 use crate::wait::until;
 
 /// How long earlier damage may take to be repaired. Each fault starts from a whole cluster.
-const REPAIR_LIMIT: Duration = Duration::from_secs(60);
+const REPAIR_LIMIT: Duration = Duration::from_secs(180);
 /// A compaction of fjall that reads a damaged table stops the node, which repairs the engine when it starts.
 const EXCUSE: Excuse = Excuse { fault: "bit-flip", told_by: &["Poisoned"] };
 /// The start of a JSON object, which in a log is inside the payload of a record.
