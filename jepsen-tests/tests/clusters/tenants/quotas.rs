@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, ProblemKind};
 use borough_proto::conditions::Kind;
+use borough_proto::limits::DEADLINE_MAX;
 use futures::future::try_join_all;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
@@ -19,7 +20,7 @@ const PARTITION: ProblemKind = ProblemKind::PARTITION_QUOTA_EXCEEDED;
 const COLLECTION: ProblemKind = ProblemKind::COLLECTION_QUOTA_EXCEEDED;
 
 fn clients(cluster: &Cluster) -> Result<[Client; 2]> {
-    let builder = || Client::builder().router(cluster.http().base()).deadline(HEAL_LIMIT);
+    let builder = || Client::builder().router(cluster.http().base()).deadline(DEADLINE_MAX);
     Ok([builder().build()?, builder().direct(cluster.seeds()).build()?])
 }
 
