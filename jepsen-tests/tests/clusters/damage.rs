@@ -140,7 +140,7 @@ async fn damage_heals_on_sled() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("the scrub finds damage behind the caches", scrubbed(&mut cluster, "engine")).await;
     cases.run("the scrub finds a damaged log record", scrubbed(&mut cluster, "log")).await;
-    cases.run("a read is answered by another replica", read(&mut cluster)).await;
+    cases.run("requests for a damaged document are answered", read(&mut cluster)).await;
     cases.run("two logs are damaged in different records", two_logs(&mut cluster)).await;
     cases.run("a log that cannot be opened is replaced", log_header(&mut cluster)).await;
     cases.run("a replica that the quorum needs keeps voting", needed(&mut cluster)).await;
@@ -183,15 +183,19 @@ async fn read(cluster: &mut Cluster) -> Result<()> {
         }
     }
     age(cluster.node_mut(2)?, &marked, "0s").await?;
-    cluster.wait_whole(HEAL_LIMIT).await?;
-    let (http, node) = (cluster.http(), cluster.node_mut(2)?);
+    // Stopped, so that no cache hides the damage.
+    let node = cluster.node_mut(2)?;
+    node.terminate().await?;
     marked.flip(node, "engine")?;
-    let answers = until(HEAL_LIMIT, "a read to meet the damage", || async {
-        let answer = http.get(&marked.path).header("Cache-Control", "max-stale").send().await?;
-        ensure!(answer.status != 200 || node.metric(FOUND).await? > Some(0.0), "none has yet");
-        Ok(answer)
-    });
-    check_eq!(answers.await?.json()?.get("v"), Some(&json!(marked.value)));
+    node.launch().await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    let http = cluster.http();
+    for _ in 0..30 {
+        let answer = http.get(&marked.path).header("Cache-Control", "max-stale").expect(200).await?;
+        check_eq!(answer.json()?.get("v"), Some(&json!(marked.value)));
+    }
+    // If no read has reached that replica, applying this meets the damage.
+    http.patch(&marked.path, &json!({"patched": true})).expect(200).await?;
     heals(cluster, &[2]).await
 }
 
