@@ -263,7 +263,8 @@ async fn grow(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     let shared = operator.finds("share a zone").await?;
     restart(cluster, 2, &[("BOROUGH_ZONE", "d")]).await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
-    operator.follow(&shared.fix, "cluster rebalance", &[]).await?;
+    // On a terminal, the command asks instead.
+    operator.follow(&shared.fix, "cluster rebalance", &[("rebalance", "rebalance --yes")]).await?;
     operator.passes("zones").await?;
     happened(cluster, &["joined", "joined", "restarted with version"]).await.map(drop)
 }
