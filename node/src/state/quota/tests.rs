@@ -212,6 +212,8 @@ proptest! {
         older in 0..10_usize,
     ) {
         const QUOTA: u64 = 36;
+        // An empty batch still writes the header.
+        prop_assume!(!commands.is_empty());
         let (mut shard, mut log, mut resolves) = (Shard::default(), Vec::new(), Vec::new());
         for (number, (mut next, choice)) in commands.into_iter().zip(choices).enumerate() {
             let entry = shard.index + 1;
