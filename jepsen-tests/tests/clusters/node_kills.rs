@@ -1,8 +1,6 @@
 //! Nodes and routers killed and stopped under constant load: nothing acknowledged is lost, nothing read is stale,
 //! nothing is applied twice, and shards whose leader lives notice nothing.
 
-#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
