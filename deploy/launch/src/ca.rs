@@ -172,7 +172,7 @@ pub(crate) fn needs_renewal(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{DistinguishedName, SanType, date_time_ymd};
+    use rcgen::{CustomExtension, DistinguishedName, SanType, date_time_ymd};
 
     use super::*;
 
@@ -207,5 +207,9 @@ mod tests {
         let certificate = parse(&params, &rcgen::PKCS_ED25519);
         assert_eq!((certificate.subject.as_str(), certificate.names.len()), ("", 0));
         assert_eq!((certificate.not_before_ms, certificate.not_after_ms), (86_400_000, 2_524_608_000_000));
+
+        params.not_before = date_time_ymd(1969, 1, 1);
+        params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0]));
+        assert_eq!(parse(&params, &rcgen::PKCS_ED25519).not_before_ms, 0);
     }
 }

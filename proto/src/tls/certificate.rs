@@ -4,12 +4,7 @@ use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::Decode as _;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::name::Name;
-use x509_cert::time::Time;
+use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name};
 
 use super::Role;
 use crate::http_api::format_time;
@@ -43,14 +38,13 @@ pub fn parse_pem(pem: &[u8]) -> Result<Vec<Certificate>, &'static str> {
 
 impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
-        let parsed = CertificateInner::<Raw>::from_der(der).ok()?;
-        let fields = parsed.tbs_certificate();
-        let alternative = fields.get_extension::<SubjectAltName>().ok().flatten();
+        let (_, fields) = X509Certificate::from_der(der).ok().filter(|(rest, _)| rest.is_empty())?;
+        let alternative = fields.subject_alternative_name().ok().flatten();
         Some(Self {
             der: der.clone().into_owned(),
             subject: name(fields.subject()),
             issuer: name(fields.issuer()),
-            names: alternative.iter().flat_map(|(_critical, names)| &names.0).filter_map(host).collect(),
+            names: alternative.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect(),
             not_before_ms: time_ms(fields.validity().not_before),
             not_after_ms: time_ms(fields.validity().not_after),
         })
@@ -78,13 +72,14 @@ impl Certificate {
     }
 }
 
-fn time_ms(time: Time) -> u64 {
-    time.to_unix_duration().as_secs() * 1000
+/// A date before 1970 counts as the start of that year.
+fn time_ms(time: ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or(0) * 1000
 }
 
 /// The values of a distinguished name, separated by commas.
-fn name(name: &Name) -> String {
-    name.iter().map(|attribute| text(attribute.value.value())).collect::<Vec<_>>().join(", ")
+fn name(name: &X509Name<'_>) -> String {
+    name.iter_attributes().map(|attribute| text(attribute.as_slice())).collect::<Vec<_>>().join(", ")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -92,12 +87,12 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// A DNS name or an IP address. Other kinds of names, such as URIs and email addresses, must not grant a role.
-fn host(name: &GeneralName) -> Option<String> {
+fn host(name: &GeneralName<'_>) -> Option<String> {
     match name {
-        GeneralName::DnsName(dns) => Some(text(dns.as_bytes())),
-        GeneralName::IpAddress(ip) => {
-            let v4 = <[u8; 4]>::try_from(ip.as_bytes()).map(IpAddr::from);
-            let v6 = <[u8; 16]>::try_from(ip.as_bytes()).map(IpAddr::from);
+        GeneralName::DNSName(dns) => Some(text(dns.as_bytes())),
+        GeneralName::IPAddress(ip) => {
+            let v4 = <[u8; 4]>::try_from(*ip).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(*ip).map(IpAddr::from);
             v4.or(v6).ok().map(|ip| ip.to_string())
         }
         _ => None,
