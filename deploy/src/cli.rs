@@ -331,8 +331,7 @@ pub struct SplitArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  borough cluster init --node 10.0.0.1:7070 --shards 64\n  \
-    borough cluster init --if-absent --node a:7070,b:7070,c:7070 --wait 5m")]
+#[command(after_help = "Example:\n  borough cluster init --node a:7070,b:7070,c:7070 --shards 64")]
 pub struct InitArgs {
     /// gRPC addresses of nodes, comma-separated. The first creates the cluster once all respond that they have none
     #[arg(long, value_name = "ADDR")]
@@ -400,7 +399,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 71, "a command was added or lost");
+        assert_eq!(count, 76, "a command was added or lost");
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub enum CollectionCommand {
         target: Target,
     },
     /// Show the size in bytes of a collection or of one partition, and its quota
-    #[command(after_help = "Examples:\n  borough collection size posts\n  borough collection size posts ann")]
+    #[command(after_help = "Example:\n  borough collection size posts ann")]
     Size {
         /// Collection name
         name: String,

@@ -39,7 +39,7 @@ pub struct HotArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough cluster events | tail")]
+#[command(after_help = "Example:\n  borough cluster events")]
 pub struct EventsArgs {
     #[command(flatten)]
     pub target: Target,
