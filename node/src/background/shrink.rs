@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::shard::sweep::unswept;
-use crate::store::{Engine as _, SpaceId};
+use crate::store::{Engine as _, Space as _, SpaceId};
 
 /// The smallest loss of document bytes that is worth a rewrite while the disk has space.
 const DELETED_BYTES_MIN: u64 = 4 << 20;
@@ -80,11 +80,22 @@ impl Shrinker {
             (SpaceId { replica: state.id, generation: state.space().number }, state.applied())
         };
         let (spaces, applied): (Vec<_>, Vec<_>) = due.iter().map(space).unzip();
-        drop(due);
-        let keep_free = if urgent { reserve.floor_bytes() } else { node.config.limits.disk_free_bytes_min };
+        let generations: Vec<_> = due.into_iter().map(|shard| shard.group.state.space()).collect();
+        // Once writes have resumed, a copy must not fill the disk again.
+        let keep_free = if full { reserve.floor_bytes() } else { node.config.limits.disk_free_bytes_min };
         let (engine, ids, started) = (Arc::clone(&node.engine), spaces.clone(), Instant::now());
         reserve.shrinking.store(true, Ordering::Relaxed);
-        let result = crate::blocking::spawn(move || engine.shrink(&ids, keep_free, urgent)).await;
+        let shrink = move || {
+            // Flushed through its replica, damage that a space meets sets that replica aside.
+            for generation in generations {
+                generation.space.flush().inspect_err(|error| {
+                    // A later fsync could succeed although this one has lost data.
+                    assert!(full || error.is_damage() || error.is_dropped(), "failed to flush: {error}");
+                })?;
+            }
+            engine.shrink(&ids, keep_free, urgent)
+        };
+        let result = crate::blocking::spawn(shrink).await;
         reserve.shrinking.store(false, Ordering::Relaxed);
         if let Ok(Err(error)) = &result
             && !error.is_dropped()

@@ -106,6 +106,16 @@ impl SledEngine {
             }
             // This leaves little to sync while the space waits.
             copy.flush()?;
+            {
+                // This proves that the copy opens while the original is still in place. sled also reads a whole
+                // database at its first opening, which must not happen in the switch, where reads wait.
+                let _applying = space.applying.lock();
+                copy.flush()?;
+                copy.close();
+                let reopened = SledSpace::open(space.id, copy.dir.clone(), cache_bytes)?;
+                *copy.checkpoint.lock() = reopened.checkpoint.into_inner();
+                *copy.open.write() = reopened.open.into_inner();
+            }
             let deadline = Instant::now() + SCANS_TIMEOUT;
             while !self.switch(space, &copy, &self.dir.join(&old_name))? {
                 if Instant::now() > deadline {
