@@ -102,6 +102,7 @@ struct Window {
     /// For each percentage to shed, the most that a client may keep. Empty if nothing was sent.
     caps: Vec<f64>,
     spared: f64,
+    total: f64,
 }
 
 impl Window {
@@ -122,7 +123,7 @@ impl Window {
             sorted.last().copied()
         };
         let spared = total / sorted.len().max(1) as f64 / SPARED_PARTS;
-        Self { ended, counts, caps: (0..=100).map_while(cap).collect(), spared }
+        Self { ended, counts, caps: (0..=100).map_while(cap).collect(), spared, total }
     }
 }
 
@@ -154,6 +155,10 @@ impl Offered {
     pub fn shed_percent(&self, client: Client, percent: u32) -> u32 {
         let (last, row) = (self.last.load(), client.row());
         let Some(cap) = last.caps.get(percent as usize).filter(|_| percent > 0) else { return percent };
+        // A client that was alone is not compared with its own past, which may have been quiet.
+        if last.counts.get(row).is_some_and(|&count| f64::from(count) >= last.total) {
+            return percent;
+        }
         let current = self.current.get(row).map(|count| count.load(Relaxed));
         let own = f64::from(last.counts.get(row).copied().max(current).unwrap_or(0));
         if own <= last.spared { 0 } else { (100.0 * (1.0 - cap / own)).round() as u32 }

@@ -17,6 +17,9 @@ use crate::routes::Spec;
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
 const LIGHT_LOAD_MIN: usize = 8;
 
+/// A node that still asks for this much to be shed has not been relieved by shedding the heaviest clients.
+const SATURATED_PERCENT: u32 = 95;
+
 /// A body of this size weighs as much as another request.
 const WEIGHT_BYTES: u64 = 4 << 10;
 /// What the largest body weighs. A request may announce any length.
@@ -41,7 +44,9 @@ pub fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Re
     }
     // Both measure the same queue when a node is the bottleneck, so the percentages do not add up.
     let percent = of_node.max(app.admission.shed_percent(in_flight, || call.arrived));
-    if percent == 0 || !sheds(app.offered.shed_percent(call.client, percent)) {
+    // Load is counted for the whole router, so a client that looks light may be the one that overloads this node.
+    let floor = if of_node >= SATURATED_PERCENT { of_node } else { 0 };
+    if percent == 0 || !sheds(app.offered.shed_percent(call.client, percent).max(floor)) {
         return Ok(());
     }
     metrics::refused("share");

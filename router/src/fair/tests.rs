@@ -43,6 +43,15 @@ fn without_a_window_all_are_shed_alike_and_a_new_client_counts_at_once() {
 }
 
 #[test]
+fn a_burst_of_the_only_client_is_shed_no_more_than_asked() {
+    let (start, client) = (Instant::now(), Client(1));
+    let offered = Offered::new(start);
+    offered.record(client, 5, start);
+    offered.record(client, 1000, start + WINDOW);
+    assert_eq!(offered.shed_percent(client, 20), 20);
+}
+
+#[test]
 fn only_light_clients_pass_a_limit_and_only_by_its_headroom() {
     assert!(allows(160, 160, || 160));
     assert!(!allows(160, 161, || 11));
