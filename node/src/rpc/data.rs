@@ -403,14 +403,14 @@ async fn serve_here(
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
-                serve_read(&shard, read, deadline).await
+                serve_read(map, &shard, read, deadline).await
             } else {
                 Err(unknown_collection())
             }
         }
         Some(Op::Scan(scan)) => {
             if known(scan.collection) {
-                Box::pin(serve_scan(&shard, scan, deadline)).await
+                Box::pin(serve_scan(map, &shard, scan, deadline)).await
             } else {
                 Err(unknown_collection())
             }
@@ -428,7 +428,7 @@ async fn serve_here(
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
         }
         Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
-            Box::pin(serve_index_scan(&shard, scan, deadline)).await
+            Box::pin(serve_index_scan(map, &shard, scan, deadline)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
         Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, call, deadline)).await,
@@ -476,6 +476,7 @@ fn read_fault(error: ReadError) -> Fault {
 
 /// Waits until this replica may serve a read with that freshness. Returns what the read itself waits for.
 async fn barrier(
+    map: &ClusterMap,
     shard: &Shard,
     freshness: Option<wire::Freshness>,
     deadline: Instant,
@@ -490,7 +491,9 @@ async fn barrier(
     let state = &shard.group.state;
     let any_age = freshness.max_stale_ms == Some(u32::MAX)
         && state.applied() > 0
-        && state.is_voter(shard.group.replica);
+        && state.is_voter(shard.group.replica)
+        && (shard.machine.header().is_filled()
+            || !shard.group.group.shard().is_some_and(|id| map.was_target(id)));
     if any_age && freshness.min_index.is_none() {
         return Ok(Wait::Never);
     }
@@ -533,26 +536,37 @@ fn read_time(shard: &Shard) -> u64 {
     now_ms().max(shard.machine.header().time_ms)
 }
 
-async fn serve_read(shard: &Shard, read: wire::Read, deadline: Instant) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(shard, read.freshness, deadline).await?;
+async fn serve_read(
+    map: &ClusterMap,
+    shard: &Shard,
+    read: wire::Read,
+    deadline: Instant,
+) -> Result<(Answer, u64), Fault> {
+    let wait = barrier(map, shard, read.freshness, deadline).await?;
     let reading = shard.read_with(&read.keys, read_time(shard), wait);
     let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
     Ok((Answer::Read(wire::ReadReply { items }), index))
 }
 
-async fn serve_scan(shard: &Shard, scan: wire::Scan, deadline: Instant) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(shard, scan.freshness, deadline).await?;
+async fn serve_scan(
+    map: &ClusterMap,
+    shard: &Shard,
+    scan: wire::Scan,
+    deadline: Instant,
+) -> Result<(Answer, u64), Fault> {
+    let wait = barrier(map, shard, scan.freshness, deadline).await?;
     let scanning = shard.scan_with(scan, read_time(shard), wait);
     let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::Scan(wire::ScanReply { items, more }), index))
 }
 
 async fn serve_index_scan(
+    map: &ClusterMap,
     shard: &Shard,
     scan: wire::IndexScan,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(shard, scan.freshness, deadline).await?;
+    let wait = barrier(map, shard, scan.freshness, deadline).await?;
     let scanning = shard.index_scan_with(&scan, read_time(shard), wait);
     let (reply, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))

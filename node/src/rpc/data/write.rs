@@ -48,7 +48,7 @@ pub(super) async fn serve_subscription(
 ) -> Result<(Answer, u64), Fault> {
     // A leader without a quorum must not attract pulls.
     if matches!(call.call, Some(wire::subscription_call::Call::Peek(_))) {
-        super::barrier(&shard, None, deadline).await?;
+        super::barrier(&node.map.get(), &shard, None, deadline).await?;
     }
     let leader = &Leader::new(node, shard)?;
     let reply = Subscription { node, leader, id: call.subscription, deadline }.serve(call).await?;
