@@ -18,6 +18,9 @@ pub(crate) const FOUND: &str = "borough_damage_found_total";
 /// What to do if no other replica can replace a damaged one.
 pub(crate) const RECOVER: &str = "Keep every data directory. Stop the nodes, run `borough recover --data-dir DIR... \
                                   --to BACKUP`, and restore that or an earlier backup into a new cluster";
+/// What to do first if the only copy is damaged and still serves.
+pub(crate) const SAVE_FIRST: &str = "damaged data may not open again, so before you stop the node run \
+                                     `borough backup run`, or `borough export` if that fails";
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 const HAND_OVER_POLL: Duration = Duration::from_millis(10);
 /// The meta group grows to at least this size if there are enough nodes.
@@ -47,7 +50,7 @@ fn is_replaced(map: &ClusterMap, replica: ReplicaId, group: Option<u32>) -> bool
         voters(info).count() >= wanted.min(members)
     };
     group_of(map, replica).is_none()
-        && map.wire().groups().filter(|(id, _)| Some(id.get()) == group).all(is_whole)
+        && map.wire().groups().filter(|(id, _)| group.is_none_or(|group| id.get() == group)).all(is_whole)
 }
 
 /// Logs damage and records it in the registry.
@@ -64,7 +67,7 @@ pub(crate) fn record(
     let group = group_of(map, replica).map(|(group, _)| group);
     let title = group.map(GroupId::title);
     if is_only_copy(map, replica) {
-        tracing::error!(group = title, %replica, %damage, "a replica is damaged, and there is no other copy. {RECOVER}");
+        tracing::error!(group = title, %replica, %damage, "a replica is damaged, and there is no other copy; {SAVE_FIRST}. {RECOVER}");
     } else {
         tracing::error!(
             group = title, %replica, %damage,
@@ -198,6 +201,7 @@ mod tests {
             assert_eq!(is_replaced(&map(replicas), ReplicaId(1), Some(1)), replaced, "{replicas:?}");
         }
         assert!(is_replaced(&map(&[(2, Voter)]), ReplicaId(1), Some(9)), "its shard was split");
+        assert!(!is_replaced(&map(&[(2, Voter), (3, Voter)]), ReplicaId(1), None), "its group is unknown");
     }
 
     #[test]

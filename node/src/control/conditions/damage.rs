@@ -6,6 +6,7 @@ use borough_proto::conditions::{Condition, Kind};
 use borough_proto::{GroupId, NodeId, wire};
 
 use super::Facts;
+use crate::node::damage::SAVE_FIRST;
 
 const RECOVER: &str = "keep every data directory; stop the nodes, run `borough recover --data-dir DIR... --to BACKUP`, \
                        and restore that or an earlier backup into a new cluster";
@@ -49,7 +50,9 @@ fn blocked(facts: &Facts<'_>, group: GroupId, info: &wire::ShardInfo) -> Option<
     let works = voting * 2 > all && !group.shard().is_some_and(|shard| observed.is_leaderless(shard));
     let has_spare_vote = |replica| (voting - usize::from(observed.votes(replica))) * 2 > all - 1;
     let (why, remedy) = match silent {
-        _ if damaged == all => ("it has no intact replica".to_owned(), RECOVER.to_owned()),
+        _ if damaged == all => {
+            ("it has no intact replica".to_owned(), format!("{SAVE_FIRST}; then {RECOVER}"))
+        }
         _ if works && voters().filter(is_damaged).any(has_spare_vote) => return None,
         Some(id) if works => (
             format!("it needs that replica's vote while node {id} is down"),
