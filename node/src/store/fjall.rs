@@ -185,11 +185,14 @@ impl Engine for FjallEngine {
     }
 
     fn reclaim(&self) -> Result<(), StoreError> {
-        let store = match &*self.store.read() {
-            Some(store) if store.has_garbage.load(Ordering::Relaxed) => Arc::clone(store),
-            Some(_) | None => return Ok(()),
+        let Some(store) = self.store.read().clone() else { return Ok(()) };
+        let reclaimed = if store.has_garbage.load(Ordering::Relaxed) {
+            store.reclaim()
+        } else if store.has_old_tables.load(Ordering::Relaxed) {
+            store.run("reclaim", || Ok(store.delete_old_tables()?))
+        } else {
+            return Ok(());
         };
-        let reclaimed = store.reclaim();
         drop(store);
         unsynced::mark_on_failure(&self.parent, reclaimed.and_then(|()| self.remove_if_empty()))
     }
@@ -232,6 +235,8 @@ struct Store {
     registry: Keyspace,
     /// Whether removed spaces may have left data to reclaim.
     has_garbage: AtomicBool,
+    /// A compaction has replaced tables that are not deleted yet.
+    has_old_tables: AtomicBool,
 }
 
 impl Store {
@@ -257,7 +262,14 @@ impl Store {
             };
             let data = database.keyspace("data", options)?;
             let registry = database.keyspace("spaces", KeyspaceCreateOptions::default)?;
-            Ok(Self { dir: dir.to_owned(), database, data, registry, has_garbage: AtomicBool::new(true) })
+            Ok(Self {
+                dir: dir.to_owned(),
+                database,
+                data,
+                registry,
+                has_garbage: AtomicBool::new(true),
+                has_old_tables: AtomicBool::new(false),
+            })
         };
         let store = match run("open", &"any", dir, open) {
             Err(StoreError::Damaged { .. })
@@ -434,9 +446,15 @@ impl Store {
 
     fn compact(&self) -> fjall::Result<()> {
         self.data.major_compact()?;
-        // fjall deletes the old tables only after a later write and a memtable rotation.
+        self.delete_old_tables()
+    }
+
+    /// fjall deletes replaced tables only at a memtable rotation after a later write, and only if no older scan is
+    /// open. A full disk has no writes, so this is repeated until they are gone.
+    fn delete_old_tables(&self) -> fjall::Result<()> {
         self.registry.remove(prefix(NO_SPACE))?;
         self.registry.rotate_memtable()?;
+        self.has_old_tables.store(self.data.tree.version_free_list_len() > 0, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -149,6 +149,7 @@ fn shrinking_frees_the_space_of_removed_keys_and_keeps_concurrent_writes() {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         while engine.disk_bytes().unwrap() + (20 << 20) > before {
             assert!(std::time::Instant::now() < deadline, "{kind:?}: {:?} of {before}", engine.disk_bytes());
+            engine.reclaim().unwrap();
             thread::sleep(std::time::Duration::from_millis(10));
         }
         drop(space);
