@@ -295,10 +295,11 @@ async fn live(
     let faults = async {
         let directed = director.run(cluster, &events, plan.length).await;
         // Callers go on while it heals: what comes back must come back under load.
-        let mut healed = match directed {
+        let mut healed = match directed.and_then(|()| logs_survived(plan, cluster)) {
             Ok(()) => director.heal(cluster).await.context("heal"),
             Err(error) => Err(error),
         };
+        healed = logs_survived(plan, cluster).and(healed);
         if let Some(site) = combined.filter(|_| healed.is_ok()) {
             combined::wait_for_every_kind_of_write(site).await;
             healed = director.reshape(cluster, plan.seed).await;
@@ -493,6 +494,18 @@ pub fn list() -> String {
     lines.push("nemeses:".to_owned());
     lines.extend(Nemesis::ALL.iter().map(|nemesis| format!("  {:<20} {}", nemesis.name(), nemesis.about())));
     lines.join("\n")
+}
+
+/// A power loss must leave every log readable. A node that finds otherwise sets its log aside and keeps running, which
+/// would hide the cause or, after a repair, the whole fault.
+fn logs_survived(plan: &Plan, cluster: &Cluster) -> anyhow::Result<()> {
+    let loses_power = |nemesis: &Nemesis| matches!(nemesis, Nemesis::PowerLoss | Nemesis::PowerLossAll);
+    if plan.nemeses.iter().all(loses_power)
+        && let Some(node) = cluster.nodes.iter().find(|node| node.data_dir.join("damaged-log-1").exists())
+    {
+        bail!("the data directory of {} has a damaged log", node.name());
+    }
+    Ok(())
 }
 
 #[cfg(test)]
