@@ -193,8 +193,15 @@ async fn deleting_and_growing_work_on_fjall() -> Result<()> {
         Ok(())
     })
     .await?;
+    // The leader learns from the meta leader that its followers are full.
+    until(HEAL_LIMIT, "the leader to refuse writes", || async {
+        for id in &drill.ids {
+            http.put(&format!("/v1/users/{id}"), &json!({})).refused(ProblemType::Overloaded).await?;
+        }
+        Ok(())
+    })
+    .await?;
     for id in &drill.ids {
-        http.put(&format!("/v1/users/{id}"), &json!({})).refused(ProblemType::Overloaded).await?;
         http.delete(&format!("/v1/users/{id}")).expect(204).await?;
     }
 

@@ -152,6 +152,7 @@ async fn backups(cluster: &Cluster, operator: &Operator) -> Result<()> {
     cluster.http().put("/v1/users/1", &json!({})).expect(201).await?;
     let missing = operator.finds("never been backed up").await?;
     shown_everywhere(cluster, Kind::BACKUP_MISSING).await?;
+    happened(cluster, &["never been backed up"]).await?;
     operator.ok("doctor").await?;
 
     let mount = cluster.dir().join("mount");
