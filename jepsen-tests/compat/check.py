@@ -33,10 +33,10 @@ def passes(name: str, faults: Iterable[str]) -> bool:
 
 
 def check(borough: Path, programs: Path) -> Iterator[bool]:
-    offered = interface.offered(borough)
     for line in (HERE / "releases").read_text().splitlines():
         release, _commit = line.split()
         recorded = json.loads((HERE / release / "interface.json").read_text())
+        offered = interface.offered(borough, recorded["metrics"])
         yield passes(f"release {release}, interface", interface.missing(recorded, offered))
         for engine in ("sled", "fjall"):
             yield passes(f"release {release}, data in {engine}", stored_data.faults(borough, HERE / release, engine))

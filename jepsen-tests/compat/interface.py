@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -55,14 +56,22 @@ def metrics(url: str) -> list[str]:
     return sorted(set(re.findall(r"^[a-z_]+", call(f"{url}/metrics").text, re.MULTILINE)))
 
 
-def offered(borough: Path) -> dict[str, Any]:
+def offered(borough: Path, awaited: Any = ()) -> dict[str, Any]:
+    """The interface, once the metrics `awaited` have appeared or 30 seconds have passed."""
     with tempfile.TemporaryDirectory() as temporary, dev(borough, data := Path(temporary, "data")) as url:
         # Some metrics appear with their first request.
         call(f"{url}/v1/users/1", "PUT", {})
         call(f"{url}/v1/users/1")
         node = json.loads((data / "dev.json").read_text())["nodes"][0]
+        # Others appear when a periodic task first runs.
+        deadline = time.monotonic() + 30
+        while True:
+            found = {"router": metrics(url), "node": metrics(f"http://{node['admin']}")}
+            if not any(missing(awaited, found)) or time.monotonic() > deadline:
+                break
+            time.sleep(0.2)
         return {
-            "metrics": {"router": metrics(url), "node": metrics(f"http://{node['admin']}")},
+            "metrics": found,
             "routes": routes(call(f"{url}/openapi.json").json()),
             "commands": commands(borough),
         }
