@@ -163,8 +163,9 @@ mod long {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "run by .ci/full: up to twelve chaos runs"]
     async fn detects_a_forgotten_rejection() -> anyhow::Result<()> {
-        found("refuse-unrecorded", Workload::Transfer, &[Nemesis::None], &["retry with a different result"])
-            .await
+        // A later retry shows it, or a simultaneous one.
+        let told = ["retry with a different result", "one key has two results"];
+        found("refuse-unrecorded", Workload::Transfer, &[Nemesis::None], &told).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
