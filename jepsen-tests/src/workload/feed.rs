@@ -33,11 +33,13 @@ pub async fn prepare(http: &Http, ids: &[String]) -> anyhow::Result<Vec<Mutex<Wa
     http.create_collection(FILLER, &json!({"changes": {"images": "both"}})).await?;
     let all = format!("/v1/{COLLECTION}:watch?");
     let mut watchers = vec![Mutex::new(Watcher::new(LATE, vec![all.clone()]))];
+    let partitions: Vec<_> = ids.iter().map(|id| format!("/v1/partitions/{id}:watch?")).collect();
     for (name, paths) in [
         (REFERENCE, vec![all.clone()]),
         ("slices", (1..=3).map(|slice| format!("{all}slice={slice}/3&")).collect()),
-        ("partitions", ids.iter().map(|id| format!("/v1/partitions/{id}:watch?")).collect()),
-        (STALLED, vec![all]),
+        ("partitions", partitions.clone()),
+        // A watch of the collection would not expire, because the filler cannot take its share of the records.
+        (STALLED, partitions),
     ] {
         watchers.push(Mutex::new(Watcher::new(name, paths).start_now(http).await?));
     }

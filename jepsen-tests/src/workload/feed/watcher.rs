@@ -89,7 +89,11 @@ impl Watcher {
             }
             let page = parse(&answer, accept).map_err(|error| End::Breach(format!("{error}: {answer}")))?;
             *token = page.token.or(token.take());
-            let events: Vec<_> = page.items.iter().filter_map(Event::of).collect();
+            let is_filler = |item: &&Value| {
+                item.get("source").and_then(Value::as_str).is_some_and(|it| it.ends_with(super::FILLER))
+            };
+            let events: Vec<_> =
+                page.items.iter().filter(|it| !is_filler(it)).filter_map(Event::of).collect();
             self.empty_pages = if page.items.is_empty() { self.empty_pages + 1 } else { 0 };
             Ok(json!(events))
         });
