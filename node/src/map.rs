@@ -16,11 +16,13 @@ const FILE: &str = "map.bin";
 #[derive(Clone)]
 pub struct MapCell {
     sender: Arc<watch::Sender<Arc<ClusterMap>>>,
+    /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
+    pub(crate) remote_sizes: Arc<arc_swap::ArcSwapOption<borough_proto::wire::RemoteSizes>>,
 }
 
 impl Default for MapCell {
     fn default() -> Self {
-        Self { sender: Arc::new(watch::Sender::new(Arc::default())) }
+        Self { sender: Arc::new(watch::Sender::new(Arc::default())), remote_sizes: Arc::default() }
     }
 }
 

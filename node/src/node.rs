@@ -78,8 +78,6 @@ pub struct Node {
     pub disk_trend: Mutex<DiskTrend>,
     pub requests: Semaphore,
     pub proposed_bytes: AtomicU64,
-    /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
-    pub(crate) remote_sizes: arc_swap::ArcSwapOption<wire::RemoteSizes>,
     /// The newest term of the meta group that this node has heard of: what an older leader decided is refused.
     pub meta_term: AtomicU64,
     /// A node that has a newer map than this one, which did not come by itself.

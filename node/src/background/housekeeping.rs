@@ -11,7 +11,8 @@ use super::ticker;
 use crate::idempotency::Budget;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::shard::sweep::{sweep, unswept};
+use crate::shard::sweep::{sweep_each, unswept};
+use crate::state::SweepLimits;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
@@ -36,7 +37,8 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             return Err(format!("{group} stopped: {failure}"));
         }
         let (led, budget) = (to_sweep(&node).await, Budget::of(&node));
-        sweep(led, &node.map.get(), |header| budget.limits(header)).await;
+        let limits = SweepLimits::new(u64::MAX);
+        sweep_each(led, &node.map.get(), limits, |header| budget.limits(header)).await;
         node.groups.learn_latency();
         node.disk_trend
             .lock()

@@ -1,14 +1,11 @@
 //! Checks the steps of a restore and proposes them to a shard that this node leads.
 
-use std::sync::Arc;
-
 use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
 use borough_proto::wire::{self, Fault, FaultCode};
 use prost::Message;
 use tokio::time::Instant;
 
 use crate::fault::{crash, planted};
-use crate::node::Node;
 use crate::state::install::{FLOOR_MAX, is_installable};
 use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
@@ -25,7 +22,6 @@ fn restore(leader: &Leader, id: u64) -> Result<wire::Restore, Fault> {
 
 /// The restore's subscriptions, which the shard must know before it gets their events and documents.
 async fn subscriptions<'a>(
-    node: &'a Arc<Node>,
     leader: &'a Leader,
     restore: &wire::Restore,
     deadline: Instant,
@@ -33,7 +29,7 @@ async fn subscriptions<'a>(
     let (map, mut all) = (leader.map(), Vec::new());
     for &id in &restore.subscriptions {
         let Some(info) = map.subscription_by_id(id) else { continue };
-        let subscription = Subscription { node, leader, id, deadline };
+        let subscription = Subscription { node: leader.node(), leader, id, deadline };
         subscription.define(info).await?;
         all.push(subscription);
     }
@@ -42,12 +38,7 @@ async fn subscriptions<'a>(
 
 /// # Errors
 /// `Invalid` for records that do not belong here, or why the entry was not applied.
-pub async fn install(
-    node: &Arc<Node>,
-    leader: &Leader,
-    install: wire::Install,
-    deadline: Instant,
-) -> Result<(), Fault> {
+pub async fn install(leader: &Leader, install: wire::Install, deadline: Instant) -> Result<(), Fault> {
     let (restore, map) = (restore(leader, install.fill)?, leader.map());
     if !(1..FILL_ENDED).contains(&install.step) || install.encoded_len() > INSTALL_BYTES_MAX {
         return Err(invalid("a batch of the restore is too large or has an invalid step"));
@@ -66,7 +57,7 @@ pub async fn install(
     if !install.records.iter().all(|record| is_installable(record) && belongs(record)) {
         return Err(invalid("a record is malformed, or belongs to another shard or collection"));
     }
-    subscriptions(node, leader, &restore, deadline).await?;
+    subscriptions(leader, &restore, deadline).await?;
     let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
     crash::reached("page-installed");
@@ -78,12 +69,7 @@ pub async fn install(
 
 /// # Errors
 /// `Invalid` for a floor that would harm the shard, or why the entry was not applied.
-pub async fn raise(
-    node: &Arc<Node>,
-    leader: &Leader,
-    raise: wire::Raise,
-    deadline: Instant,
-) -> Result<(), Fault> {
+pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Result<(), Fault> {
     let restore = restore(leader, raise.fill)?;
     if raise.floor > FLOOR_MAX {
         return Err(invalid("the backup's versions are out of range"));
@@ -92,7 +78,7 @@ pub async fn raise(
     let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };
     let mut command = wire::Command { raise: Some(Box::new(raise)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
-    for subscription in subscriptions(node, leader, &restore, deadline).await? {
+    for subscription in subscriptions(leader, &restore, deadline).await? {
         subscription.resume_expiry().await?;
     }
     Ok(())

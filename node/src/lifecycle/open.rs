@@ -148,7 +148,6 @@ fn assemble(
         disk_free_bytes: AtomicU64::new(0),
         disk_trend: Mutex::default(),
         proposed_bytes: AtomicU64::new(0),
-        remote_sizes: Default::default(),
         meta_term: AtomicU64::new(0),
         newer_map: tokio::sync::watch::Sender::new(None),
         creating: AtomicBool::new(false),

@@ -91,12 +91,8 @@ impl BackupService {
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
             Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
-            Some(Call::Install(install)) => {
-                target::install(&self.node, &leader()?, install, deadline).await.map(done)
-            }
-            Some(Call::Raise(raise)) => {
-                target::raise(&self.node, &leader()?, raise, deadline).await.map(done)
-            }
+            Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
+            Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
         }
     }
 

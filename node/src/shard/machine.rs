@@ -17,6 +17,7 @@ use crate::cache::Cache;
 use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
+use crate::state::dedup::retention::TrimmedKeys;
 use crate::state::index::Indexes;
 use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
@@ -193,6 +194,7 @@ impl Machine for ShardMachine {
             });
         }
         self.publish_sizes(&applied.memory);
+        let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
         *self.memory.lock() = applied.memory;
         self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {
@@ -214,11 +216,10 @@ impl Machine for ShardMachine {
         }
         if applied.swept.keys_evicted > 0 {
             metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
-            self.keys_evicted_ms.fetch_max(applied.swept.keys_evicted_ms, Ordering::Relaxed);
+            self.keys_evicted_ms.fetch_max(evicted_ms, Ordering::Relaxed);
         }
-        if applied.swept.bodies_dropped > 0 {
-            metrics::counter!("borough_idempotency_bodies_dropped_total")
-                .increment(applied.swept.bodies_dropped);
+        if bodies_dropped > 0 {
+            metrics::counter!("borough_idempotency_bodies_dropped_total").increment(bodies_dropped);
         }
         let state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
         for (reason, count) in [("age", changes_aged), ("size", changes_evicted), ("held", changes_held)] {

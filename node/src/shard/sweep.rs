@@ -20,7 +20,17 @@ const AGAIN_MAX: Duration = Duration::from_millis(500);
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
-pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: impl Fn(&Header) -> KeyLimits) {
+pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
+    sweep_each(shards, map, limits, |_| limits.keys(None)).await;
+}
+
+/// Like [`sweep`], with `keys` giving each shard's limits on idempotency records.
+pub(crate) async fn sweep_each(
+    shards: Vec<Shard>,
+    map: &ClusterMap,
+    limits: SweepLimits,
+    keys: impl Fn(&Header) -> KeyLimits,
+) {
     let deleted: Arc<[_]> = deleted_collections(map).into();
     let mut turns = VecDeque::from(shards);
     let (mut first_turns, until) = (turns.len(), Instant::now() + AGAIN_MAX);
@@ -29,7 +39,9 @@ pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: impl Fn(&Header
             return;
         }
         first_turns = first_turns.saturating_sub(1);
-        if shard.sweep(&deleted, SweepLimits::new(limits(&shard.machine.header()))).await {
+        let keys = keys(&shard.machine.header());
+        let limits = SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
+        if shard.sweep(&deleted, limits, keys.age_min).await {
             turns.push_back(shard);
         }
     }
@@ -68,19 +80,33 @@ fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
 
 impl Shard {
     /// Removes some of what has to go, if this replica leads. Whether there may be more.
-    async fn sweep(&self, deleted: &Arc<[Range<u32>]>, limits: SweepLimits) -> bool {
+    async fn sweep(
+        &self,
+        deleted: &Arc<[Range<u32>]>,
+        limits: SweepLimits,
+        keys_age_min: Option<Duration>,
+    ) -> bool {
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
         let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
         let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
-        let limits = limits.extended(clock::extend_retention);
+        let age_min = keys_age_min.map(clock::extend_retention);
+        let limits = SweepLimits {
+            keys_retention: clock::extend_retention(limits.keys_retention),
+            sessions_retention: clock::extend_retention(limits.sessions_retention),
+            ..limits
+        };
         // It reads what would go: not on a thread that serves others.
         let looking = crate::blocking::spawn(move || {
             let (space, header) = (shard.group.state.space(), shard.machine.header());
-            let share = limits.keys.fair_share(&space.space, &header, now)?;
+            let share = limits.keys(age_min).fair_share(&space.space, &header, now)?;
             *shard.machine.key_share.lock() = share;
-            let limits = if settled { limits } else { limits.documents_only() };
-            state::sweep_due(&space.space, &header, now, limits, &deleted)
+            let (limits, age_min) = if settled {
+                (limits, age_min)
+            } else {
+                (limits.documents_only(), age_min.map(|_| Duration::MAX))
+            };
+            state::sweep_due_keeping(&space.space, &header, now, limits, age_min, &deleted)
         });
         let sweep = match looking.await {
             Ok(Ok(Some(sweep))) => sweep,
@@ -130,13 +156,13 @@ mod tests {
     /// More than one sweep removes: the others follow at once, unless each takes long.
     #[tokio::test(start_paused = true)]
     async fn what_is_due_goes_at_once_or_as_far_as_there_is_time() {
-        let limits = KeyLimits::evicting(1 << 20);
-        let most = u64::from(SweepLimits::new(limits).expire_max);
+        let limits = SweepLimits::new(1 << 20);
+        let most = u64::from(limits.expire_max);
         for (flush, left) in [(Duration::from_millis(1), 0), (Duration::from_secs(1), 2 * most)] {
             let alone = Alone::start(flush).await;
             let expired = |n| ttl(put(&format!("{n}"), "{}"), 1);
             alone.write(1, (0..3 * most).map(expired).collect()).await;
-            sweep(vec![alone.shard.clone()], &map(&[1], 2), |_| limits).await;
+            sweep(vec![alone.shard.clone()], &map(&[1], 2), limits).await;
             assert_eq!(alone.shard.machine.header().documents, left);
             alone.end().await;
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::changes::Rules;
+use super::dedup::retention::TrimmedKeys;
 use super::expire::Swept;
 use super::index::Indexes;
 use super::overlay::Overlay;
@@ -32,6 +33,7 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) header: Header,
     pub(super) sessions: Sessions,
     pub(super) swept: Swept,
+    pub(super) trimmed_keys: TrimmedKeys,
     pub(super) sizes: Sizes,
     pub(super) quotas: Quotas,
     /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
@@ -61,6 +63,8 @@ pub struct Memory {
     tables: Option<Tables>,
     /// The log index of the last entry applied.
     entry: u64,
+    /// By the last batch.
+    pub(crate) trimmed_keys: TrimmedKeys,
 }
 
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
@@ -115,6 +119,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         header,
         sessions,
         swept: Swept::default(),
+        trimmed_keys: TrimmedKeys::default(),
         sizes: memory.sizes.for_next_batch(),
         quotas: Quotas::default(),
         loaded,
@@ -250,6 +255,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             rules,
             events,
             entry,
+            trimmed_keys,
             ..
         } = self;
         let changes = overlay.into_changes();
@@ -260,6 +266,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             sizes,
             tables: loaded.then_some((indexes, transactions, queues, rules)),
             entry,
+            trimmed_keys,
         };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }

@@ -29,24 +29,32 @@ pub struct SweepLimits {
     /// The most expired documents, and documents of a deleted collection, that one sweep removes. Fewer if they are
     /// large.
     pub expire_max: u32,
-    pub keys: KeyLimits,
+    /// The most bytes of idempotency records.
+    pub keys_bytes_max: u64,
+    /// Older idempotency records are removed.
+    pub keys_retention: Duration,
     /// Sessions that are idle for longer are removed.
     pub sessions_retention: Duration,
 }
 
 impl SweepLimits {
-    pub fn new(keys: KeyLimits) -> Self {
-        Self { expire_max: 1000, keys, sessions_retention: limits::SESSION_RETENTION }
-    }
-
-    /// These limits with every retention changed by `extend`.
-    pub fn extended(self, extend: impl Fn(Duration) -> Duration) -> Self {
-        Self { sessions_retention: extend(self.sessions_retention), keys: self.keys.extended(extend), ..self }
+    pub fn new(keys_bytes_max: u64) -> Self {
+        Self {
+            expire_max: 1000,
+            keys_bytes_max,
+            keys_retention: limits::IDEMPOTENCY_RETENTION,
+            sessions_retention: limits::SESSION_RETENTION,
+        }
     }
 
     /// These limits, except that sessions and idempotency records are never too old.
     pub fn documents_only(self) -> Self {
-        self.extended(|_| Duration::MAX)
+        Self { keys_retention: Duration::MAX, sessions_retention: Duration::MAX, ..self }
+    }
+
+    /// The limits on idempotency records, which stay for at least `age_min`.
+    pub(crate) fn keys(&self, age_min: Option<Duration>) -> KeyLimits {
+        KeyLimits { bytes_max: self.keys_bytes_max, retention: self.keys_retention, age_min }
     }
 }
 
@@ -58,10 +66,6 @@ pub struct Swept {
     pub keys_aged: u64,
     /// Younger idempotency records, evicted to stay within the size limit.
     pub keys_evicted: u64,
-    /// The stamp of the last evicted record.
-    pub keys_evicted_ms: u64,
-    /// Documents removed from idempotency records that stay.
-    pub bodies_dropped: u64,
     pub sessions: u64,
     /// Change records that were too old or had no reader, that exceeded the size limit, and that did so despite a hold.
     pub changes_aged: u64,
@@ -79,6 +83,18 @@ pub fn sweep_due<V: View + ?Sized>(
     header: &Header,
     now_ms: u64,
     limits: SweepLimits,
+    deleted: &[Range<u32>],
+) -> Result<Option<wire::Sweep>, StoreError> {
+    sweep_due_keeping(view, header, now_ms, limits, None, deleted)
+}
+
+/// Like [`sweep_due`], but idempotency records younger than `keys_age_min` are never evicted.
+pub(crate) fn sweep_due_keeping<V: View + ?Sized>(
+    view: &V,
+    header: &Header,
+    now_ms: u64,
+    limits: SweepLimits,
+    keys_age_min: Option<Duration>,
     deleted: &[Range<u32>],
 ) -> Result<Option<wire::Sweep>, StoreError> {
     let now_ms = now_ms.max(header.time_ms);
@@ -102,7 +118,7 @@ pub fn sweep_due<V: View + ?Sized>(
         collections: collection.into_iter().collect(),
         ..Default::default()
     };
-    let due = limits.keys.plan(view, header, now_ms, &mut sweep)?
+    let due = limits.keys(keys_age_min).plan(view, header, now_ms, &mut sweep)?
         || expired.is_some()
         || collection.is_some()
         || has_idle_session(view, sweep.sessions_before_ms)?;

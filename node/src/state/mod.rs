@@ -67,6 +67,7 @@ use prost::Message;
 use crate::store::{KeyRange, Scan, Space, StoreError};
 
 pub use apply::{Applied, Apply, Memory, begin, resume};
+pub(crate) use expire::sweep_due_keeping;
 pub use expire::{SweepLimits, Swept, collections_held, sweep_due};
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
 pub use operation::{refused_at, status};

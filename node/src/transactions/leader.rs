@@ -52,6 +52,10 @@ impl Leader {
         leaders
     }
 
+    pub(crate) fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
     /// The fault to report when another shard fails. Nothing is applied before the commit.
     fn remote_fault(&self, error: ForwardError) -> Fault {
         let fault =

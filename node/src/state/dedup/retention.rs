@@ -37,6 +37,15 @@ pub struct KeyLimits {
     pub age_min: Option<Duration>,
 }
 
+/// What sweeps did to idempotency records to make room.
+#[derive(Debug, Default)]
+pub(crate) struct TrimmedKeys {
+    /// The stamp of the last evicted record.
+    pub evicted_ms: u64,
+    /// Documents removed from records that stay.
+    pub bodies_dropped: u64,
+}
+
 impl KeyLimits {
     /// Evicts the oldest records above `bytes_max`.
     pub fn evicting(bytes_max: u64) -> Self {
@@ -46,11 +55,6 @@ impl KeyLimits {
     /// Keeps every record for the guaranteed hour.
     pub fn protecting(bytes_max: u64) -> Self {
         Self { age_min: Some(limits::IDEMPOTENCY_RETENTION_MIN), ..Self::evicting(bytes_max) }
-    }
-
-    /// These limits with both periods changed by `extend`.
-    pub fn extended(self, extend: impl Fn(Duration) -> Duration) -> Self {
-        Self { retention: extend(self.retention), age_min: self.age_min.map(extend), ..self }
     }
 
     /// Fills in the part of `sweep` that concerns the records. Returns whether that would remove something.
@@ -165,7 +169,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     self.swept.keys_aged += 1;
                 } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
                     self.swept.keys_evicted += 1;
-                    self.swept.keys_evicted_ms = stamp_ms;
+                    self.trimmed_keys.evicted_ms = stamp_ms;
                     if self.header.format >= format::V3 {
                         self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
                     }
@@ -204,7 +208,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let mut record = self.remove_key(age, key.clone())?;
                 record.drop_body();
                 self.store_key(key, &record)?;
-                self.swept.bodies_dropped += 1;
+                self.trimmed_keys.bodies_dropped += 1;
             }
         }
         Ok(done(&self.header))

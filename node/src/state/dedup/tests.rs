@@ -12,7 +12,7 @@ use super::*;
 use crate::state::copy::Selection;
 use crate::state::reshard::{source, target};
 use crate::state::tests::{Shard, command, delete, dump, merge, op, put};
-use crate::state::{SweepLimits, sweep_due};
+use crate::state::{SweepLimits, sweep_due_keeping};
 
 const HOUR_MS: u64 = 3_600_000;
 const START_MS: u64 = 100 * HOUR_MS;
@@ -34,9 +34,15 @@ fn padded(bytes: usize) -> String {
 /// Sweeps as a leader does, and returns the fair share.
 fn sweep(shard: &mut Shard, limits: KeyLimits, now_ms: u64) -> Option<u64> {
     for _ in 0..100 {
-        let Some(sweep) =
-            sweep_due(&shard.view, &shard.header(), now_ms, SweepLimits::new(limits), &[]).unwrap()
-        else {
+        let Some(sweep) = sweep_due_keeping(
+            &shard.view,
+            &shard.header(),
+            now_ms,
+            SweepLimits { keys_retention: limits.retention, ..SweepLimits::new(limits.bytes_max) },
+            limits.age_min,
+            &[],
+        )
+        .unwrap() else {
             return limits.fair_share(&shard.view, &shard.header(), now_ms).unwrap();
         };
         shard.apply(wire::Command { sweep: Some(sweep), ..command(now_ms, vec![]) });

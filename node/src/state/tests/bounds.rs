@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::state::dedup::retention::KeyLimits;
 use crate::state::{SweepLimits, begin, outcome_fits, sweep_due};
 
 /// A document of nearly the largest size.
@@ -26,7 +25,7 @@ fn a_sweep_ends_by_bytes_and_empties_one_collection_at_a_time() {
         let small = |n| unit(vec![wire::Op { collection, ..put(&format!("small-{n}"), "{}") }]);
         shard.apply(command(1, (0..1_500).map(small).collect()));
     }
-    let limits = SweepLimits::new(KeyLimits::evicting(u64::MAX)).documents_only();
+    let limits = SweepLimits::new(u64::MAX).documents_only();
     let mut emptied = Vec::new();
     loop {
         let before = shard.header();

@@ -5,7 +5,6 @@ use std::time::Duration;
 use borough_proto::idempotency;
 
 use super::*;
-use crate::state::dedup::retention::KeyLimits;
 use crate::state::{SESSION_SPAN_MAX, SweepLimits, begin, keys, sweep_due, validate};
 
 fn with_key(ops: Vec<wire::Op>, key: &str, fingerprint: u64) -> wire::Unit {
@@ -321,7 +320,8 @@ fn acknowledged_outcomes_are_deleted() {
 fn a_sweep_is_due_when_it_would_remove_something() {
     let limits = SweepLimits {
         expire_max: 10,
-        keys: KeyLimits { bytes_max: 500, retention: Duration::from_millis(100), age_min: None },
+        keys_bytes_max: 500,
+        keys_retention: Duration::from_millis(100),
         sessions_retention: Duration::from_millis(50),
     };
     let mut shard = Shard::default();

@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Leader, SHARDS, in_ms, sleep_ms};
 use super::invariants;
-use crate::state::dedup::retention::KeyLimits;
 use crate::state::tests::{check, command, delete, given, merge, op, put, ttl, unit};
 use crate::state::{self, SweepLimits};
 use crate::transactions::{Host, backfill, claims, recovery};
@@ -199,8 +198,7 @@ fn start_background(cluster: &Arc<Cluster>) {
     repeat(cluster, 150, maintain_indexes);
     repeat(cluster, 500, |leader| async move { recovery::close_records(&leader).await });
     repeat(cluster, 2000, |leader| async move {
-        let (header, limits) =
-            (leader.machine().header(), SweepLimits::new(KeyLimits::evicting(u64::MAX)).documents_only());
+        let (header, limits) = (leader.machine().header(), SweepLimits::new(u64::MAX).documents_only());
         let sweep = state::sweep_due(&leader.storage().space, &header, leader.now_ms(), limits, &[]).unwrap();
         leader.propose(&mut wire::Command { sweep, ..Default::default() }, in_ms(1000)).await
     });
