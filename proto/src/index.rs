@@ -1,12 +1,15 @@
 //! Secondary indexes: what may be defined, how documents become rows, and which rows a query reads.
 
 pub mod definition;
+mod expression;
 pub mod filter;
 pub mod path;
 pub mod plan;
 pub mod row;
 mod shape;
 pub mod value;
+
+pub use expression::Expression;
 
 /// A member of a request that is not acceptable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

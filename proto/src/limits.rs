@@ -88,3 +88,11 @@ pub const ADD_FIELDS_MAX: usize = 16;
 pub const FILTER_BYTES_MAX: usize = 4096;
 /// Most comparisons in a query.
 pub const FILTER_COMPARISONS_MAX: usize = 16;
+/// Longest `filter` of `:query` or `if` of a write, in bytes.
+pub const EXPRESSION_BYTES_MAX: usize = 64 << 10;
+/// Most comparisons in one. An `IN` counts once.
+pub const EXPRESSION_COMPARISONS_MAX: usize = 64;
+/// Deepest nesting of parentheses and `NOT`.
+pub const EXPRESSION_DEPTH_MAX: usize = 16;
+/// Most values of an `IN`.
+pub const IN_VALUES_MAX: usize = 1000;

@@ -100,16 +100,21 @@ pub(super) fn within(parameter: &str, count: usize, limit: usize, unit: &str) ->
     Ok(())
 }
 
-struct Parser<'a> {
+#[derive(Clone, Copy)]
+pub(super) struct Parser<'a> {
     parameter: &'static str,
     text: &'a str,
     /// The unread input, without leading white space.
-    rest: &'a str,
+    pub rest: &'a str,
 }
 
 impl<'a> Parser<'a> {
     fn new(parameter: &'static str, text: &'a str) -> Result<Self, Invalid> {
-        within(parameter, text.len(), FILTER_BYTES_MAX, "bytes")?;
+        Self::bounded(parameter, text, FILTER_BYTES_MAX)
+    }
+
+    pub fn bounded(parameter: &'static str, text: &'a str, bytes_max: usize) -> Result<Self, Invalid> {
+        within(parameter, text.len(), bytes_max, "bytes")?;
         Ok(Self { parameter, text, rest: text.trim_start() })
     }
 
@@ -130,8 +135,15 @@ impl<'a> Parser<'a> {
 
     fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
         let field = self.field()?;
-        let found = OPERATORS.into_iter().find(|(symbol, _)| self.skip(symbol));
-        let (_, operator) = found.ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
+        let operator = self.operator().ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
+        Ok(Comparison { field, operator, operand: Operand::Literal(self.value(operator)?) })
+    }
+
+    pub fn operator(&mut self) -> Option<Operator> {
+        OPERATORS.into_iter().find(|(symbol, _)| self.skip(symbol)).map(|(_, operator)| operator)
+    }
+
+    pub fn value(&mut self, operator: Operator) -> Result<Value<'a>, Invalid> {
         let token = self.token();
         let value = Value::from_json(token).ok_or_else(|| {
             self.expected(&format!("a string in double quotes, a number of at most {NUMBER_DIGITS_MAX} digits, true, false or null"))
@@ -140,7 +152,7 @@ impl<'a> Parser<'a> {
             return Err(self.expected("a value that has an order"));
         }
         self.skip(token);
-        Ok(Comparison { field, operator, operand: Operand::Literal(value) })
+        Ok(value)
     }
 
     fn order(&mut self) -> Result<Order<'a>, Invalid> {
@@ -148,7 +160,7 @@ impl<'a> Parser<'a> {
         Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
     }
 
-    fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
+    pub fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
         let token = self.token();
         let field = match Value::from_json(token) {
             Some(Value::Text(quoted)) => quoted,
@@ -169,7 +181,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The next JSON string or bare word, without consuming it. Empty if there is neither.
-    fn token(&self) -> &'a str {
+    pub fn token(&self) -> &'a str {
         if self.rest.starts_with('"') {
             let string = serde_json::Deserializer::from_str(self.rest).into_iter::<&RawValue>().next();
             return string.and_then(Result::ok).map_or("", RawValue::get);
@@ -180,18 +192,18 @@ impl<'a> Parser<'a> {
             .unwrap_or_default()
     }
 
-    fn keyword(&mut self, word: &str) -> bool {
+    pub fn keyword(&mut self, word: &str) -> bool {
         let token = self.token();
         token.eq_ignore_ascii_case(word) && self.skip(token)
     }
 
-    fn skip(&mut self, prefix: &str) -> bool {
+    pub fn skip(&mut self, prefix: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
         self.rest = rest.trim_start();
         true
     }
 
-    fn expected(&self, what: &str) -> Invalid {
+    pub fn expected(&self, what: &str) -> Invalid {
         let column = self.text.chars().count() - self.rest.chars().count() + 1;
         let found = match self.rest {
             "" => "the end".to_owned(),

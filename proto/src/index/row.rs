@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
+use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::path::{Found, find};
@@ -35,7 +36,7 @@ impl<'a> From<&'a wire::Document> for Source<'a> {
 
 impl<'a> Source<'a> {
     /// The value at `path` as callers see the document, or `None` if it cannot be indexed.
-    fn value(&self, path: &str) -> Option<Value<'a>> {
+    pub(super) fn value(&self, path: &str) -> Option<Value<'a>> {
         match (path, self.sort) {
             ("id", _) if self.flags & DOCUMENT_ADD_ID != 0 => Some(Value::Text(self.id.into())),
             ("sort", Some(sort)) if self.flags & DOCUMENT_ADD_SORT != 0 => Some(Value::Text(sort.into())),
@@ -44,6 +45,13 @@ impl<'a> Source<'a> {
                 Found::Nothing | Found::NoObject => Some(Value::Null),
             },
         }
+    }
+
+    /// The JSON of each element of the array at `path`. Empty if it is missing, and `None` if it is no array.
+    pub(super) fn elements(&self, path: &str) -> Option<Vec<&'a str>> {
+        let Found::Value(json) = find(self.body, path) else { return Some(Vec::new()) };
+        let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+        Some(elements.into_iter().map(RawValue::get).collect())
     }
 }
 

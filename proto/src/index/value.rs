@@ -8,7 +8,7 @@ use crate::decimal::Decimal;
 use crate::wire::FieldKind;
 
 /// The value of one field.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value<'a> {
     /// Also stands for a missing field.
     Null,
@@ -29,6 +29,15 @@ impl<'a> Value<'a> {
                 serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Owned(text)))
             }
             _ => serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Borrowed(text))),
+        }
+    }
+
+    pub(super) fn into_owned(self) -> Value<'static> {
+        match self {
+            Self::Null => Value::Null,
+            Self::Boolean(value) => Value::Boolean(value),
+            Self::Number(number) => Value::Number(number),
+            Self::Text(text) => Value::Text(Cow::Owned(text.into_owned())),
         }
     }
 
