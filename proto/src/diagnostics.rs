@@ -71,6 +71,10 @@ pub struct NodeDiagnostics {
     pub disk_full: bool,
     /// When it will, at the rate of the last hours; `null` if free space is not shrinking.
     pub disk_full_in_seconds: Option<u64>,
+    /// Whether its disk is too full to free the space of deleted data.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub reclaim_blocked: bool,
     pub tls: Exposure,
     /// Absent for nodes of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]

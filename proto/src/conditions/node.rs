@@ -27,7 +27,10 @@ fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
 fn disk(node: &NodeDiagnostics) -> Option<Condition> {
     let subject = format!("node {}", node.id);
     if node.disk_full {
-        let message = format!("the disk of {subject} is full, so it rejects writes");
+        let mut message = format!("the disk of {subject} is full, so it rejects writes");
+        if node.reclaim_blocked {
+            message += "; it has too little room to free the space of deleted data";
+        }
         return Some(Kind::DISK_FULL.error(subject, message, ADD_ROOM));
     }
     let hours = node.disk_full_in_seconds?.div_ceil(3600);
