@@ -19,7 +19,7 @@ use crate::catalog::Catalog;
 use crate::changes::Watches;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
-use crate::fair::{Holdings, Offered};
+use crate::fair::{Holdings, Offered, OfferedToNodes};
 use crate::http::answer::SHARD;
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
@@ -53,6 +53,7 @@ pub struct App {
     pub requests: Holdings,
     pub admission: Admission,
     pub offered: Offered,
+    pub offered_to_nodes: OfferedToNodes,
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
@@ -79,6 +80,7 @@ impl App {
             ),
             requests: Holdings::default(),
             offered: Offered::new(tokio::time::Instant::now()),
+            offered_to_nodes: OfferedToNodes::default(),
             watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
             capacity: Capacity::of_process(config.limits.connections_max),

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use borough_proto::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,11 @@ const LIGHT_PARTS: usize = 16;
 const HEADROOM_PARTS: usize = 8;
 /// Clients are compared by what they sent in the last window.
 const WINDOW: Duration = Duration::from_millis(250);
+/// A client's count falls by at most this fraction per window. One that waits for its queued requests sends nothing, but
+/// is not light.
+const DECAY_PARTS: u32 = 4;
+/// A node's counts are dropped after this long without a request, so that removed nodes are forgotten.
+const NODE_IDLE: Duration = Duration::from_secs(60);
 /// A client that sends at most this fraction of an equal share is never shed.
 const SPARED_PARTS: f64 = 8.0;
 
@@ -143,7 +149,11 @@ impl Offered {
             && let Some(_closing) = self.closing.try_lock()
             && is_due()
         {
-            let counts = self.current.iter().map(|count| count.swap(0, Relaxed)).collect();
+            let last = self.last.load_full();
+            let close = |(count, &before): (&AtomicU32, &u32)| {
+                count.swap(0, Relaxed).max(before - before.div_ceil(DECAY_PARTS))
+            };
+            let counts = self.current.iter().zip(last.counts.iter()).map(close).collect();
             self.last.store(Arc::new(Window::new(counts, now)));
         }
         if let Some(count) = self.current.get(client.row()) {
@@ -162,6 +172,34 @@ impl Offered {
         let current = self.current.get(row).map(|count| count.load(Relaxed));
         let own = f64::from(last.counts.get(row).copied().max(current).unwrap_or(0));
         if own <= last.spared { 0 } else { (100.0 * (1.0 - cap / own)).round() as u32 }
+    }
+}
+
+/// The load that each client offers to each node.
+#[derive(Default)]
+pub struct OfferedToNodes(ArcSwap<HashMap<NodeId, Arc<Offered>>>);
+
+impl OfferedToNodes {
+    /// See [`Offered::record`].
+    pub fn record(&self, node: NodeId, client: Client, weight: u32, now: Instant) {
+        if !self.0.load().contains_key(&node) {
+            self.0.rcu(|nodes| {
+                let mut nodes = HashMap::clone(nodes);
+                nodes.retain(|_, offered| {
+                    now.saturating_duration_since(offered.last.load().ended) < NODE_IDLE
+                });
+                nodes.entry(node).or_insert_with(|| Arc::new(Offered::new(now)));
+                nodes
+            });
+        }
+        if let Some(offered) = self.0.load().get(&node) {
+            offered.record(client, weight, now);
+        }
+    }
+
+    /// See [`Offered::shed_percent`].
+    pub fn shed_percent(&self, node: NodeId, client: Client, percent: u32) -> u32 {
+        self.0.load().get(&node).map_or(percent, |offered| offered.shed_percent(client, percent))
     }
 }
 

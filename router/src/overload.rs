@@ -1,5 +1,5 @@
 //! Admission control: refuses a share of new requests while this router or their node has a standing queue.
-//! The share is taken from the clients that send the most.
+//! The share is taken from the clients that send the most to the process that has the queue.
 
 use std::time::Duration;
 
@@ -16,9 +16,6 @@ use crate::routes::Spec;
 
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
 const LIGHT_LOAD_MIN: usize = 8;
-
-/// A node that still asks for this much to be shed has not been relieved by shedding the heaviest clients.
-const SATURATED_PERCENT: u32 = 95;
 
 /// A body of this size weighs as much as another request.
 const WEIGHT_BYTES: u64 = 4 << 10;
@@ -37,20 +34,23 @@ pub fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Re
     if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) || !route.is_data() {
         return Ok(());
     }
-    app.offered.record(call.client, 1 + (body_bytes / WEIGHT_BYTES).min(WEIGHT_MAX) as u32, call.arrived);
-    let mut of_node = app.forwarder.shed_percent(id, false);
-    if of_node > 0 && route == Route::Get && id.is_some_and(|id| may_be_stale(call, id)) {
-        of_node = app.forwarder.shed_percent(id, true);
+    let any_replica = route == Route::Get && id.is_some_and(|id| may_be_stale(call, id));
+    let weight = 1 + (body_bytes / WEIGHT_BYTES).min(WEIGHT_MAX) as u32;
+    app.offered.record(call.client, weight, call.arrived);
+    if let Some(node) = app.forwarder.likely_node(id, any_replica) {
+        app.offered_to_nodes.record(node, call.client, weight, call.arrived);
     }
+    let asking = app.forwarder.deciding_node(id, any_replica).filter(|&(_, percent)| percent > 0);
+    let for_node =
+        asking.map_or(0, |(node, percent)| app.offered_to_nodes.shed_percent(node, call.client, percent));
+    let for_router =
+        app.offered.shed_percent(call.client, app.admission.shed_percent(in_flight, || call.arrived));
     // Both measure the same queue when a node is the bottleneck, so the percentages do not add up.
-    let percent = of_node.max(app.admission.shed_percent(in_flight, || call.arrived));
-    // Load is counted for the whole router, so a client that looks light may be the one that overloads this node.
-    let floor = if of_node >= SATURATED_PERCENT { of_node } else { 0 };
-    if percent == 0 || !sheds(app.offered.shed_percent(call.client, percent).max(floor)) {
+    if !sheds(for_node.max(for_router)) {
         return Ok(());
     }
     metrics::refused("share");
-    let place = if of_node > 0 { "on a node" } else { "in the router" };
+    let place = if asking.is_some() { "on a node" } else { "in the router" };
     let detail = format!("overloaded: requests wait longer than limits.queue-delay-max {place}");
     // The jitter keeps refused clients from returning together.
     let pause = Duration::from_secs(rand::random_range(1..=3));

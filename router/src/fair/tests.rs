@@ -52,6 +52,33 @@ fn a_burst_of_the_only_client_is_shed_no_more_than_asked() {
 }
 
 #[test]
+fn a_client_that_waits_for_its_requests_stays_heavy_for_a_while() {
+    let (start, clients) = (Instant::now(), clients(2));
+    let offered = Offered::new(start);
+    offered.record(clients[0], 1000, start);
+    let light_loses = |window| {
+        offered.record(clients[1], 10, start + WINDOW * window);
+        offered.shed_percent(clients[1], 50)
+    };
+    let losses: Vec<_> = (1..=30).map(light_loses).collect();
+    assert_eq!((&losses[..4], losses.last()), (&[0; 4][..], Some(&50)));
+}
+
+#[test]
+fn a_node_is_relieved_of_the_clients_that_load_it() {
+    let (start, clients, offered) = (Instant::now(), clients(2), OfferedToNodes::default());
+    for now in [start, start + WINDOW] {
+        for (node, client, weight) in [(1, 0, 300), (1, 1, 10), (2, 1, 5000)] {
+            offered.record(NodeId(node), clients[client], weight, now);
+        }
+    }
+    let shed = |node| [0, 1].map(|client| offered.shed_percent(NodeId(node), clients[client], 50));
+    assert_eq!([shed(1), shed(2), shed(3)], [[52, 0], [0, 50], [50, 50]]);
+    offered.record(NodeId(3), clients[0], 1, start + NODE_IDLE * 2);
+    assert_eq!(offered.0.load().len(), 1, "idle nodes are forgotten");
+}
+
+#[test]
 fn only_light_clients_pass_a_limit_and_only_by_its_headroom() {
     assert!(allows(160, 160, || 160));
     assert!(!allows(160, 161, || 11));

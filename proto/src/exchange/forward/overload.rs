@@ -6,6 +6,7 @@
 use std::pin::pin;
 
 use metrics::{Counter, counter};
+use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ForwardError, Forwarder};
@@ -59,14 +60,34 @@ impl Forwarder {
     /// The percentage of requests for `id` that its nodes want refused. Without an id a request may need any
     /// node, so the most overloaded one decides.
     pub fn shed_percent(&self, id: Option<&str>, any_replica: bool) -> u32 {
+        self.deciding_node(id, any_replica).map_or(0, |(_, percent)| percent)
+    }
+
+    /// [`Self::shed_percent`], with the node that asks for it.
+    pub fn deciding_node(&self, id: Option<&str>, any_replica: bool) -> Option<(NodeId, u32)> {
         let topology = self.watch.topology();
-        let of = |node| self.pool.health(NodeId(node), Health::shed_percent).unwrap_or(0);
-        let percent = match id.and_then(|id| topology.map().shard_of_id(id)) {
-            Some(shard) if any_replica => shard.replicas.iter().map(|replica| of(replica.node)).min(),
+        let of = |node| (NodeId(node), self.pool.health(NodeId(node), Health::shed_percent).unwrap_or(0));
+        let percent = |&(_, percent): &(NodeId, u32)| percent;
+        match id.and_then(|id| topology.map().shard_of_id(id)) {
+            Some(shard) if any_replica => {
+                shard.replicas.iter().map(|replica| of(replica.node)).min_by_key(percent)
+            }
             Some(shard) => topology.leader(ShardId(shard.id)).map(|leader| of(leader.get())),
-            None => topology.map().nodes().iter().map(|node| of(node.id)).max(),
-        };
-        percent.unwrap_or(0)
+            None => topology.map().nodes().iter().map(|node| of(node.id)).max_by_key(percent),
+        }
+    }
+
+    /// A node that a request for `id` may go to. Of several, one is drawn at random.
+    pub fn likely_node(&self, id: Option<&str>, any_replica: bool) -> Option<NodeId> {
+        let topology = self.watch.topology();
+        let shard = match id {
+            Some(id) => topology.map().shard_of_id(id),
+            None => topology.map().shards().choose(&mut rand::rng()),
+        }?;
+        if any_replica {
+            return shard.replicas.choose(&mut rand::rng()).map(|replica| NodeId(replica.node));
+        }
+        topology.leader(ShardId(shard.id))
     }
 
     /// The first attempt of a read that any replica may answer. If it is slow, a second replica is asked too.
