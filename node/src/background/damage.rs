@@ -44,8 +44,10 @@ async fn set_aside_damaged(node: &Node) {
             let Some(damage) = group.state.damage.get() else { continue };
             node.record_damage(group.replica, damage);
         }
-        // The only copy serves what it still can. Every value that it reads is verified.
-        if group.failure().is_some() || !is_only_copy(&node.map.get(), group.replica) {
+        // The only copy serves what it still can. Every value that it reads is verified. The map may still list a
+        // replica that has just left the group.
+        let is_needed = is_only_copy(&node.map.get(), group.replica) || group.is_only_voter();
+        if group.failure().is_some() || !is_needed {
             leaving.push(node.set_aside(group));
         }
     }

@@ -1,6 +1,7 @@
 //! Changes a group's members or leader at the meta leader's request.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         waits,
         leader_node: leader.map_or(0, NodeId::get),
     };
-    let Some(group) = node.groups.group(GroupId(request.group)) else {
+    let Some(group) = replica_of(node, GroupId(request.group)) else {
         return waits(format!("no replica of group {} here", request.group), None);
     };
     if !group.is_leader() {
@@ -53,8 +54,19 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
             let reason = "too few of the replicas that would remain are responding".to_owned();
             return waits(reason, Some(node.node_id()));
         }
+        // The reply lets the catalog drop these replicas, and their nodes then delete them (I17).
+        let drops =
+            info.is_some_and(|info| info.replicas.iter().any(|it| !voters.contains_key(&ReplicaId(it.id))));
+        let is_damaged = |replica| group.state.is_damaged(replica) || node.registry.is_damaged(replica);
+        if drops && voters.keys().copied().all(is_damaged) {
+            return waits("all replicas that would remain are damaged".to_owned(), Some(node.node_id()));
+        }
         if let Err(reason) = group.reconfigure(&voters).await {
             return waits(reason, Some(node.node_id()));
+        }
+        // This replica remains and has applied the new membership, so it is the copy to vouch for.
+        if drops && is_damaged(group.replica) {
+            return waits("the replica that leads is damaged".to_owned(), Some(node.node_id()));
         }
     }
     if request.leader != 0
@@ -64,6 +76,13 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         return waits(reason, Some(node.node_id()));
     }
     wire::ReconfigureReply { done: true, waits: String::new(), leader_node: node.node_id().get() }
+}
+
+/// A witness changes the members only as the last voter, because nobody else can bring an intact replica back.
+fn replica_of(node: &Node, id: GroupId) -> Option<Arc<Group>> {
+    let witness =
+        || node.groups.voters().into_iter().find(|group| group.group == id && group.is_only_voter());
+    node.groups.group(id).or_else(witness)
 }
 
 /// Whether a quorum of `voters` acknowledges a new entry. A change to voters that cannot would stop the shard, and the

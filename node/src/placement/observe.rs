@@ -348,6 +348,18 @@ impl Observed {
         self.latest(node).is_some_and(|report| report.lost.contains(&replica))
     }
 
+    /// Whether the node reports damage in a replica. It is not lost while it serves as its group's only voter.
+    pub(crate) fn is_damaged(&self, node: NodeId, replica: u64) -> bool {
+        self.latest(node)
+            .is_some_and(|report| report.damaged.iter().any(|damaged| damaged.replica == replica))
+    }
+
+    /// Whether the replica's node is up, and reports neither its loss nor damage.
+    pub(crate) fn is_intact(&self, replica: &wire::ReplicaInfo) -> bool {
+        let node = NodeId(replica.node);
+        self.is_up(node) && !self.has_lost(node, replica.id) && !self.is_damaged(node, replica.id)
+    }
+
     /// Whether the replica can count towards a quorum now. A damaged one may, as a witness.
     pub(crate) fn votes(&self, replica: &wire::ReplicaInfo) -> bool {
         let node = NodeId(replica.node);

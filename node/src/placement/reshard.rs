@@ -119,6 +119,17 @@ pub fn due<'a>(
     candidates().find(|info| load(info) > hot).map(|hot| (hot, Cause::Load))
 }
 
+/// Whether the shards that a finished split or merge has replaced may be deleted: each shard that serves their hashes
+/// now has an intact replica. Otherwise `borough recover` may need them (I17).
+pub(crate) fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wire::Reshard) -> bool {
+    let succeeds = |info: &&wire::ShardInfo| {
+        finished.sources.iter().any(|source| source.first <= info.last && info.first <= source.last)
+    };
+    let is_copy =
+        |replica: &wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && observed.is_intact(replica);
+    map.shards.iter().filter(succeeds).all(|info| info.replicas.iter().any(is_copy))
+}
+
 /// Fills in the progress of a split or merge, counting the new shards as its moves.
 pub(super) fn describe(operation: &wire::Operation, observed: &Observed, status: &mut OperationStatus) {
     let done = operation.state() == OperationState::Done;

@@ -293,6 +293,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 use wire::append_reply::Kind;
                 validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
                     .map_err(|reason| RPCError::Unreachable(unreachable(&AnyError::error(reason))))?;
+                if reply.damaged {
+                    self.state.record_damaged_peer(self.to);
+                }
                 if new_replica {
                     self.charge(bytes, paced);
                 }

@@ -143,6 +143,8 @@ pub struct ReplicaState {
     pub timeline: Timeline,
     /// Set by whatever meets damage in the replica's space or log.
     pub(crate) damage: DamageLatch,
+    /// The other replicas that have told this one, while it led, that they are damaged.
+    damaged_peers: Mutex<BTreeSet<ReplicaId>>,
     pub(crate) scrub: Scrub,
     witness: Option<Witness>,
     pub(super) invariants: Invariants,
@@ -212,6 +214,7 @@ impl ReplicaState {
             deaf: watch::Sender::new(false),
             timeline: Timeline::default(),
             damage,
+            damaged_peers: Mutex::default(),
             scrub: Scrub::default(),
             witness: None,
             invariants: Invariants::default(),
@@ -385,6 +388,7 @@ impl ReplicaState {
         if let Some(next) = membership_after {
             let voters = next.voters();
             self.owed.lock().retain(|replica, _| !voters.contains(replica));
+            self.damaged_peers.lock().retain(|replica| voters.contains(&replica.get()));
             self.voters.store(Arc::new(voters));
             *position = next;
         }

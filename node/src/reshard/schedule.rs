@@ -59,19 +59,26 @@ async fn drive(node: &Arc<Node>) {
 }
 
 async fn forget_replaced(node: &Arc<Node>) {
-    let mut seen = BTreeMap::new();
+    let mut seen = BTreeMap::<u64, Instant>::new();
     loop {
         sleep(CHECK_EVERY).await;
         let map = node.map.get();
         let since =
             |done: &wire::Reshard| (done.id, seen.get(&done.id).copied().unwrap_or_else(Instant::now));
         seen = map.wire().finished_reshards().iter().map(since).collect();
-        for (&id, since) in &seen {
-            if since.elapsed() >= node.config.placement.keep_replaced && leads(node) {
-                record(node, catalog_change(id, Action::Forget(true))).await;
+        for done in map.wire().finished_reshards() {
+            let is_due = seen
+                .get(&done.id)
+                .is_some_and(|since| since.elapsed() >= node.config.placement.keep_replaced);
+            if is_due && leads(node) && is_superseded(node, map.wire(), done) {
+                record(node, catalog_change(done.id, Action::Forget(true))).await;
             }
         }
     }
+}
+
+fn is_superseded(node: &Node, map: &wire::ClusterMap, done: &wire::Reshard) -> bool {
+    reshard::is_superseded(map, &node.observed.lock(), done)
 }
 
 async fn split_automatically(node: &Arc<Node>) {

@@ -10,8 +10,9 @@ use crate::node::damage::SAVE_FIRST;
 
 const RECOVER: &str = "keep every data directory; stop the nodes, run `borough recover --data-dir DIR... --to BACKUP`, \
                        and restore that or an earlier backup into a new cluster";
-const COMPARE: &str =
-    "confirm it with `borough cluster check`, take a backup, and remove the node that differs";
+/// The node must stop first. As a leader, it would be the source of the backup and of its own replacement.
+const COMPARE: &str = "confirm it with `borough cluster check`, and stop the node that differs from the others; then run \
+                       `borough backup run --to LOCATION`, add a new node and run `borough cluster remove ID`";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let mut found: Vec<_> = facts.reports().filter_map(damaged_node).collect();
@@ -37,10 +38,7 @@ fn damaged_node(report: &wire::NodeReport) -> Option<Condition> {
 fn blocked(facts: &Facts<'_>, group: GroupId, info: &wire::ShardInfo) -> Option<Condition> {
     let observed = facts.observed;
     let voters = || info.replicas.iter().filter(|replica| replica.role() != wire::ReplicaRole::Learner);
-    let is_damaged = |replica: &&wire::ReplicaInfo| {
-        let report = observed.latest(NodeId(replica.node));
-        report.is_some_and(|report| report.damaged.iter().any(|damaged| damaged.replica == replica.id))
-    };
+    let is_damaged = |replica: &&wire::ReplicaInfo| observed.is_damaged(NodeId(replica.node), replica.id);
     let damaged = voters().filter(is_damaged).count();
     if damaged == 0 {
         return None;

@@ -150,7 +150,7 @@ pub(super) fn moves(
 fn removes_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
     step.to == 0
         && step.group != GroupId::META.get()
-        && info.replicas.iter().any(|replica| replica.node == step.from && is_live(replica, observed))
+        && info.replicas.iter().any(|replica| replica.node == step.from && observed.is_intact(replica))
 }
 
 /// Whether the move removes a working replica of a shard that has one that is gone, which must go first.
@@ -161,14 +161,10 @@ pub(super) fn is_premature(step: &wire::Move, map: &wire::ClusterMap, observed: 
     })
 }
 
-fn is_live(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
-    observed.is_up(NodeId(replica.node)) && !is_gone(replica, observed)
-}
-
-/// Whether a quorum of the replicas that stay is live.
+/// Whether a quorum of the replicas that stay is up and intact.
 fn keeps_quorum(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
     let stay = info.replicas.iter().filter(|replica| replica.node != step.from);
-    stay.clone().filter(|replica| is_live(replica, observed)).count() * 2 > stay.count()
+    stay.clone().filter(|replica| observed.is_intact(replica)).count() * 2 > stay.count()
 }
 
 /// Why a move cannot begin now.
@@ -201,7 +197,10 @@ fn voters(info: &wire::ShardInfo, without: ReplicaRole) -> BTreeMap<ReplicaId, N
 /// Whether a running move can no longer be expected to finish.
 fn has_failed(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let to = NodeId(step.to);
-    lost(step.to, map, observed) || observed.has_lost(to, step.learner) || observed.stays_full(to)
+    lost(step.to, map, observed)
+        || observed.has_lost(to, step.learner)
+        || observed.is_damaged(to, step.learner)
+        || observed.stays_full(to)
 }
 
 /// The departing replica, if it is gone and its group has already removed it from the voters.

@@ -163,3 +163,20 @@ fn a_failed_split_is_not_repeated_at_once() {
     assert_eq!(cluster.due(2, large), None);
     assert_eq!(cluster.due(RETRY_AFTER.as_secs() * 1000 + 1, large), Some((0, Cause::Size)));
 }
+
+#[test]
+fn a_replaced_shard_is_kept_while_a_successor_has_no_intact_replica() {
+    let mut cluster = Cluster::new(1, 2);
+    let change = |id, action| Change::Reshard(wire::ReshardChange { stamp_ms: 1, id, action: Some(action) });
+    cluster.apply(change(0, Action::Start(Start { sources: vec![0], nodes: vec![1], bytes: 0 })));
+    let id = cluster.map().wire().running_reshard().unwrap().id;
+    cluster.apply(change(id, Action::Commit(true)));
+    let map = cluster.0.map.as_ref().unwrap();
+    let with_damage_in = |info: &wire::ShardInfo| {
+        let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(120));
+        let damaged = vec![wire::DamagedReplica { replica: info.replicas[0].id, ..Default::default() }];
+        observed.report(wire::NodeReport { node: 1, damaged, ..Default::default() });
+        is_superseded(map, &observed, &map.finished_reshards()[0])
+    };
+    assert_eq!(map.shards.iter().map(with_damage_in).collect::<Vec<_>>(), [false, false, true]);
+}

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use borough_proto::{NodeId, ReplicaId};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use rand::seq::IteratorRandom as _;
 
 use super::Group;
 use crate::fault::crash;
@@ -74,7 +73,10 @@ impl Group {
                 self.best_follower_of(|voter| wanted.contains(&voter) && current.contains(&voter));
             let Some(successor) = successor else {
                 // Only new replicas will remain. Make them voters first, so that one of them can take over.
-                let both = wanted.into_iter().chain([self.replica.get()]).collect();
+                let both: BTreeSet<u64> = wanted.into_iter().chain([self.replica.get()]).collect();
+                if both == current && !view.joint {
+                    return Err("none of the replicas that would remain can lead".to_owned());
+                }
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
                 return Err("the new replica votes, the old one is still to go".to_owned());
             };
@@ -83,6 +85,11 @@ impl Group {
             return Err(format!("the leadership moves to replica {successor} first"));
         }
         self.change(ChangeMembers::ReplaceAllVoters(wanted)).await
+    }
+
+    /// Whether the group has no other voter, according to this replica's log.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.view().voters == [self.replica]
     }
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), String> {
@@ -131,20 +138,24 @@ impl Group {
     /// because writes wait until it leads.
     ///
     /// # Errors
-    /// A message if the target is still catching up or the group has stopped.
+    /// A message if the target is damaged or still catching up, or the group has stopped.
     pub async fn hand_over(&self, to: ReplicaId) -> Result<(), String> {
+        if self.state.is_damaged(to) {
+            return Err(format!("replica {to} is damaged"));
+        }
         match self.not_caught_up(&BTreeSet::from([to.get()]), &BTreeSet::new()) {
             Some(reason) => Err(reason),
             None => self.transfer_leader(to).await,
         }
     }
 
-    /// The other voter with the longest log, which is the best next leader.
+    /// The other intact voter with the longest log, which is the best next leader.
     pub fn best_follower(&self) -> Option<ReplicaId> {
         self.best_follower_of(|_| true)
     }
 
-    /// A voter that has the whole log, chosen at random so that witnesses do not hand over in a circle.
+    /// A voter that has the whole log, an intact one if possible. Otherwise it is chosen at random, so that witnesses
+    /// do not hand over in a circle.
     pub(crate) fn any_current_follower(&self) -> Option<ReplicaId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -153,7 +164,7 @@ impl Group {
         let voters = metrics.membership_config.membership().voter_ids();
         let current =
             voters.filter(|voter| *voter != self.replica.get() && matched(voter) == metrics.last_log_index);
-        current.choose(&mut rand::rng()).map(ReplicaId)
+        current.map(ReplicaId).min_by_key(|&voter| (self.state.is_damaged(voter), rand::random::<u32>()))
     }
 
     fn best_follower_of(&self, may_lead: impl Fn(u64) -> bool) -> Option<ReplicaId> {
@@ -163,6 +174,7 @@ impl Group {
         let voters = metrics.membership_config.membership().voter_ids();
         voters
             .filter(|&voter| voter != self.replica.get() && may_lead(voter))
+            .filter(|&voter| !self.state.is_damaged(ReplicaId(voter)))
             .filter_map(|voter| replication.get(&voter).and_then(Option::as_ref).map(|id| (id.index, voter)))
             .max()
             .map(|(_, voter)| ReplicaId(voter))

@@ -55,7 +55,7 @@ impl Group {
         match self.handle(frame).await {
             // Acknowledge only the entries that were stored (I1).
             Body::AppendReply(reply) if reply.kind() == Kind::Success => {
-                Body::AppendReply(wire::AppendReply { kind: Kind::Partial.into(), matching, vote: None })
+                Body::AppendReply(wire::AppendReply { kind: Kind::Partial.into(), matching, ..reply })
             }
             other => other,
         }
@@ -84,7 +84,7 @@ impl Group {
                 Ok(response) => vote_reply(&response),
                 Err(error) => refused(error),
             },
-            Body::Transfer(request) if request.to == self.replica.get() && !self.state.may_lead() => {
+            Body::Transfer(request) if request.to == self.replica.get() && !self.may_take_over() => {
                 Body::TransferReply(wire::TransferReply { accepted: false })
             }
             Body::Transfer(request) => {
@@ -118,6 +118,11 @@ impl Group {
             | Body::Acknowledged(_)
             | Body::Refused(_) => refused("expected a request, got a reply"),
         }
+    }
+
+    /// A witness that could not read its position may not know the members, and so whose votes it needs.
+    fn may_take_over(&self) -> bool {
+        self.state.may_lead() && (!self.state.is_witness() || self.view().voters.contains(&self.replica))
     }
 
     /// Takes over the leadership. The old leader has stopped proposing but still replicates, so any missing
@@ -166,6 +171,7 @@ impl Group {
             kind: kind.into(),
             matching: matching.as_ref().map(log_id_to_wire),
             vote: vote.as_ref().map(vote_to_wire),
+            damaged: self.state.is_damaged(self.replica),
         })
     }
 }

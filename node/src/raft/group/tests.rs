@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::wire::{self, raft_frame::Body};
 use borough_proto::{NodeId, ReplicaId};
 
 use super::Group;
@@ -156,4 +157,41 @@ fn a_new_leader_reads_before_its_first_commit_only_if_it_has_applied_all_earlier
             five.stop().await;
         });
     }
+}
+
+#[test]
+fn a_damaged_follower_is_not_asked_to_lead() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until("all have the log", async || group.applied().is_some() && group.is_followed()).await;
+        (3..=5).for_each(|voter| group.state.record_damaged_peer(ReplicaId(voter)));
+        assert_eq!(group.best_follower(), Some(ReplicaId(2)));
+        assert_eq!(group.any_current_follower(), Some(ReplicaId(2)));
+        assert!(group.hand_over(ReplicaId(5)).await.unwrap_err().contains("damaged"));
+        group.state.record_damaged_peer(ReplicaId(2));
+        assert_eq!(group.best_follower(), None);
+        until("the leader refuses to leave", async || {
+            group.reconfigure(&members(2..=5)).await.unwrap_err().contains("can lead")
+        })
+        .await;
+        drop(group);
+        five.stop().await;
+    });
+}
+
+#[test]
+fn a_witness_reports_its_damage_and_does_not_take_over_without_members() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let witness = five.witness().await;
+        let vote = Some(wire::Vote { term: 1, voted_for: LEADER, committed: true });
+        let send = |body| witness.handle(wire::RaftFrame { body: Some(body), ..Default::default() });
+        let reply = send(Body::Append(wire::AppendRequest { vote, ..Default::default() })).await;
+        assert!(matches!(&reply, Body::AppendReply(reply) if reply.damaged), "{reply:?}");
+        let reply = send(Body::Transfer(wire::TransferRequest { from: vote, to: 6, last: None })).await;
+        assert_eq!(reply, Body::TransferReply(wire::TransferReply { accepted: false }));
+        drop(witness);
+        five.stop().await;
+    });
 }

@@ -75,6 +75,19 @@ impl ReplicaState {
         self.witness.is_some()
     }
 
+    /// Whether this replica, or another of its group, is known to be damaged. Each append's reply tells the leader.
+    pub(crate) fn is_damaged(&self, replica: ReplicaId) -> bool {
+        if replica == self.id {
+            self.is_witness() || self.damage.get().is_some()
+        } else {
+            self.damaged_peers.lock().contains(&replica)
+        }
+    }
+
+    pub(in crate::raft) fn record_damaged_peer(&self, replica: ReplicaId) {
+        self.damaged_peers.lock().insert(replica);
+    }
+
     /// Whether the replica knows its group's members. An unreadable entry may have changed them.
     pub(in crate::raft) fn may_lead(&self) -> bool {
         let knows = |witness: &Witness| {

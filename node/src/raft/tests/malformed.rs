@@ -59,7 +59,7 @@ fn a_reply_must_fit_its_append() {
     let entries = [normal(2, 5, &wire::Command::default())];
     let accepted = |kind: Kind, matching: Option<(u64, u64)>, previous| {
         let matching = matching.map(|(term, index)| wire::LogId { term, index });
-        let reply = wire::AppendReply { kind: kind.into(), matching, vote: None };
+        let reply = wire::AppendReply { kind: kind.into(), matching, ..Default::default() };
         validate::append_reply(&reply, previous, &entries).is_ok()
     };
     let previous = Some(log_id(1, 4));

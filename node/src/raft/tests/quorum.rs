@@ -252,11 +252,29 @@ impl Five {
     /// Wraps that replica in a `Group`, as a node does.
     pub fn group(&self, voter: u64) -> Group {
         let state = self.states.iter().find(|state| state.id.get() == voter).unwrap();
+        Self::wrap(self.gated.raft(voter), state)
+    }
+
+    /// A sixth replica: a witness whose log and engine name no members.
+    pub async fn witness(&self) -> Group {
+        let (id, drains) = (ReplicaId(6), Arc::new(Drains::new(1)));
+        let (memory, log) = (Arc::new(MemoryEngine::new()), self.wals[1].group(id).unwrap());
+        let state = ReplicaState::open_witness(id, GROUP, memory, log, drains).unwrap();
+        let (log, machine) =
+            (LogStorage::open(Arc::clone(&state)).await.unwrap(), StateMachine(Arc::clone(&state)));
+        let (settings, network) =
+            (Arc::clone(self.leader().config()), Gated { from: 6, ..self.gated.clone() });
+        let raft = Raft::new(6, settings, network, log, machine).await.unwrap();
+        self.gated.rafts.lock().insert(6, raft.clone());
+        Self::wrap(raft, &state)
+    }
+
+    fn wrap(raft: GroupRaft, state: &Arc<ReplicaState>) -> Group {
         let tasks = TaskTracker::new();
         let settings = ChannelSettings::default();
         let peers = Peers::new(Arc::new(Nowhere), settings, tasks.clone(), CancellationToken::new());
         let confirmer = Confirmer::new(Arc::clone(&peers), tasks);
-        Group::new(self.gated.raft(voter), Arc::clone(state), peers, confirmer)
+        Group::new(raft, Arc::clone(state), peers, confirmer)
     }
 
     /// From now on no entry beyond `index` reaches any follower.

@@ -117,3 +117,26 @@ fn the_shards_of_a_running_split_get_the_new_count_too() {
     assert_eq!(state_of(&catalog, id), OperationState::Done);
     assert_placed(&catalog, 5, &up);
 }
+
+/// As the last voter, the damaged replica still serves, so it is not reported as lost.
+#[test]
+fn lowering_turns_back_when_the_replica_that_stays_is_damaged() {
+    let (mut catalog, up) = settled(3);
+    set(&mut catalog, 2);
+    run(&mut catalog, &up);
+    set(&mut catalog, 1);
+    (0..2).for_each(|_| drop(tick(&mut catalog, &up)));
+    let has_begun =
+        |info: &&wire::ShardInfo| info.replicas.iter().any(|it| it.role() == ReplicaRole::Leaving);
+    let info = catalog.map.as_ref().unwrap().shards.iter().find(has_begun).unwrap();
+    let stays = info.replicas.iter().find(|it| it.role() == ReplicaRole::Voter).unwrap();
+    let mut observed = seen(&catalog, &up);
+    let mut report = observed.latest(NodeId(stays.node)).unwrap().clone();
+    report.damaged = vec![wire::DamagedReplica { replica: stays.id, voting: true, ..Default::default() }];
+    observed.report(report);
+    let act = decided(&catalog, &observed, ALL).into_iter().find_map(|step| match step {
+        Step::Move { group, act, .. } if group == GroupId::from(ShardId(info.id)) => Some(act),
+        _ => None,
+    });
+    assert_eq!(act, Some(Act::TakeBack));
+}
