@@ -15,6 +15,7 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 
 impl Admin {
     /// Creates an index unless it exists. It is built in the background by [`Index::operation`].
+    /// On an empty collection, the call normally returns it ready.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the name has another definition, or a node is too old.

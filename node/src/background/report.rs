@@ -25,6 +25,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(500);
 struct Counted {
     at: Option<Instant>,
     shards: HashMap<ReplicaId, (u64, u64)>,
+    rates: HashMap<ReplicaId, (f64, f64)>,
 }
 
 /// Reports to the meta leader.
@@ -37,6 +38,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
+            () = node.report_now.notified() => {}
             () = node.stop.cancelled() => return,
         }
         if !node.ready.load(Ordering::Relaxed) {
@@ -114,14 +116,22 @@ async fn send_to(
 fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     let now = Instant::now();
     let seconds = counted.at.map(|at| now.duration_since(at).as_secs_f64());
-    counted.at = Some(now);
+    // Rates over a moment would be noise, so an early report repeats the last ones.
+    let is_early = counted.at.is_some_and(|at| now.duration_since(at) < REPORT_EVERY / 2);
+    if !is_early {
+        counted.at = Some(now);
+    }
     let (shards, map) = (node.shards.load(), node.map.get());
     let limited = quotas::limited(&map);
     let replicas = node.groups.all().into_iter().map(|group| {
         let view = group.view();
         let machine = group.group.shard().and_then(|shard| shards.get(&shard)).map(|shard| &shard.machine);
+        if let Some(machine) = machine.filter(|_| !is_early) {
+            let measured = rates(counted, group.replica, machine, seconds);
+            counted.rates.insert(group.replica, measured);
+        }
         let (reads_per_second, writes_per_second) =
-            machine.map_or((0.0, 0.0), |machine| rates(counted, group.replica, machine, seconds));
+            counted.rates.get(&group.replica).copied().unwrap_or_default();
         let header = machine.map(|machine| machine.header()).unwrap_or_default();
         let (scrub_index, scrub_hash) = group.state.scrub.last.lock().clone();
         let tells_sizes = !limited.is_empty()

@@ -71,10 +71,11 @@ pub async fn run(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
+        let only_builds = tokio::select! {
+            _ = ticks.tick() => false,
+            () = node.build_reported.notified() => true,
             () = node.stop.cancelled() => return,
-        }
+        };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);
         let Some(view) = view else {
             led_term = None;
@@ -90,6 +91,10 @@ pub async fn run(node: Arc<Node>) {
         let started = Instant::now();
         let catalog = node.catalog.catalog();
         let Some(map) = &catalog.map else { continue };
+        if only_builds {
+            end_index_builds(&node, &catalog, map).await;
+            continue;
+        }
         let (steps, asked, judge) = {
             let mut observed = node.observed.lock();
             observed.lead(view.term).tick(map);

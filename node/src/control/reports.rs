@@ -16,7 +16,11 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
     if let Some(view) = meta.as_ref().map(|meta| meta.view()).filter(|view| view.is_leader) {
         let mut observed = node.observed.lock();
         let remote_sizes = crate::quotas::remote_sizes(map.wire(), observed.lead(view.term), &report);
+        let has_built = report.replicas.iter().flat_map(|replica| &replica.indexes).any(|index| index.built);
         observed.report(report);
+        if has_built {
+            node.build_reported.notify_one();
+        }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
         let full = crate::placement::disks::full_groups(node.map.get().wire(), &observed);

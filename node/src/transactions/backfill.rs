@@ -65,6 +65,30 @@ pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) ->
     Ok(true)
 }
 
+/// Builds the indexes whose collections have no documents in this shard. Returns whether there was one.
+///
+/// This is an ordinary last step: writes that arrive meanwhile follow the definition in the log, and so maintain the index.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub(crate) async fn build_empty(host: &impl Host) -> Result<bool, Fault> {
+    let (indexes, mut built) = (host.machine().indexes.load_full(), false);
+    let is_new =
+        |index: &Index| !index.built && !index.dropped && !index.is_counter() && index.cursor.is_empty();
+    let new: Vec<_> = indexes.all().filter(|index| is_new(index)).cloned().collect();
+    for index in new {
+        if is_paused(host, &index) || has_older_prepares(host, &index) {
+            continue;
+        }
+        let (step, documents) = scan(host, move |storage| next_backfill(&storage.space, &index, 1)).await?;
+        if documents.is_empty() {
+            propose_task(host, Task::Backfill(step)).await?;
+            built = true;
+        }
+    }
+    Ok(built)
+}
+
 fn is_paused(host: &impl Host, index: &Index) -> bool {
     host.map().index(index.info.id).is_some_and(|info| info.state() == IndexState::Paused)
 }

@@ -102,7 +102,7 @@ export async function showIndexes(collection) {
     checkbox("Unique", "unique"),
   ], submit("Create index"), async ({ name, fields, unique }) => {
     const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, type]) => ({ field, type }));
-    await admin("PUT", `${base}/${encodeURIComponent(name)}`, { fields: parts, unique: Boolean(unique) });
-    toast(`Building ${name}. Operations shows the progress.`);
+    const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { fields: parts, unique: Boolean(unique) });
+    toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
   });
 }

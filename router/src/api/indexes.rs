@@ -3,14 +3,17 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format;
 use borough_proto::http_api::{Index, IndexDefinition, IndexList};
 use borough_proto::index::definition;
-use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, CollectionInfo};
+use borough_proto::{ClusterMap, ShardId, format};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
 use http::{Method, StatusCode};
+use tokio::time::Instant;
 
 use super::admin::reached;
 use super::call::Call;
@@ -18,6 +21,9 @@ use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
+
+/// Shards that are asked at the same time whether a collection is empty. Each may send a document.
+const SHARDS_AT_ONCE_MAX: usize = 8;
 
 /// Lists a collection's indexes.
 ///
@@ -83,7 +89,14 @@ async fn put(
     let map = call.map().await?;
     definition::validate(&wanted, map.wire())?;
     format::check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-    let reply = change(call, wanted.clone(), false).await?;
+    // The rest of the time is for the response, which must not be a timeout.
+    let until = call.arrived + (call.deadline - call.arrived) * 3 / 4;
+    let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);
+    let is_quick = async { Ok(!is_built && is_empty(call, &map, info, until).await) };
+    let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;
+    if is_quick {
+        wait_for_build(call, info, name, until).await;
+    }
     let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
     let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
     let mut response = json_value(status, &Index::from(&index));
@@ -93,6 +106,43 @@ async fn put(
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
+}
+
+/// Whether every shard says by `until` that it has no document of the collection.
+async fn is_empty(call: &Call<'_>, map: &ClusterMap, info: &CollectionInfo, until: Instant) -> bool {
+    let shards: Vec<_> = map.shards().iter().map(|shard| ShardId(shard.id)).collect();
+    for shards in shards.chunks(SHARDS_AT_ONCE_MAX) {
+        let mut scans = FuturesUnordered::new();
+        for &shard in shards {
+            let scan = wire::Scan {
+                collection: info.id,
+                limit: 1,
+                limit_bytes: PAGE_BYTES_MAX,
+                ..Default::default()
+            };
+            scans.push(call.app.forwarder.scan(shard, scan, until));
+        }
+        while let Some(answer) = scans.next().await {
+            if !answer.is_ok_and(|answer| answer.body.items.is_empty() && !answer.body.more) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Waits until the build has ended or cannot end soon, because it is paused or a split or merge runs.
+async fn wait_for_build(call: &Call<'_>, info: &CollectionInfo, name: &str, until: Instant) {
+    let watch = call.app.forwarder.watch();
+    loop {
+        let epoch = watch.map().epoch();
+        let is_building =
+            known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Building);
+        let is_held = watch.map().wire().running_reshard().is_some();
+        if !is_building || is_held || !watch.reached(epoch + 1, until).await {
+            return;
+        }
+    }
 }
 
 async fn change(

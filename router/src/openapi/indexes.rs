@@ -24,6 +24,8 @@ fn list_indexes() {}
 fn get_index() {}
 
 /// Create an index and build it in the background
+///
+/// On an empty collection, the response waits until the index is ready.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "putIndex", tag = "admin",
     params(OfName, OfIndex, Timeout),
     request_body(content = IndexDefinition, example = json!({"fields": [{"field": "email", "ignoreCase": true}], "unique": true})),
