@@ -5,6 +5,8 @@ use utoipa::openapi::{RefOr, schema::SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::problem::ProblemKind;
+use crate::subscription::TYPES;
+use crate::wire::ChangeKind;
 
 /// A document or a merge patch.
 pub struct Document;
@@ -22,9 +24,69 @@ impl PartialSchema for Document {
 
 impl ToSchema for Document {}
 
-/// Texts of which one is meant.
+/// A change of one document, as a CloudEvent 1.0.
+#[derive(ToSchema)]
+#[non_exhaustive]
+pub struct ChangeEvent {
+    pub specversion: String,
+    #[schema(rename = "type", schema_with = event_types)]
+    pub kind: String,
+    /// `/clusters/CLUSTER/collections/COLLECTION`.
+    pub source: String,
+    /// The document's id.
+    pub subject: String,
+    /// Identifies the event. A repeated delivery has the same one.
+    pub id: String,
+    /// Orders the events of one document id, when compared as text.
+    pub sequence: String,
+    /// The document's id.
+    pub partitionkey: String,
+    /// The sort key, in a sorted collection.
+    #[schema(required = false)]
+    pub sortkey: String,
+    /// RFC 3339.
+    pub time: String,
+    pub datacontenttype: String,
+    /// The document's new ETag. Absent if it was removed.
+    #[schema(required = false)]
+    pub etag: String,
+    /// When the document expires, in RFC 3339.
+    #[schema(required = false)]
+    pub expires: String,
+    /// Shared by the events of a transaction that spans shards.
+    #[schema(required = false)]
+    pub transaction: String,
+    /// `last` on the last event of an atomic write in its shard.
+    #[schema(required = false)]
+    pub unit: String,
+    pub data: ChangeData,
+}
+
+/// The versions of the document that an event carries.
+#[derive(ToSchema)]
+#[non_exhaustive]
+pub struct ChangeData {
+    /// The document after the change. `null` if it was removed, or `images` is `none`.
+    #[schema(required = true)]
+    pub document: Option<Document>,
+    /// The document before the change. `null` if it is new, or `images` is not `both`.
+    #[schema(required = true)]
+    pub previous: Option<Document>,
+}
+
+/// A text in a response with these values today. It is no `enum`, because generated clients would fail on a new value.
 fn one_of<'a>(values: impl IntoIterator<Item = &'a str>) -> Object {
-    ObjectBuilder::new().schema_type(SchemaType::Type(Type::String)).enum_values(Some(values)).build()
+    ObjectBuilder::new()
+        .schema_type(SchemaType::Type(Type::String))
+        .description(Some("One of the examples. Later releases may add values."))
+        .examples(values)
+        .build()
+}
+
+/// `type` of an event.
+fn event_types() -> Object {
+    let kinds = TYPES.iter().map(|&(_, kind)| kind).chain([ChangeKind::Current]);
+    one_of(kinds.filter_map(ChangeKind::event_type))
 }
 
 /// `type` of a problem.

@@ -35,7 +35,9 @@ pub struct SubscriptionOptions {
 }
 
 /// Tells `null` from an absent member.
-fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<Option<T>, D::Error> {
+pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    member: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(member).map(Some)
 }
 
@@ -153,7 +155,7 @@ pub struct Delivery {
     /// RFC 3339.
     pub lease_expires: String,
     /// The CloudEvent, as `:watch` returns it.
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::ChangeEvent))]
     pub event: Box<RawValue>,
 }
 
