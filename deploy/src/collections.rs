@@ -128,7 +128,7 @@ fn check_agreement(args: &CreateArgs, found: &Collection) -> Result<()> {
     }
     ensure!(
         own.is_empty(),
-        "{name} exists with different options: {}; change them with PUT /admin/v1/collections/{name}",
+        "{name} exists with different options: {}; change them with PATCH /admin/v1/collections/{name}",
         own.join(", ")
     );
     Ok(())

@@ -9,6 +9,7 @@ use crate::wire;
 
 mod access;
 mod changes;
+mod collection_patch;
 mod health;
 mod index;
 mod object;
@@ -23,6 +24,7 @@ pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
 };
 pub use changes::{ChangeOptions, CollectionDetails, Images};
+pub use collection_patch::CollectionPatch;
 pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, LastBackup};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;

@@ -19,6 +19,15 @@ pub const TYPES: [(&str, ChangeKind); 5] = [
     ("expired", ChangeKind::Expired),
 ];
 
+/// Completes "the name ...".
+pub const NAME_RULE: &str = "must be a letter, then up to 63 letters, digits, dots, _ or -";
+
+/// Whether `name` follows [`NAME_RULE`].
+pub fn valid_name(name: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    name.len() <= 64 && name.starts_with(char::is_alphabetic) && name.bytes().all(allowed)
+}
+
 /// Orders a shard's events. A record has up to two: an implied expiry, then its own.
 pub fn event_number(record: &ChangeRecord, kind: ChangeKind) -> u64 {
     (record.position << 1) | u64::from(kind == record.kind())

@@ -55,9 +55,10 @@ impl ClusterCalls {
     pub async fn put_collection(
         &self,
         info: wire::CollectionInfo,
+        kept: Option<wire::KeptOptions>,
         deadline: Instant,
     ) -> Result<wire::PutCollectionReply, Refusal> {
-        let request = wire::PutCollectionRequest { collection: Some(info) };
+        let request = wire::PutCollectionRequest { collection: Some(info), kept };
         let call =
             async |mut client: ClusterClient<FencedChannel>| client.put_collection(request.clone()).await;
         self.call(true, deadline, call).await

@@ -1,7 +1,7 @@
-//! The options of collections that are set one at a time: `changes` and the quotas.
+//! Changing single options of collections, and reading all of them.
 
 use borough_proto::error::Outcome;
-use borough_proto::http_api::{ChangeOptions, CollectionDetails, Images};
+use borough_proto::http_api::{ChangeOptions, CollectionDetails, CollectionPatch, Images};
 use http::header::IF_MATCH;
 use http::{HeaderValue, Method};
 
@@ -11,6 +11,18 @@ use crate::request::encode;
 use crate::transport::rest::Outgoing;
 
 impl Admin {
+    /// Changes the options that `patch` has, and keeps the others. Needs a router of release 0.3 or later.
+    ///
+    /// # Errors
+    /// [`Error::CollectionNotFound`]; [`Error::Conflict`] when the sort key differs, a subscription needs the
+    /// changes, or a node is too old.
+    pub async fn patch_collection(&self, name: &str, patch: &CollectionPatch) -> Result<CollectionDetails> {
+        let operation = format!("patch collection {name}");
+        let out = Outgoing::write(Method::PATCH, collection_target(&operation, name)?).repeatable();
+        let out = out.json(encode(&operation, patch)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
     /// Starts recording a collection's changes, or stops with `None`. Its other options stay as they are.
     ///
     /// # Errors

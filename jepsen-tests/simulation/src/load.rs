@@ -142,7 +142,7 @@ async fn create(load: Load) {
 /// Returns its id.
 async fn create_collection(name: &str) -> u32 {
     let collection = wire::CollectionInfo { name: name.to_owned(), ..Default::default() };
-    let request = wire::PutCollectionRequest { collection: Some(collection) };
+    let request = wire::PutCollectionRequest { collection: Some(collection), kept: None };
     loop {
         match asked(1, async |mut client| client.put_collection(request.clone()).await).await {
             Ok(reply) => return reply.collection.unwrap_or_default().id,

@@ -38,13 +38,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::SetChanges(set)) => changes::set(catalog, set),
         Some(Change::Init(init)) => initialize(catalog, init),
         Some(Change::Join(join)) => join_node(catalog, &join),
-        Some(Change::PutCollection(put)) => {
-            let incarnation = catalog.map.as_ref().map_or(0, next_incarnation);
-            put_collection(
-                catalog,
-                wire::CollectionInfo { incarnation, ..put.collection.unwrap_or_default() },
-            )
-        }
+        Some(Change::PutCollection(put)) => put_or_patch_collection(catalog, put),
         Some(Change::DeleteCollection(delete)) => delete_collection(catalog, &delete.name),
         Some(Change::Security(change)) => security::apply(catalog, change),
         Some(Change::Subscription(change)) => subscriptions::change(catalog, change),
@@ -189,6 +183,28 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
 /// Differs between clusters too, because a restore carries it to another one.
 fn next_incarnation(map: &wire::ClusterMap) -> u64 {
     key::hash_id(&format!("{}/{}", map.cluster_id, map.next_collection))
+}
+
+fn put_or_patch_collection(
+    catalog: &mut wire::Catalog,
+    put: wire::PutCollectionRequest,
+) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_ref() else { return refuse("the cluster is not initialised") };
+    let mut wanted =
+        wire::CollectionInfo { incarnation: next_incarnation(map), ..put.collection.unwrap_or_default() };
+    // Older replicas would ignore `kept` (I5).
+    if let Some(kept) = put.kept.filter(|_| map.format >= borough_proto::format::V3) {
+        let Some(current) = map.collections.iter().find(|info| info.name == wanted.name) else {
+            return refuse("the collection was deleted");
+        };
+        if kept.default_ttl {
+            wanted.default_ttl_ms = current.default_ttl_ms;
+        }
+        if kept.require_preconditions {
+            wanted.require_preconditions = current.require_preconditions;
+        }
+    }
+    put_collection(catalog, wanted)
 }
 
 fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> wire::CatalogReply {

@@ -5,20 +5,20 @@ use std::num::NonZeroU64;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{ChangeOptions, CollectionDetails, parse_ttl, valid_collection_name};
+use borough_proto::http_api::headers::MERGE_PATCH;
+use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
 use borough_proto::{format, wire};
 use http::{Method, StatusCode};
-use serde::{Deserialize, Deserializer};
 use tokio::sync::MutexGuard;
 
 use super::call::Call;
 use super::preconditions::check_collection;
 use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
-use crate::http::json::{Object, parse};
+use crate::http::json::parse;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -47,7 +47,7 @@ pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
     Ok(json_value(StatusCode::OK, &serde_json::json!({"items": items})))
 }
 
-/// `GET`, `HEAD`, `PUT` and `DELETE` of `/admin/v1/collections/{name}`.
+/// `GET`, `HEAD`, `PUT`, `PATCH` and `DELETE` of `/admin/v1/collections/{name}`.
 ///
 /// # Errors
 /// 400, 404, 409 (an immutable option), 412, 503, 504.
@@ -59,49 +59,50 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
             Ok(json_value(StatusCode::OK, &CollectionDetails::new(&info, &*call.map().await?)))
         }
         Method::PUT => put(call, body, name).await,
+        Method::PATCH => patch(call, body, name).await,
         Method::DELETE => delete(call, name).await,
-        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "collections do not support this method")),
+        _ => Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "collections do not support this method")),
     }
 }
 
-/// The body of a `PUT`. `None` is a member that was left out.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Options {
-    #[serde(deserialize_with = "present")]
-    sort_key: Option<bool>,
-    #[serde(deserialize_with = "present")]
-    default_ttl: Option<Option<String>>,
-    #[serde(deserialize_with = "present")]
-    require_preconditions: Option<bool>,
-    #[serde(deserialize_with = "present")]
-    changes: Option<Option<Object<ChangeOptions>>>,
-    #[serde(deserialize_with = "present")]
-    max_bytes: Option<Option<NonZeroU64>>,
-    #[serde(deserialize_with = "present")]
-    max_partition_bytes: Option<Option<NonZeroU64>>,
+/// Such a `PUT` keeps the other options, so that setting a feed or a quota never drops a default time to live.
+fn has_only_changes_or_quotas(options: &CollectionPatch) -> bool {
+    !has_basics(options) && (options.changes.is_some() || has_quotas(options))
 }
 
-fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(member: D) -> Result<Option<T>, D::Error> {
-    T::deserialize(member).map(Some)
+/// Whether it has one of the options that a `PUT` sets together.
+fn has_basics(options: &CollectionPatch) -> bool {
+    options.sort_key.is_some() || options.default_ttl.is_some() || options.require_preconditions.is_some()
 }
 
-impl Options {
-    /// Such a request keeps the other options, so that setting a feed or a quota never drops a default time to live.
-    fn has_only_changes_or_quotas(&self) -> bool {
-        matches!(self, Self { sort_key: None, default_ttl: None, require_preconditions: None, .. })
-            && (self.changes.is_some() || self.has_quotas())
-    }
+fn has_quotas(options: &CollectionPatch) -> bool {
+    options.max_bytes.is_some() || options.max_partition_bytes.is_some()
+}
 
-    fn has_quotas(&self) -> bool {
-        self.max_bytes.is_some() || self.max_partition_bytes.is_some()
-    }
+/// The data format that the request needs, if any.
+fn needed_format(options: &CollectionPatch) -> Option<u32> {
+    let sets_quota = options.max_bytes.flatten().or(options.max_partition_bytes.flatten()).is_some();
+    sets_quota.then_some(format::V3).or(matches!(options.changes, Some(Some(_))).then_some(format::V2))
+}
 
-    /// The data format that the request needs, if any.
-    fn format(&self) -> Option<u32> {
-        let sets_quota = self.max_bytes.flatten().or(self.max_partition_bytes.flatten()).is_some();
-        sets_quota.then_some(format::V3).or(matches!(self.changes, Some(Some(_))).then_some(format::V2))
-    }
+/// `base` with the options. As the catalog expects, a quota is unset to keep it, and 0 to remove it.
+fn with_options(
+    base: &wire::CollectionInfo,
+    options: &CollectionPatch,
+) -> Result<wire::CollectionInfo, Refusal> {
+    let ttl = match &options.default_ttl {
+        Some(ttl) => ttl.as_deref().map(parse_ttl).transpose(),
+        None => Ok(base.default_ttl_ms),
+    };
+    let quota = |member: Option<Option<NonZeroU64>>| member.map(|bytes| bytes.map_or(0, NonZeroU64::get));
+    Ok(wire::CollectionInfo {
+        sort_key: options.sort_key.unwrap_or(base.sort_key),
+        default_ttl_ms: ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?,
+        require_preconditions: options.require_preconditions.unwrap_or(base.require_preconditions),
+        max_bytes: quota(options.max_bytes),
+        max_partition_bytes: quota(options.max_partition_bytes),
+        ..base.clone()
+    })
 }
 
 async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
@@ -112,50 +113,87 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         return Err(Refusal::new(ProblemType::BadId, detail).field("name").limit(COLLECTION_NAME_BYTES_MAX));
     }
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
-    let options: Options = if body.is_empty() { Options::default() } else { parse(&body)? };
-    let ttl = options.default_ttl.clone().flatten().as_deref().map(parse_ttl).transpose();
-    let quota = |member: Option<Option<NonZeroU64>>| member.map(|bytes| bytes.map_or(0, NonZeroU64::get));
-    let (max_bytes, max_partition_bytes) = (quota(options.max_bytes), quota(options.max_partition_bytes));
-    let wanted = wire::CollectionInfo {
-        id: 0,
-        name: name.to_owned(),
-        sort_key: options.sort_key.unwrap_or_default(),
-        default_ttl_ms: ttl.map_err(|error| Refusal::from(error).field("defaultTtl"))?,
-        require_preconditions: options.require_preconditions.unwrap_or_default(),
-        incarnation: 0,
-        max_bytes,
-        max_partition_bytes,
-    };
+    let options: CollectionPatch = if body.is_empty() { CollectionPatch::default() } else { parse(&body)? };
+    let wanted =
+        with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
     let _guard = check_preconditions(call, name).await?;
-    if options.changes.is_some() || options.has_quotas() {
+    if options.changes.is_some() || has_quotas(&options) {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
-    if let Some(needed) = options.format() {
-        format::check_nodes_for(call.map().await?.wire(), needed)
-            .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-    }
+    check_format(call, &options).await?;
     let existing = call.app.forwarder.watch().map().collection(name).cloned();
-    let (status, info) = match existing.filter(|_| options.has_only_changes_or_quotas()) {
-        Some(info) if options.has_quotas() => {
-            put_info(call, wire::CollectionInfo { max_bytes, max_partition_bytes, ..(*info).clone() }).await?
-        }
-        Some(info) => (StatusCode::OK, (*info).clone()),
-        None => put_info(call, wanted).await?,
+    let (status, info) = match existing.filter(|_| has_only_changes_or_quotas(&options)) {
+        Some(info) => patch_info(call, &info, &options).await?,
+        None => put_info(call, wanted, None).await?,
     };
-    if options.has_quotas() && status == StatusCode::OK {
-        confirm_quotas(call, &info).await?;
+    finish(call, status, &info, &options).await
+}
+
+async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+    let options: CollectionPatch =
+        parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?)?;
+    let conditions = Conditions::read(&call.head.headers)?;
+    // Below format 3 the catalog cannot merge options, so this router does, one request at a time.
+    let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
+    let current = call.collection(name).await?;
+    check_collection(&conditions, name, true)?;
+    check_format(call, &options).await?;
+    let map = call.map().await?;
+    // The catalog would refuse this only after the other options had changed.
+    if options.changes == Some(None)
+        && let Some(user) = map.wire().subscriptions.iter().find(|info| info.collection == current.id)
+    {
+        let detail = format!("subscription {:?} needs this collection's changes; delete it first", user.name);
+        return Err(Refusal::new(ProblemType::Conflict, detail).field("changes"));
+    }
+    let (status, info) = patch_info(call, &current, &options).await?;
+    drop(guard);
+    finish(call, status, &info, &options).await
+}
+
+async fn check_format(call: &Call<'_>, options: &CollectionPatch) -> Result<(), Refusal> {
+    let Some(needed) = needed_format(options) else { return Ok(()) };
+    format::check_nodes_for(call.map().await?.wire(), needed)
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
+}
+
+/// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
+async fn finish(
+    call: &Call<'_>,
+    status: StatusCode,
+    info: &wire::CollectionInfo,
+    options: &CollectionPatch,
+) -> Result<Response, Refusal> {
+    if has_quotas(options) && status == StatusCode::OK {
+        confirm_quotas(call, info).await?;
     }
     if let Some(changes) = options.changes {
-        set_changes(call, &info, changes.map(|changes| changes.0.images.into())).await?;
+        set_changes(call, info, changes.map(|changes| changes.images.into())).await?;
     }
-    Ok(json_value(status, &CollectionDetails::new(&info, &call.app.forwarder.watch().map())))
+    Ok(json_value(status, &CollectionDetails::new(info, &call.app.forwarder.watch().map())))
+}
+
+async fn patch_info(
+    call: &Call<'_>,
+    current: &wire::CollectionInfo,
+    options: &CollectionPatch,
+) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
+    if !has_basics(options) && !has_quotas(options) {
+        return Ok((StatusCode::OK, current.clone()));
+    }
+    let kept = wire::KeptOptions {
+        default_ttl: options.default_ttl.is_none(),
+        require_preconditions: options.require_preconditions.is_none(),
+    };
+    put_info(call, with_options(current, options)?, Some(kept)).await
 }
 
 async fn put_info(
     call: &Call<'_>,
     info: wire::CollectionInfo,
+    kept: Option<wire::KeptOptions>,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
-    let reply = call.app.cluster.put_collection(info.clone(), call.deadline).await?;
+    let reply = call.app.cluster.put_collection(info.clone(), kept, call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }

@@ -40,7 +40,7 @@ pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Evaluates the preconditions of a PUT or DELETE of a collection.
+/// Evaluates the preconditions of a PUT, PATCH or DELETE of a collection.
 ///
 /// # Errors
 /// 412 naming the header.

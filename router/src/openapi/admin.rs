@@ -5,8 +5,8 @@
 use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
-    ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade,
-    OperationList, OperationStatus, RebalancePlan, SetReplicas,
+    ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
+    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, SetReplicas,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
@@ -24,6 +24,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     list_collections,
     get_collection,
     put_collection,
+    patch_collection,
     delete_collection,
     rebalance,
     list_operations,
@@ -106,6 +107,13 @@ fn get_collection() {}
     responses((status = 200, description = "Changed.", body = Collection), (status = 201, description = "Created.", body = Collection),
         (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
 fn put_collection() {}
+
+/// Change some of a collection's options, and keep the others
+#[utoipa::path(patch, path = "/admin/v1/collections/{name}", operation_id = "patchCollection", tag = "admin", params(OfName, Timeout),
+    request_body(content = CollectionPatch, example = json!({"defaultTtl": "86400s"})),
+    responses((status = 200, description = "All its options.", body = Collection), (status = 404, response = Problem),
+        (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
+fn patch_collection() {}
 
 /// Delete a collection and its documents
 #[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, Existence, Timeout),

@@ -168,7 +168,7 @@ fn changes() -> Vec<wire::CatalogCommand> {
     let all = [
         join(2),
         join(3),
-        Change::PutCollection(wire::PutCollectionRequest { collection: Some(notes) }),
+        Change::PutCollection(wire::PutCollectionRequest { collection: Some(notes), kept: None }),
         start(wire::OperationKind::Rebalance, 0, vec![step(1, 1, 2), step(2, 0, 3)]),
         Change::BeginMove(wire::BeginMove { operation: 1, r#move: 0, epoch: 1 }),
         Change::FinishMove(wire::FinishMove { operation: 1, r#move: 0, epoch: 2 }),

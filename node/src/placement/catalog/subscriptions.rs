@@ -174,7 +174,10 @@ mod tests {
         apply(&mut catalog, Change::Init(wire::InitCatalog { node, ..Default::default() }));
         apply(
             &mut catalog,
-            Change::PutCollection(wire::PutCollectionRequest { collection: Some(collection("dead")) }),
+            Change::PutCollection(wire::PutCollectionRequest {
+                collection: Some(collection("dead")),
+                kept: None,
+            }),
         );
         catalog
     }

@@ -60,13 +60,41 @@ fn a_resent_join_gets_the_same_id_and_a_foreign_id_is_refused() {
 }
 
 #[test]
+fn patches_made_from_the_same_map_are_merged_from_format_3_on() {
+    for (format, merged_ttl) in [(2, None), (3, Some(1000))] {
+        let mut catalog = initialized();
+        catalog.map.as_mut().unwrap().format = format;
+        let mut patch = |name: &str, sets_ttl: bool| {
+            let collection = Some(wire::CollectionInfo {
+                name: name.to_owned(),
+                default_ttl_ms: sets_ttl.then_some(1000),
+                require_preconditions: !sets_ttl,
+                ..Default::default()
+            });
+            let kept = Some(wire::KeptOptions { default_ttl: !sets_ttl, require_preconditions: sets_ttl });
+            apply(
+                &mut catalog,
+                command(Change::PutCollection(wire::PutCollectionRequest { collection, kept })),
+            )
+        };
+        patch("users", true);
+        let info = patch("users", false).collection.unwrap();
+        assert_eq!((info.default_ttl_ms, info.require_preconditions), (merged_ttl, true));
+        assert_eq!(patch("deleted", true).changed, format < 3);
+    }
+}
+
+#[test]
 fn collections_keep_their_ids_and_sort_key() {
     let mut catalog = initialized();
     let put = |catalog: &mut wire::Catalog, name: &str, sort_key| {
         let collection = wire::CollectionInfo { name: name.to_owned(), sort_key, ..Default::default() };
         apply(
             catalog,
-            command(Change::PutCollection(wire::PutCollectionRequest { collection: Some(collection) })),
+            command(Change::PutCollection(wire::PutCollectionRequest {
+                collection: Some(collection),
+                kept: None,
+            })),
         )
     };
     let posts = put(&mut catalog, "posts", true).collection.unwrap().id;

@@ -263,7 +263,7 @@ async fn grow() {
     let mut cluster = cluster_client(ChannelSettings::default().lazy(&address).unwrap());
     cluster.init(wire::InitRequest { shards: 1, replicas: 3, ..Default::default() }).await.unwrap();
     let collection = wire::CollectionInfo { name: "users".to_owned(), ..Default::default() };
-    let request = wire::PutCollectionRequest { collection: Some(collection) };
+    let request = wire::PutCollectionRequest { collection: Some(collection), kept: None };
     let collection = cluster.put_collection(request).await.unwrap().into_inner().collection.unwrap().id;
     drop(cluster);
     let loading = CancellationToken::new();

@@ -155,7 +155,7 @@ impl Two {
         let second = Running::start(tasks, joining);
         second.address().await;
         let collection = wire::CollectionInfo { name: "users".to_owned(), ..Default::default() };
-        let request = wire::PutCollectionRequest { collection: Some(collection) };
+        let request = wire::PutCollectionRequest { collection: Some(collection), kept: None };
         let made = cluster.put_collection(request).await.unwrap().into_inner();
         assert_eq!(made.collection.unwrap().id, COLLECTION);
         let forwarder = Forwarder::start(vec![address], ForwardSettings::default(), tasks, &stop);

@@ -11,7 +11,7 @@ use borough_proto::http_api::{
 };
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
-use borough_proto::subscription::TYPES;
+use borough_proto::subscription::{NAME_RULE, TYPES, valid_name};
 use borough_proto::token::now_ms;
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
@@ -29,7 +29,6 @@ use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
-const NAME_BYTES_MAX: usize = 64;
 const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 const SEEK_POLL: Duration = Duration::from_millis(50);
 /// Allows for a caller whose clock is ahead.
@@ -55,12 +54,8 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     match call.head.method {
         Method::GET | Method::HEAD => show(call, name, StatusCode::OK).await,
         Method::PUT => {
-            let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-            if name.len() > NAME_BYTES_MAX
-                || !name.starts_with(char::is_alphabetic)
-                || !name.bytes().all(allowed)
-            {
-                return Err(invalid("name", "must be a letter, then up to 63 letters, digits, dots, _ or -"));
+            if !valid_name(name) {
+                return Err(invalid("name", NAME_RULE));
             }
             let wanted = definition(call, &read_body(call, body).await?).await?;
             let created = change(call, name, Action::Put(wanted)).await?;
