@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+mod apply;
 mod backup;
 mod bench;
 mod data;
@@ -13,10 +14,11 @@ mod indexes;
 mod security;
 mod service;
 mod subscriptions;
-mod time;
+pub(crate) mod time;
 mod transfer;
 mod watch;
 
+pub use apply::ApplyArgs;
 pub use backup::{
     BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RecoverArgs, RestoreArgs,
 };
@@ -118,6 +120,12 @@ pub enum Command {
     /// Changes nothing. Each finding says what is wrong and how to fix it. Exits with 1 if there is an error;
     /// warnings do not count.
     Doctor(DoctorArgs),
+    /// Make collections, indexes and subscriptions match a file
+    ///
+    /// The file has the members of the admin API under `collections.NAME`, `collections.NAME.indexes.NAME` and
+    /// `subscriptions.NAME`. The command prints the difference, applies it and waits until the indexes are ready.
+    /// An option that the file leaves out keeps its value, and `false` removes it. Collections are never deleted.
+    Apply(ApplyArgs),
     /// Create, inspect and delete collections
     #[command(subcommand, after_help = "Example:\n  borough collection create posts --sort-key")]
     Collection(CollectionCommand),
@@ -399,7 +407,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 76, "a command was added or lost");
+        assert_eq!(count, 77, "a command was added or lost");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 
+mod apply;
 mod backup;
 mod bench;
 mod cert;
@@ -167,6 +168,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Cluster(ClusterCommand::Split(args)) => failing(operations::split(args)),
         Command::Cluster(ClusterCommand::Merge(args)) => failing(operations::merge(args)),
+        Command::Apply(args) => failing(apply::run(args)),
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
         Command::Subscription(command) => failing(subscriptions::run(command)),

@@ -1,0 +1,93 @@
+//! Finds what the cluster would refuse, so that a bad file is not applied halfway.
+
+use borough_proto::http_api::valid_collection_name;
+use borough_proto::index::definition;
+use borough_proto::limits::{
+    COLLECTION_NAME_BYTES_MAX, COLLECTION_SUBSCRIPTIONS_MAX, COLLECTIONS_MAX, CONSUMERS_MAX,
+    SUBSCRIPTIONS_MAX,
+};
+use borough_proto::{subscription, wire};
+use serde_json::Value;
+
+use super::definitions::{Collection, Definitions, Members, set, text};
+
+/// The mistakes of `wanted`. `merged` is the cluster with `wanted` added, before anything is pruned.
+pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, collection) in
+        merged.collections.iter().filter(|(name, _)| wanted.collections.contains_key(*name))
+    {
+        if !valid_collection_name(name) {
+            found.push(format!(
+                "collection {name}: the name must match [a-z][a-z0-9_-]*, have at most {COLLECTION_NAME_BYTES_MAX} bytes, \
+                 and not be \"partitions\""
+            ));
+        }
+        found.extend(index_mistakes(name, collection));
+    }
+    for (name, options) in &merged.subscriptions {
+        let mistake = if wanted.subscriptions.contains_key(name) {
+            subscription_mistake(name, options, merged)
+        } else {
+            text(options, "deadLetters").and_then(|target| dead_letter_mistake(target, merged))
+        };
+        found.extend(mistake.map(|mistake| format!("subscription {name}: {mistake}")));
+    }
+    if merged.collections.len() > COLLECTIONS_MAX || merged.subscriptions.len() > SUBSCRIPTIONS_MAX {
+        found.push(format!(
+            "a cluster can have at most {COLLECTIONS_MAX} collections and {SUBSCRIPTIONS_MAX} subscriptions"
+        ));
+    }
+    found
+}
+
+fn index_mistakes(name: &str, collection: &Collection) -> Vec<String> {
+    let sort_key = set(&collection.options, "sortKey").is_some();
+    let info = wire::CollectionInfo { sort_key, ..Default::default() };
+    let mut map = wire::ClusterMap { collections: vec![info], ..Default::default() };
+    let mut found = Vec::new();
+    for (index, members) in &collection.indexes {
+        let info = wire::IndexInfo { name: index.clone(), ..members.clone().into() };
+        match definition::validate(&info, &map) {
+            Ok(()) => map.indexes.push(info),
+            Err(invalid) => found.push(format!("index {name}/{index}: {invalid}")),
+        }
+    }
+    found
+}
+
+fn subscription_mistake(name: &str, options: &Members, merged: &Definitions) -> Option<String> {
+    let source = text(options, "collection").unwrap_or_default();
+    let siblings = merged.subscriptions.values().filter(|other| text(other, "collection") == Some(source));
+    let consumers = options.get("consumers").and_then(Value::as_array).map_or(1, Vec::len);
+    let attempts = options.get("maxAttempts").and_then(Value::as_u64);
+    if !subscription::valid_name(name) {
+        return Some(format!("the name {}", subscription::NAME_RULE));
+    }
+    if !merged.collections.contains_key(source) {
+        return Some(format!("collection {source} is neither in the file nor in the cluster"));
+    }
+    if siblings.count() > COLLECTION_SUBSCRIPTIONS_MAX {
+        return Some(format!("a collection can have at most {COLLECTION_SUBSCRIPTIONS_MAX} subscriptions"));
+    }
+    if !(1..=CONSUMERS_MAX).contains(&consumers) {
+        return Some(format!("consumers must have 1 to {CONSUMERS_MAX} names, or be false for any token"));
+    }
+    match (text(options, "deadLetters"), attempts) {
+        (_, Some(0)) => Some("maxAttempts must be at least 1".to_owned()),
+        (None, Some(_)) => Some("maxAttempts needs deadLetters".to_owned()),
+        (None, None) => None,
+        (Some(target), _) if target == source => Some("deadLetters must be another collection".to_owned()),
+        (Some(target), _) => dead_letter_mistake(target, merged),
+    }
+}
+
+fn dead_letter_mistake(name: &str, merged: &Definitions) -> Option<String> {
+    let mistake = match merged.collections.get(name) {
+        None => "is neither in the file nor in the cluster",
+        Some(target) if set(&target.options, "sortKey").is_none() => "needs sortKey = true",
+        Some(target) if target.indexes.values().any(|index| index.unique) => "cannot have a unique index",
+        Some(_) => return None,
+    };
+    Some(format!("its deadLetters collection {name} {mistake}"))
+}

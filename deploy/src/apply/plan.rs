@@ -1,0 +1,219 @@
+//! The steps from a cluster's definitions to a file's. An option that the file leaves out keeps its value.
+
+use std::fmt;
+
+use anyhow::{Result, ensure};
+use borough_proto::http_api::IndexDefinition;
+use serde_json::Value;
+
+use super::check;
+use super::definitions::{Collection, Definitions, Members, set, short, short_index, text};
+use super::write::{assignments, inline};
+
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// In the order in which they are taken.
+    pub steps: Vec<Step>,
+    /// What the cluster has beyond the file, and keeps.
+    kept: Vec<String>,
+    /// What cannot be changed in place.
+    obstacles: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Step {
+    pub action: Action,
+    /// Such as `create collection posts`.
+    title: String,
+    details: Vec<String>,
+}
+
+#[derive(Debug)]
+pub enum Action {
+    CreateCollection { name: String, options: Members },
+    PatchCollection { name: String, options: Members },
+    PutSubscription { name: String, options: Members },
+    CreateIndex { collection: String, name: String, definition: IndexDefinition },
+    DeleteSubscription { name: String },
+    DeleteIndex { collection: String, name: String },
+    StopChanges { collection: String },
+}
+
+impl Action {
+    pub fn removes(&self) -> bool {
+        matches!(self, Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } | Self::StopChanges { .. })
+    }
+
+    /// A step may depend on those of a lower rank.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::CreateCollection { .. } | Self::PatchCollection { .. } => 0,
+            Self::PutSubscription { .. } => 1,
+            Self::CreateIndex { .. } => 2,
+            Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 3,
+            Self::StopChanges { .. } => 4,
+        }
+    }
+}
+
+impl Step {
+    pub fn failure(&self) -> String {
+        format!("cannot {}, so the later steps were not taken", self.title)
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for Step { title, details, .. } in &self.steps {
+            let colon = if details.is_empty() { "" } else { ": " };
+            writeln!(f, "{title}{colon}{}", details.join(", "))?;
+        }
+        self.kept.iter().try_for_each(|kept| writeln!(f, "keep {kept}"))
+    }
+}
+
+/// # Errors
+/// Every reason why the cluster would refuse a step, as far as definitions show it.
+pub fn make(wanted: &Definitions, current: &Definitions, prune: bool) -> Result<Plan> {
+    // The cluster after the additions and before the removals.
+    let (mut plan, mut merged) = (Plan::default(), current.clone());
+    for (name, collection) in &wanted.collections {
+        let found = current.collections.get(name);
+        plan.collection(name, &collection.options, found.map(|found| &found.options));
+        plan.indexes(name, collection, found, prune);
+        let merged = merged.collections.entry(name.clone()).or_default();
+        merged.options.extend(collection.options.clone());
+        merged.indexes.extend(collection.indexes.clone());
+    }
+    for (name, options) in &wanted.subscriptions {
+        let options = plan.subscription(name, options, current.subscriptions.get(name));
+        merged.subscriptions.insert(name.clone(), options);
+    }
+    for (name, options) in &merged.subscriptions {
+        let source = text(options, "collection").unwrap_or_default();
+        let Some(collection) = wanted.collections.get(source) else { continue };
+        let is_listed = wanted.subscriptions.contains_key(name);
+        if !is_listed && prune {
+            let action = Action::DeleteSubscription { name: name.clone() };
+            plan.add(action, format!("delete subscription {name} and its backlog"), Vec::new());
+        } else if collection.options.get("changes").is_some_and(Value::is_null) {
+            plan.obstacles.push(format!("collection {source}: subscription {name} needs its changes"));
+        } else if !is_listed {
+            plan.kept.push(format!("subscription {name} (not in the file; --prune deletes it)"));
+        }
+    }
+    plan.obstacles.extend(check::mistakes(wanted, &merged));
+    ensure!(plan.obstacles.is_empty(), "nothing was changed:\n  {}", plan.obstacles.join("\n  "));
+    plan.steps.sort_by_key(|step| step.action.rank());
+    Ok(plan)
+}
+
+impl Plan {
+    fn add(&mut self, action: Action, title: String, details: Vec<String>) {
+        self.steps.push(Step { action, title, details });
+    }
+
+    /// The members of `wanted` that differ from `current`. Notes the others that `current` has.
+    fn compare(&mut self, subject: &str, wanted: &Members, current: &Members) -> Members {
+        let mut others = short(current);
+        others.retain(|member, _| !wanted.contains_key(member));
+        if !others.is_empty() {
+            self.kept.push(format!("{subject}: {} (not in the file)", assignments(&others).join(", ")));
+        }
+        let mut changed = wanted.clone();
+        changed.retain(|member, _| set(wanted, member) != set(current, member));
+        changed
+    }
+
+    fn collection(&mut self, name: &str, wanted: &Members, current: Option<&Members>) {
+        let (subject, name) = (format!("collection {name}"), name.to_owned());
+        let Some(current) = current else {
+            let action = Action::CreateCollection { name, options: short(wanted) };
+            return self.add(action, format!("create {subject}"), assignments(&short(wanted)));
+        };
+        let mut current = current.clone();
+        // A subscription turns them on, so they are no surprise.
+        if !wanted.contains_key("changes") {
+            current.shift_remove("changes");
+        }
+        let mut options = self.compare(&subject, wanted, &current);
+        if options.contains_key("sortKey") {
+            self.obstacles.push(format!(
+                "{subject}: sortKey cannot be changed; use another name, and copy the documents with export and import"
+            ));
+        }
+        if options.get("changes").is_some_and(Value::is_null) {
+            options.shift_remove("changes");
+            let action = Action::StopChanges { collection: name.clone() };
+            self.add(action, format!("stop recording the changes of {subject}"), Vec::new());
+        }
+        if !options.is_empty() {
+            let details = transitions(&options, &current);
+            self.add(Action::PatchCollection { name, options }, format!("change {subject}"), details);
+        }
+    }
+
+    fn indexes(&mut self, collection: &str, wanted: &Collection, current: Option<&Collection>, prune: bool) {
+        for (name, definition) in &wanted.indexes {
+            let details = assignments(&short_index(definition));
+            match current.and_then(|current| current.indexes.get(name)) {
+                Some(found) if found == definition => {}
+                Some(found) => self.obstacles.push(format!(
+                    "index {collection}/{name}: cannot be changed from {{ {} }} to {{ {} }}; give the new one another name, and \
+                     --prune deletes the old one once that is ready",
+                    assignments(&short_index(found)).join(", "),
+                    details.join(", ")
+                )),
+                None => {
+                    let title = format!("create index {collection}/{name}");
+                    let (collection, name) = (collection.to_owned(), name.clone());
+                    self.add(Action::CreateIndex { collection, name, definition: definition.clone() }, title, details);
+                }
+            }
+        }
+        let existing = current.into_iter().flat_map(|current| current.indexes.keys());
+        for name in existing.filter(|name| !wanted.indexes.contains_key(*name)) {
+            if prune {
+                let action = Action::DeleteIndex { collection: collection.to_owned(), name: name.clone() };
+                self.add(action, format!("delete index {collection}/{name}"), Vec::new());
+            } else {
+                self.kept.push(format!("index {collection}/{name} (not in the file; --prune deletes it)"));
+            }
+        }
+    }
+
+    /// Returns all options that the subscription will have.
+    fn subscription(&mut self, name: &str, wanted: &Members, current: Option<&Members>) -> Members {
+        let subject = format!("subscription {name}");
+        let put =
+            |options: &Members| Action::PutSubscription { name: name.to_owned(), options: options.clone() };
+        let Some(current) = current else {
+            self.add(put(&short(wanted)), format!("create {subject}"), assignments(&short(wanted)));
+            return wanted.clone();
+        };
+        let mut wanted = wanted.clone();
+        if wanted.get("deadLetters").is_some_and(Value::is_null) {
+            wanted.entry("maxAttempts").or_insert(Value::Null);
+        }
+        let changed = self.compare(&subject, &wanted, current);
+        if changed.contains_key("collection") {
+            self.obstacles.push(format!(
+                "{subject}: belongs to collection {}, and cannot move; give the new one another name",
+                text(current, "collection").unwrap_or_default()
+            ));
+        }
+        let mut all = current.clone();
+        all.extend(wanted);
+        if !changed.is_empty() {
+            self.add(put(&all), format!("change {subject}"), transitions(&changed, current));
+        }
+        all
+    }
+}
+
+fn transitions(changed: &Members, current: &Members) -> Vec<String> {
+    let transition = |(member, value): (&String, &Value)| {
+        format!("{member} = {} (was {})", inline(value), inline(current.get(member).unwrap_or(&Value::Null)))
+    };
+    changed.iter().map(transition).collect()
+}

@@ -1,0 +1,119 @@
+//! Reading, writing and planning, without a cluster.
+
+use super::{plan, read, write};
+
+const FILE: &str = r#"[collections.articles]
+defaultTtl = "3600s"
+indexes.bySlug = { fields = [{ field = "slug" }], unique = true }
+
+[collections.failed]
+changes = { images = "both" }
+sortKey = true
+
+[subscriptions."mail.v2"]
+collection = "articles"
+deadLetters = "failed"
+maxAttempts = 3
+retryDelay = "60s"
+types = ["created", "deleted"]
+"#;
+
+/// What applying `file` to a cluster with `FILE` prints, or its error.
+fn planned(file: &str, prune: bool) -> String {
+    let current = read::parse(FILE, false).unwrap();
+    let plan = read::parse(file, false).and_then(|wanted| plan::make(&wanted, &current, prune));
+    plan.map_or_else(|error| format!("{error:#}"), |plan| plan.to_string())
+}
+
+#[test]
+fn a_written_file_reads_back_in_both_formats_and_with_a_prefix() {
+    let definitions = read::parse(FILE, false).unwrap();
+    assert_eq!(write::toml(&definitions), FILE);
+    assert_eq!(read::parse(&write::json(&definitions), false).unwrap(), definitions);
+    let prefixed = definitions.clone().with_prefix("t1-");
+    assert_eq!(prefixed.subscriptions["t1-mail.v2"]["deadLetters"], "t1-failed");
+    assert_eq!(prefixed.without_prefix("t1-"), definitions);
+    let nothing = definitions.without_prefix("t2-");
+    assert_eq!(read::parse(&write::toml(&nothing), false).unwrap(), Default::default());
+}
+
+#[test]
+fn other_spellings_of_the_same_definitions_change_nothing() {
+    for (from, to) in [
+        ("\n", "\r\n"),
+        ("\n", "\r"),
+        ("3600s", "3600.0s"),
+        ("\"60s\"", "\"1m\""),
+        (r#""created", "deleted""#, r#""Deleted", "borough.document.created""#),
+        (r#"field = "slug""#, r#"field = "slug", type = "string", ignoreCase = false"#),
+        ("sortKey = true", "sortKey = true\nmaxBytes = false\nrequirePreconditions = false"),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenFull = \"drop\"\nconsumers = false"),
+    ] {
+        assert_eq!(planned(&FILE.replace(from, to), true), "", "{to}");
+    }
+}
+
+#[test]
+fn what_the_file_leaves_out_stays_unless_it_is_pruned() {
+    let kept = "keep collection articles: defaultTtl = \"3600s\" (not in the file)\n";
+    assert_eq!(
+        planned("[collections.articles]", false),
+        format!(
+            "{kept}keep index articles/bySlug (not in the file; --prune deletes it)\n\
+             keep subscription mail.v2 (not in the file; --prune deletes it)\n"
+        )
+    );
+    assert_eq!(
+        planned("[collections.articles]", true),
+        format!("delete index articles/bySlug\ndelete subscription mail.v2 and its backlog\n{kept}")
+    );
+    assert_eq!(planned("[collections.other]", true), "create collection other\n");
+}
+
+#[test]
+fn false_removes_an_option() {
+    let file = FILE.replace("\"3600s\"", "false").replace("\"failed\"\nmaxAttempts = 3", "false");
+    assert_eq!(
+        planned(&file.replace("{ images = \"both\" }", "false"), false),
+        "change collection articles: defaultTtl = false (was \"3600s\")\n\
+         change subscription mail.v2: deadLetters = false (was \"failed\"), maxAttempts = false (was 3)\n\
+         stop recording the changes of collection failed\n"
+    );
+}
+
+#[test]
+fn mistakes_and_impossible_changes_are_explained() {
+    for (from, to, cause) in [
+        ("defaultTtl", "defaultTTL", "collections.articles.defaultTTL: unknown field"),
+        ("indexes.", "index.", "`indexes`"),
+        ("unique", "uniq", "indexes.bySlug.uniq: unknown field"),
+        ("field = ", "feld = ", "fields[0].feld"),
+        ("[collections.failed]", "[collection.failed]", "unknown member `collection`"),
+        ("[collections.failed]", "[[collections.failed]]", "not a list"),
+        ("\"3600s\"", "3600", "defaultTtl: invalid type"),
+        ("3600s", "1h", "\"1h\" is not a valid TTL"),
+        ("\"60s\"", "\"2h\"", "retryDelay: must be at most"),
+        ("[\"created\", \"deleted\"]", "false", "types: invalid type: boolean"),
+        ("\"deleted\"", "\"removed\"", "unknown type \"removed\""),
+        ("{ images = \"both\" }", "true", "such as {}"),
+        ("unique = true", "unique = false", "index articles/bySlug: cannot be changed"),
+        ("bySlug = {", "other = { scope = \"partition\",", "needs a sorted collection"),
+        ("sortKey = true", "sortKey = false", "sortKey cannot be changed"),
+        (
+            "sortKey = true",
+            "indexes.u = { fields = [{ field = \"a\" }], unique = true }",
+            "cannot have a unique",
+        ),
+        ("defaultTtl", "changes = false\ndefaultTtl", "subscription mail.v2 needs its changes"),
+        ("collection = \"articles\"", "collection = \"failed\"", "cannot move"),
+        ("= \"failed\"", "= \"faild\"", "faild is neither in the file nor in the cluster"),
+        ("collections.failed", "collections.Failed", "the name must match"),
+        ("mail.v2", "2mail", "the name must be a letter"),
+        (FILE, "", "neither `collections` nor"),
+        (FILE, "collections:\n  a: {}", "TOML parse error at line 1"),
+        (FILE, r#"{"collections": {"a": {}, "a": {}}}"#, "duplicate key `a` at line 1"),
+    ] {
+        let said = planned(&FILE.replace(from, to), false);
+        assert!(said.contains(cause), "{to}: {said}");
+    }
+}

@@ -1,0 +1,33 @@
+//! Options of `borough apply`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::Target;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough apply borough.toml --dry-run")]
+#[non_exhaustive]
+pub struct ApplyArgs {
+    /// TOML or JSON file, or - for stdin
+    #[arg(required_unless_present = "dump")]
+    pub file: Option<PathBuf>,
+    /// Print the difference and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Delete the indexes and subscriptions of the file's collections that the file does not list
+    #[arg(long)]
+    pub prune: bool,
+    /// Put this before the names of all collections and subscriptions. With --dump, print only those, without it
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Option<String>,
+    /// Print the cluster's own definitions as a TOML file
+    #[arg(long, conflicts_with_all = ["file", "dry_run", "prune"])]
+    pub dump: bool,
+    /// With --dump: print JSON
+    #[arg(long, conflicts_with = "file")]
+    pub json: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
