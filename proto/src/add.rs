@@ -11,6 +11,12 @@ use crate::wire;
 /// # Errors
 /// The first member of the request that is wrong.
 pub fn from_request(request: &AddRequest) -> Result<wire::Add, Invalid> {
+    let add = wire::Add { fields: with_bounds(request)? };
+    validate(&add).map(|()| add)
+}
+
+/// Each amount with its bounds. Their text is not checked yet.
+pub(crate) fn with_bounds(request: &AddRequest) -> Result<Vec<wire::AddField>, Invalid> {
     for (member, bounds) in [("atLeast", &request.at_least), ("atMost", &request.at_most)] {
         if let Some(field) = bounds.keys().find(|&field| !request.add.contains_key(field)) {
             path::validate(field, member)?;
@@ -22,13 +28,20 @@ pub fn from_request(request: &AddRequest) -> Result<wire::Add, Invalid> {
         let (at_least, at_most) = (bound(&request.at_least), bound(&request.at_most));
         wire::AddField { path: path.clone(), amount: amount.to_string(), at_least, at_most }
     });
-    let add = wire::Add { fields: fields.collect() };
-    validate(&add).map(|()| add)
+    Ok(fields.collect())
 }
 
-/// The fields that `op` adds to, kept by its sender to explain a refusal. Empty for other operations.
+/// The fields that `op` adds to, and then the arrays that it changes. Its sender keeps them to explain a refusal.
 pub fn fields(op: &wire::Op) -> Vec<wire::AddField> {
-    if let Some(wire::op::Action::Add(add)) = &op.action { add.fields.clone() } else { Vec::new() }
+    match &op.action {
+        Some(wire::op::Action::Add(add)) => add.fields.clone(),
+        Some(wire::op::Action::Update(update)) => {
+            let named =
+                |array: &wire::ArrayChange| wire::AddField { path: array.path.clone(), ..Default::default() };
+            update.add.iter().cloned().chain(update.arrays.iter().map(named)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Checks the paths, amounts and bounds.
@@ -36,13 +49,17 @@ pub fn fields(op: &wire::Op) -> Vec<wire::AddField> {
 /// # Errors
 /// The first member of the request that is wrong.
 pub fn validate(add: &wire::Add) -> Result<(), Invalid> {
-    if !(1..=ADD_FIELDS_MAX).contains(&add.fields.len()) {
-        let detail = format!("must have 1 to {ADD_FIELDS_MAX} fields, not {}", add.fields.len());
+    validate_fields(&add.fields)
+}
+
+pub(crate) fn validate_fields(fields: &[wire::AddField]) -> Result<(), Invalid> {
+    if !(1..=ADD_FIELDS_MAX).contains(&fields.len()) {
+        let detail = format!("must have 1 to {ADD_FIELDS_MAX} fields, not {}", fields.len());
         return Err(Invalid::new("add", detail).limit(ADD_FIELDS_MAX));
     }
-    for (position, field) in add.fields.iter().enumerate() {
+    for (position, field) in fields.iter().enumerate() {
         path::validate(&field.path, "add")?;
-        if add.fields.iter().take(position).any(|earlier| earlier.path == field.path) {
+        if fields.iter().take(position).any(|earlier| earlier.path == field.path) {
             return Err(Invalid::new("add", format!("{:?} is listed twice", field.path)));
         }
         let number = |member: &str, text: &String| {

@@ -122,21 +122,46 @@ impl wire::Op {
     pub fn returns_document(&self) -> bool {
         matches!(self.action, Some(wire::op::Action::Check(check)) if check.return_bytes_max > 0)
     }
+
+    /// Whether a missing document skips the operation.
+    pub fn if_exists(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.if_exists)
+    }
+
+    /// Whether a transaction's operation has `return`.
+    pub fn has_return(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.returns)
+    }
+
+    /// Whether it deletes a partition.
+    pub fn deletes_all(&self) -> bool {
+        matches!(self.action, Some(wire::op::Action::DeleteAll(_)))
+    }
+
+    /// The collections that it may change or read.
+    pub fn collections(&self) -> impl Iterator<Item = u32> + Clone {
+        let (first, second): (&[u32], &[u32]) = match &self.action {
+            Some(wire::op::Action::DeleteAll(all)) => (all.collections.as_slice(), all.protected.as_slice()),
+            _ => (std::slice::from_ref(&self.collection), &[]),
+        };
+        first.iter().chain(second).copied()
+    }
 }
 
 impl wire::CommandReply {
-    /// Leaves out the documents that patches and adds produced.
+    /// Leaves out the documents that patches, adds and updates produced, unless the caller asked for them.
     pub fn omit_merged_documents(&mut self) {
         let replies = self.units.iter_mut().flat_map(|unit| &mut unit.ops);
-        replies.filter(|op| op.status() == wire::OpStatus::Merged).for_each(|op| op.document.clear());
+        let produced = |op: &&mut wire::OpReply| op.status() != wire::OpStatus::Checked && !op.returned;
+        replies.filter(produced).for_each(|op| op.document.clear());
     }
 }
 
 impl wire::OpReply {
     /// Whether the operation was applied.
     pub fn succeeded(&self) -> bool {
-        use wire::OpStatus::{Checked, Created, Deleted, Merged, Replaced};
-        matches!(self.status(), Created | Replaced | Merged | Deleted | Checked)
+        use wire::OpStatus::{Checked, Created, Deleted, Merged, Replaced, Skipped};
+        matches!(self.status(), Created | Replaced | Merged | Deleted | Checked | Skipped)
     }
 }
 

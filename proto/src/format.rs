@@ -61,3 +61,31 @@ pub fn must_rise(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> bool
     map.wire().format < V2
         && units.iter().any(|unit| unit.ops.iter().any(is_new) || map.spans_shards(shard, unit))
 }
+
+/// The format that the cluster must rise to before `shard` applies `units`, if it is not there yet.
+pub fn rise_for(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> Option<u32> {
+    if must_rise_to_v3(map, units) { Some(V3) } else { must_rise(map, shard, units).then_some(V2) }
+}
+
+fn must_rise_to_v3(map: &ClusterMap, units: &[wire::Unit]) -> bool {
+    let is_new = |op: &wire::Op| {
+        op.options.is_some() || op.deletes_all() || matches!(op.action, Some(wire::op::Action::Update(_)))
+    };
+    map.wire().format < V3 && units.iter().flat_map(|unit| &unit.ops).any(is_new)
+}
+
+/// Makes older nodes refuse a request that needs [`V3`]. Until the format has risen a node can be rolled back at any
+/// moment, and would then apply an operation without its condition. Every release refuses a caller's sweep.
+pub fn guard(map: &ClusterMap, mut command: wire::Command) -> wire::Command {
+    if must_rise_to_v3(map, &command.units) {
+        (command.format, command.sweep) = (V3, Some(wire::Sweep::default()));
+    }
+    command
+}
+
+/// Undoes [`guard`]. An older node that relayed the request has dropped its format, so that one stays refused.
+pub fn unguard(command: &mut wire::Command) {
+    if command.format >= V3 {
+        command.sweep.take_if(|sweep| *sweep == wire::Sweep::default());
+    }
+}

@@ -18,6 +18,7 @@ mod replicas;
 mod size;
 mod subscription;
 mod transaction;
+mod update;
 mod upgrade;
 
 pub use access::{
@@ -36,6 +37,7 @@ pub use subscription::{
     PullRequest, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, WhenFull,
 };
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
+pub use update::{BatchUpdate, Deletion, Elements, OrCreate, UpdateRequest};
 pub use upgrade::FormatUpgrade;
 
 /// Header names of the contract, lower case.

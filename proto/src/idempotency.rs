@@ -42,7 +42,7 @@ impl Key {
 
 /// Whether `ops` delete, and write nothing.
 pub fn only_delete<'a>(mut ops: impl Iterator<Item = &'a wire::Op> + Clone) -> bool {
-    let deletes = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Delete(_)));
+    let deletes = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Delete(_))) || op.deletes_all();
     ops.clone().any(deletes)
         && ops.all(|op| deletes(op) || matches!(op.action, Some(wire::op::Action::Check(_))))
 }

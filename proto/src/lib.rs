@@ -45,6 +45,7 @@ pub mod subscription;
 pub mod tls;
 #[cfg(feature = "exchange")]
 pub mod token;
+pub mod update;
 pub mod write;
 
 /// The generated protobuf messages and gRPC services of `proto/borough/v1`.

@@ -84,6 +84,12 @@ pub const FIELD_PATH_BYTES_MAX: usize = 128;
 pub const NUMBER_DIGITS_MAX: usize = 40;
 /// Most fields of an `add`.
 pub const ADD_FIELDS_MAX: usize = 16;
+/// Most arrays that one update changes.
+pub const UPDATE_ARRAYS_MAX: usize = 16;
+/// Most values in one list of `append`, `addToSet` or `remove`.
+pub const UPDATE_VALUES_MAX: usize = 1000;
+/// Bytes of documents that a transaction's operations may return.
+pub const RETURNED_BYTES_MAX: usize = 8 << 20;
 /// Longest `filter` or `orderBy`, in bytes.
 pub const FILTER_BYTES_MAX: usize = 4096;
 /// Most comparisons in a query.

@@ -45,6 +45,7 @@ added! {
     LEASE_EXPIRED = "lease-expired", 410, "The lease has ended";
     INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
     NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
+    NOT_AN_ARRAY = "not-an-array", 422, "The field is not an array";
     CHANGES_FULL = "changes-full", 503, "A subscription is full";
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
     RESTORING = "restoring", 503, "The collection is being restored";
@@ -149,6 +150,10 @@ impl FullProblem {
             OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
             OpStatus::OutOfBounds | OpStatus::NotANumber => {
                 Some(of_counter(reply, added.get(reply.field as usize)?))
+            }
+            OpStatus::NotAnArray => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
             }
             _ => None,
         }

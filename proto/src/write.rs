@@ -5,6 +5,7 @@
 
 pub mod batch;
 pub mod create;
+pub mod delete_all;
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -16,12 +17,12 @@ use serde_json::value::RawValue;
 use crate::document::{flags, inspect};
 use crate::error::ProblemType;
 use crate::etags::Tags;
-use crate::http_api::{AddRequest, parse_ttl, valid_collection_name};
+use crate::http_api::{AddRequest, UpdateRequest, parse_ttl, valid_collection_name};
 use crate::idempotency::{Key, position_of};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, op::Action};
-use crate::{ClusterMap, ShardId, add};
+use crate::{ClusterMap, ShardId, add, update};
 
 /// What a request does to one document.
 #[derive(Debug, Clone)]
@@ -31,6 +32,8 @@ pub enum Change {
     Patch(Bytes),
     /// With the JSON text that it was read from.
     Add(AddRequest, Bytes),
+    /// Likewise.
+    Update(Box<UpdateRequest>, Bytes),
     Delete,
     /// Only tests the precondition.
     Check,
@@ -43,6 +46,12 @@ impl Change {
         let text = serde_json::to_vec(&request).unwrap_or_default();
         Self::Add(request, text.into())
     }
+
+    /// An update that has no text of its own.
+    pub fn update(request: UpdateRequest) -> Self {
+        let text = serde_json::to_vec(&request).unwrap_or_default();
+        Self::Update(Box::new(request), text.into())
+    }
 }
 
 /// A validated write of one document.
@@ -54,14 +63,16 @@ pub struct Write {
     /// As requested, without the collection's default.
     pub ttl_ms: Option<u64>,
     action: Action,
+    options: wire::OpOptions,
     /// The request's text, for fingerprints.
     text: Bytes,
 }
 
 impl Write {
     /// # Errors
-    /// 400 or 413 for a document, patch or add that is not valid.
+    /// 400 or 413 for a document, patch, add or update that is not valid.
     pub fn new(id: String, sort: Option<String>, change: Change) -> Result<Self, FullProblem> {
+        let mut options = wire::OpOptions::default();
         let (action, text) = match change {
             Change::Put(document) => {
                 let flags = flags(&inspect(&document)?, &id, sort.as_deref())?;
@@ -72,10 +83,15 @@ impl Write {
                 (Action::Merge(wire::Merge { patch: patch.clone() }), patch)
             }
             Change::Add(request, text) => (Action::Add(add::from_request(&request)?), text),
+            Change::Update(mut request, text) => {
+                options.condition = request.condition.take();
+                options.condition.as_deref().map(update::condition).transpose()?;
+                (Action::Update(Box::new(update::from_request(*request, &id, sort.as_deref())?)), text)
+            }
             Change::Delete => (Action::Delete(wire::Delete {}), Bytes::new()),
             Change::Check => (Action::Check(wire::Check::default()), Bytes::new()),
         };
-        Ok(Self { id, sort, precondition: None, ttl_ms: None, action, text })
+        Ok(Self { id, sort, precondition: None, ttl_ms: None, action, options, text })
     }
 
     /// The unit of a request whose path names the document.
@@ -87,7 +103,9 @@ impl Write {
             let method = match self.action {
                 Action::Put(_) => "PUT",
                 Action::Merge(_) => "PATCH",
-                Action::Delete(_) => "DELETE",
+                Action::Delete(_) | Action::DeleteAll(_) => "DELETE",
+                // An update can have the same text as an add.
+                Action::Update(_) => "UPDATE",
                 Action::Add(_) | Action::Check(_) | Action::Reindex(_) => "POST",
             };
             let (id, sort, ttl) = (&self.id, self.sort_text(), self.ttl_ms.unwrap_or(0).to_le_bytes());
@@ -102,11 +120,26 @@ impl Write {
     }
 
     fn into_op(self, info: &CollectionInfo) -> Result<wire::Op, FullProblem> {
-        require_precondition(info, self.precondition.is_some(), "ifMatch")?;
-        let Self { id, sort, precondition, ttl_ms, action, .. } = self;
+        let Self { id, sort, precondition, ttl_ms, mut action, options, .. } = self;
+        require_precondition(info, precondition.is_some() || matches!(action, Action::Check(_)), "ifMatch")?;
+        if let Action::Update(update) = &mut action
+            && update.create.is_some()
+        {
+            update.create_ttl_ms = update.create_ttl_ms.or(ttl_ms).or(info.default_ttl_ms);
+        }
+        let options = (options != wire::OpOptions::default()).then(|| Box::new(options));
         let ttl_ms = ttl_ms.or(info.default_ttl_ms.filter(|_| matches!(action, Action::Put(_))));
         let action = Some(action);
-        Ok(wire::Op { collection: info.id, id, sort, action, precondition, ttl_ms, expires_ms: None })
+        Ok(wire::Op {
+            collection: info.id,
+            id,
+            sort,
+            action,
+            precondition,
+            ttl_ms,
+            expires_ms: None,
+            options,
+        })
     }
 }
 
@@ -219,6 +252,6 @@ pub fn ttl(text: Option<&str>) -> Result<Option<u64>, FullProblem> {
 }
 
 /// The text of a JSON value, without a copy.
-fn raw_bytes(value: Box<RawValue>) -> Bytes {
+pub(crate) fn raw_bytes(value: Box<RawValue>) -> Bytes {
     Bytes::from(String::from(Box::<str>::from(value)))
 }

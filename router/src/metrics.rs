@@ -34,7 +34,8 @@ macro_rules! routes {
 routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
     BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Watch = "watch",
-    Add = "add", Count = "count", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
+    Add = "add", Update = "update", DeleteAll = "delete_all",
+    Count = "count", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
 }
 
 struct PerRoute {
@@ -66,6 +67,8 @@ impl Route {
             | Self::BatchWrite
             | Self::Transact
             | Self::Add
+            | Self::Update
+            | Self::DeleteAll
             | Self::Count
             | Self::Lease => Class::Data,
             Self::Watch | Self::Pull => Class::Waiting,

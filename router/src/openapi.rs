@@ -32,6 +32,7 @@ mod parameters;
 mod problems;
 mod subscriptions;
 mod tokens;
+mod updates;
 mod watch;
 
 /// Serves the description and its reader.
@@ -57,6 +58,7 @@ fn description() -> utoipa::openapi::OpenApi {
     for routes in [
         collections::Routes::openapi(),
         documents::Routes::openapi(),
+        updates::Routes::openapi(),
         watch::Routes::openapi(),
         indexes::Routes::openapi(),
         subscriptions::Routes::openapi(),
@@ -112,6 +114,8 @@ impl Modify for AddedMembers {
                     .required("add")
                     .into(),
             );
+            let update = ObjectBuilder::new().property("update", Ref::from_schema_name("BatchUpdate"));
+            write.items.push(update.required("update").into());
         }
         if let Some(RefOr::T(Schema::Object(status))) = schemas.get_mut("ClusterStatus") {
             let conditions = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("Condition"));

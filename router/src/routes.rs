@@ -102,6 +102,15 @@ table! { |method|
         spec(Post, Route::Add, Need::Write).collection(collection).id(id);
     Target::Add { collection, id, sort: Some(_) } => "/v1/{collection}/{id}/{sort}:add",
         spec(Post, Route::Add, Need::Write).collection(collection).id(id);
+    Target::Update { collection, id, sort: None } => "/v1/{collection}/{id}:update",
+        spec(Post, Route::Update, Need::Write).collection(collection).id(id);
+    Target::Update { collection, id, sort: Some(_) } => "/v1/{collection}/{id}/{sort}:update",
+        spec(Post, Route::Update, Need::Write).collection(collection).id(id);
+    Target::DeleteAll { collection: Some(collection), id } => "/v1/{collection}/{id}:deleteAll",
+        spec(Post, Route::DeleteAll, Need::Write).collection(collection).id(id);
+    // The handler checks every collection.
+    Target::DeleteAll { collection: None, id } => "/v1/partitions/{id}:deleteAll",
+        spec(Post, Route::DeleteAll, Need::Write).id(id);
     Target::Count { collection } => "/v1/{collection}:count",
         spec(Get, Route::Count, Need::Read).collection(collection);
     Target::Size { collection, id: None } => "/v1/{collection}:size",

@@ -246,7 +246,10 @@ impl State {
                 self.documents.remove(&key);
                 return reply(wire::OpStatus::Deleted, self.index);
             }
-            op::Action::Add(_) | op::Action::Reindex(_) => unreachable!("tested on real nodes"),
+            op::Action::Add(_)
+            | op::Action::Update(_)
+            | op::Action::DeleteAll(_)
+            | op::Action::Reindex(_) => unreachable!("tested on real nodes"),
             op::Action::Check(_) => {
                 return reply(wire::OpStatus::Checked, self.documents.get(&key).map_or(0, |d| d.version));
             }

@@ -4,7 +4,6 @@
 //! changes, so any of its replicas can tell which writes it has applied. The others go on under a session that is derived
 //! from the caller's, and the successors recognise their resends (I9).
 
-use borough_proto::ShardId;
 use borough_proto::exchange::{ForwardError, Forwarder, Why};
 use borough_proto::key::hash_id;
 use borough_proto::limits::{PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
@@ -12,6 +11,7 @@ use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome};
+use borough_proto::{ShardId, format};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -161,7 +161,8 @@ impl<'a> Forward<'a> {
         ))
     }
 
-    async fn write(&self, command: wire::Command) -> Result<wire::CommandReply, Fault> {
+    async fn write(&self, mut command: wire::Command) -> Result<wire::CommandReply, Fault> {
+        format::unguard(&mut command);
         state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
         let (session, recorded) = self.resume(command.session)?;
         let blocked = || wire::CommandReply {
@@ -174,7 +175,7 @@ impl<'a> Forward<'a> {
         let hash = |unit: &wire::Unit| unit.ops.first().map_or(0, |op| hash_id(&op.id));
         let request = |units| {
             let command = wire::Command { session, units, age_ms: command.age_ms, ..Default::default() };
-            Op::Write(wire::Write { command: Some(command) })
+            Op::Write(wire::Write { command: Some(format::guard(&self.forwarder.watch().map(), command)) })
         };
         let units = |answer| match answer {
             Answer::Write(reply) if reply.stale_duplicate => Err(Fault::new(

@@ -125,7 +125,7 @@ impl ChangesService {
             return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
         }
         if self.node.map.get().wire().format < format::V2 {
-            raise_format(&self.node, deadline).await?;
+            raise_format(&self.node, format::V2, deadline).await?;
         }
         let limits = Some(self.node.config.limits.changes());
         let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };

@@ -359,7 +359,9 @@ fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
     let closed = |id: u32| map.restore_of(id).and(map.collection_by_id(CollectionId(id)));
     let info = match request.op.as_ref()? {
         Op::Read(read) => read.keys.iter().find_map(|key| closed(key.collection)),
-        Op::Write(write) => units(write).flat_map(|unit| &unit.ops).find_map(|op| closed(op.collection)),
+        Op::Write(write) => {
+            units(write).flat_map(|unit| &unit.ops).flat_map(wire::Op::collections).find_map(closed)
+        }
         Op::Scan(scan) => closed(scan.collection),
         Op::IndexScan(scan) => closed(scan.collection),
         Op::Steps(_) | Op::Subscription(_) => None,
@@ -376,6 +378,11 @@ fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {
 /// The claims of a unique index are a collection under its id.
 fn knows(map: &ClusterMap, collection: u32) -> bool {
     map.collection_by_id(CollectionId(collection)).is_some() || map.index(collection).is_some()
+}
+
+/// Deleting an id everywhere is not held up by a collection that was deleted meanwhile.
+fn knows_all(map: &ClusterMap, op: &wire::Op) -> bool {
+    knows(map, op.collection) || (op.deletes_all() && op.collection == 0)
 }
 
 async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
@@ -416,7 +423,7 @@ async fn serve_here(
             }
         }
         Some(Op::Write(write)) => {
-            if units(&write).flat_map(|unit| &unit.ops).all(|op| known(op.collection)) {
+            if units(&write).flat_map(|unit| &unit.ops).all(|op| knows_all(map, op)) {
                 let command = write.command.unwrap_or_default();
                 // Boxed, or every read's future would be as large as a write's.
                 Box::pin(serve_write(node, map, shard, command, deadline)).await

@@ -22,7 +22,7 @@ pub(super) fn document(live: &Record, add: &wire::Add, op: &wire::Op) -> Result<
     Ok(document)
 }
 
-fn sum(document: &[u8], field: &wire::AddField) -> Result<Decimal, OpStatus> {
+pub(super) fn sum(document: &[u8], field: &wire::AddField) -> Result<Decimal, OpStatus> {
     let number = |text: &str| Decimal::parse(text).ok_or(OpStatus::NotANumber);
     let current = match find(document, &field.path) {
         Found::Nothing => Decimal::default(),

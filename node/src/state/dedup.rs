@@ -114,7 +114,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             record.hash = unit.ops.first().map(|op| hash_id(&op.id));
             record.incarnations = idempotency.incarnations;
             if idempotency.omit_documents {
-                record.drop_body();
+                let ops = record.reply.iter_mut().flat_map(|reply| &mut reply.ops);
+                ops.filter(|op| !op.returned).for_each(|op| op.document = Bytes::new());
             }
         }
         self.store_key(keys::idempotency(&idempotency.key, idempotency.position), &record)

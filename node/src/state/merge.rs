@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use borough_proto::decimal::Decimal;
 use borough_proto::document::{DocumentError, flags, inspect, inspect_unbounded};
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
@@ -54,8 +55,22 @@ pub(super) fn document(
     id: &str,
     sort: Option<&str>,
 ) -> Result<Merged, MergeError> {
-    inspect_unbounded(patch)?;
-    let body = Bytes::from(merge(text(target)?, text(patch)?)?);
+    all(target, [patch], id, sort)
+}
+
+/// Merges several patches in order. Only the last result must be within the size limit.
+pub(super) fn all<'p>(
+    target: &[u8],
+    patches: impl IntoIterator<Item = &'p [u8]>,
+    id: &str,
+    sort: Option<&str>,
+) -> Result<Merged, MergeError> {
+    let mut body = Cow::Borrowed(text(target)?);
+    for patch in patches {
+        inspect_unbounded(patch)?;
+        body = Cow::Owned(merge(&body, text(patch)?)?);
+    }
+    let body = Bytes::from(body.into_owned());
     let inspected = inspect(&body)?;
     let flags = flags(&inspected, id, sort)?;
     drop(inspected);
@@ -306,6 +321,65 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Calls `element` before each element. It must consume it.
+    fn array(
+        &mut self,
+        depth: usize,
+        mut element: impl FnMut(&mut Self) -> Result<(), MergeError>,
+    ) -> Result<(), MergeError> {
+        if depth > limits::DOCUMENT_DEPTH_MAX {
+            return Err(self.malformed());
+        }
+        self.take(b'[')?;
+        if self.token() != Some(b']') {
+            element(self)?;
+            while self.token() == Some(b',') {
+                self.at += 1;
+                element(self)?;
+            }
+        }
+        self.take(b']')
+    }
+
+    /// Consumes any value, and appends its [`canonical`] form. No form is a prefix of another.
+    fn canonical(&mut self, depth: usize, out: &mut Vec<u8>) -> Result<(), MergeError> {
+        // UTF-8 never contains 0xff.
+        let text = |out: &mut Vec<u8>, kind: u8, text: &str| {
+            out.extend([kind].iter().chain(text.as_bytes()).chain(&[0xff]))
+        };
+        match self.token() {
+            Some(b'[') => {
+                out.push(b'[');
+                self.array(depth, |cursor| cursor.canonical(depth + 1, out))?;
+                out.push(b']');
+            }
+            Some(b'{') => {
+                let mut members = BTreeMap::new();
+                self.object(depth, |cursor, name| {
+                    let mut value = Vec::new();
+                    cursor.canonical(depth + 1, &mut value)?;
+                    members.insert(unescaped(name).ok_or_else(|| cursor.malformed())?, value);
+                    Ok(())
+                })?;
+                out.push(b'{');
+                for (name, value) in members {
+                    text(out, b'"', &name);
+                    out.extend(value);
+                }
+                out.push(b'}');
+            }
+            Some(b'"') => text(out, b'"', &unescaped(self.string()?).ok_or_else(|| self.malformed())?),
+            _ => {
+                let raw = self.value()?;
+                match Decimal::parse(raw) {
+                    Some(number) => number.encode(out),
+                    None => text(out, b'=', raw),
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn patch(&mut self, depth: usize) -> Result<Patch<'a>, MergeError> {
         let mut patch = Patch::default();
         self.object(depth, |cursor, name| {
@@ -345,6 +419,19 @@ impl<'a> Cursor<'a> {
         })?;
         Ok(members)
     }
+}
+
+/// The elements of a well-formed JSON array, as raw text.
+pub(super) fn elements(array: &str) -> Result<Vec<&str>, MergeError> {
+    let mut elements = Vec::new();
+    Cursor::new(array).array(1, |cursor| cursor.value().map(|element| elements.push(element)))?;
+    Ok(elements)
+}
+
+/// Bytes that are the same for equal JSON values, whatever their spelling and the order of their members.
+pub(super) fn canonical(value: &str) -> Result<Vec<u8>, MergeError> {
+    let mut out = Vec::new();
+    Cursor::new(value).canonical(1, &mut out).map(|()| out)
 }
 
 /// Decodes the JSON string `raw`, which includes its quotes.

@@ -41,6 +41,7 @@ mod apply;
 pub mod changes;
 pub mod copy;
 pub mod dedup;
+mod delete_all;
 mod expire;
 pub mod index;
 pub mod install;
@@ -59,6 +60,7 @@ pub mod subscriptions;
 #[cfg(test)]
 pub mod tests;
 pub mod txn;
+mod update;
 mod validate;
 
 use bytes::Bytes;
@@ -67,10 +69,12 @@ use prost::Message;
 use crate::store::{KeyRange, Scan, Space, StoreError};
 
 pub use apply::{Applied, Apply, Memory, begin, resume};
+pub(crate) use delete_all::locked_for;
 pub(crate) use expire::sweep_due_keeping;
 pub use expire::{SweepLimits, Swept, collections_held, sweep_due};
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
 pub use operation::{refused_at, status};
+pub(crate) use outcome::excess_returns;
 pub use outcome::{OUTCOME_BYTES_MAX, outcome_fits};
 pub use read::{Page, page, read, scan, scan_range};
 pub use record::{CLAIM, Visibility, decode_document, visibility};

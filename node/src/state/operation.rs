@@ -8,7 +8,7 @@ use super::apply::{Apply, subtract};
 use super::changes::{Change, kind_of};
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
-use super::{SLOT_MAX, View, add, keys, merge};
+use super::{SLOT_MAX, View, add, excess_returns, keys, merge, update};
 use crate::store::StoreError;
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -22,6 +22,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
             }
             replies.push(reply);
+        }
+        if let Some(refusal) = excess_returns(&replies) {
+            return Ok(refusal);
         }
         if let Some(refusal) = self.check_quotas(ops.len())? {
             return Ok(refusal);
@@ -40,12 +43,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let old = self.stored(&key)?;
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
-        let needs_document = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Delete(_));
-        if (live.is_some() || !needs_document)
-            && let Some(refusal) =
-                op.precondition.as_ref().and_then(|precondition| refusal(precondition, live))
-        {
-            return Ok(refusal);
+        if let Some(reply) = unmet(op, action, live) {
+            return Ok(reply);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
         let patched = |live: &Record, merged: merge::Merged| {
@@ -68,6 +67,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Action::Add(add), Some(live)) => {
                 add::document(live, add, op).map(|merged| patched(live, merged))
             }
+            (Action::Update(update), Some(live)) => {
+                update::document(&live.body, update, op).map(|merged| patched(live, merged))
+            }
+            (Action::Update(update), None) => match &update.create {
+                Some(start) => update::document(&start.document, update, op).map(|merged| {
+                    let expires_ms =
+                        update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
+                    (
+                        OpStatus::Created,
+                        Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }),
+                    )
+                }),
+                None => Err(status(OpStatus::NotFound)),
+            },
+            (Action::DeleteAll(all), _) => return self.delete_all(op, all),
             (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
             (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
             (Action::Reindex(index), Some(live)) => return self.reindex(*index, &key, live),
@@ -77,7 +91,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let (document, flags) = (found.body.clone(), found.flags);
                 return Ok(wire::OpReply { document, flags, ..success(OpStatus::Checked, live) });
             }
-            (Action::Check(_) | Action::Reindex(_), _) => return Ok(success(OpStatus::Checked, live)),
+            (Action::Check(_) | Action::Reindex(_), _) => {
+                return Ok(with_document(success(OpStatus::Checked, live), op, live));
+            }
         };
         match result {
             Ok((done, record)) => {
@@ -95,7 +111,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 self.note_growth(slot - self.position, &key, old.as_ref(), record.as_ref());
                 let violation = self.replace(key, old.as_ref(), record.as_ref())?;
-                Ok(violation.unwrap_or_else(|| success(done, record.as_ref())))
+                let shown = record.as_ref().or(live);
+                Ok(violation.unwrap_or_else(|| with_document(success(done, record.as_ref()), op, shown)))
             }
             Err(refusal) => Ok(refusal),
         }
@@ -167,6 +184,34 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
     u16::try_from(id.len()).is_ok() && sort != Some("")
 }
 
+/// The reply to an operation whose options or precondition stop it.
+fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>) -> Option<wire::OpReply> {
+    let creates = matches!(action, Action::Update(update) if update.create.is_some());
+    let needs_document = !creates
+        && matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_) | Action::Delete(_));
+    match live {
+        None if op.if_exists() => return Some(status(OpStatus::Skipped)),
+        None if needs_document => return Some(status(OpStatus::NotFound)),
+        None | Some(_) => {}
+    }
+    op.precondition.as_ref().and_then(|precondition| refusal(precondition, live)).or_else(|| {
+        let condition = op.options.as_ref()?.condition.as_ref()?;
+        let holds = live.map_or(creates, |live| update::holds(condition, op, live));
+        let version = live.map_or(0, |live| live.version);
+        (!holds).then(|| wire::OpReply { version, ..status(OpStatus::ConditionFailed) })
+    })
+}
+
+/// Adds the document to the reply of an operation that shows it.
+fn with_document(mut reply: wire::OpReply, op: &wire::Op, record: Option<&Record>) -> wire::OpReply {
+    let shows =
+        op.has_return() || matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
+    if let Some(record) = record.filter(|_| shows) {
+        (reply.document, reply.flags, reply.returned) = (record.body.clone(), record.flags, op.has_return());
+    }
+    reply
+}
+
 /// The refusal if the precondition does not hold for the `live` record.
 fn refusal(precondition: &wire::Precondition, live: Option<&Record>) -> Option<wire::OpReply> {
     let version = live.map(|record| record.version);
@@ -191,9 +236,6 @@ fn success(done: OpStatus, record: Option<&Record>) -> wire::OpReply {
     let mut reply = status(done);
     if let Some(record) = record {
         (reply.version, reply.expires_ms) = (record.version, record.expires_ms);
-        if done == OpStatus::Merged {
-            (reply.document, reply.flags) = (record.body.clone(), record.flags);
-        }
     }
     reply
 }

@@ -4,11 +4,11 @@
 
 use std::collections::HashMap;
 
-use borough_proto::limits;
-use borough_proto::wire::{self, op::Action};
+use borough_proto::wire::{self, OpStatus, op::Action, step::Kind};
+use borough_proto::{limits, update};
 use bytes::Bytes;
 
-use super::{View, keys};
+use super::{View, keys, refused_at, status};
 use crate::store::StoreError;
 
 /// The largest outcome, in bytes: the message size limit, less room for the rest of the message.
@@ -25,8 +25,13 @@ const ADD_FIELD_BYTES: usize = 512;
 /// [`StoreError`] of the engine.
 pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Result<bool, StoreError> {
     let ops = || command.units.iter().flat_map(|unit| &unit.ops);
-    let patches = ops().filter(|op| matches!(op.action, Some(Action::Merge(_) | Action::Add(_)))).count();
+    let merges =
+        |op: &&wire::Op| matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
+    let patches = ops().filter(merges).count();
     let mut bytes = ops().count() * REPLY_BYTES;
+    if command.units.iter().any(returns_documents) {
+        bytes += limits::RETURNED_BYTES_MAX;
+    }
     if bytes + patches * limits::DOCUMENT_BYTES_MAX <= OUTCOME_BYTES_MAX {
         return Ok(true);
     }
@@ -56,6 +61,24 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
     Ok(true)
 }
 
+fn returns_documents(unit: &wire::Unit) -> bool {
+    let others = match unit.step.as_ref().and_then(|step| step.kind.as_ref()) {
+        Some(Kind::Commit(commit)) => commit.replies.as_slice(),
+        _ => &[],
+    };
+    unit.ops.iter().any(wire::Op::has_return) || others.iter().any(|reply| reply.returned)
+}
+
+/// The refusal of a unit whose operations have `return`, if their documents pass the limit.
+pub(crate) fn excess_returns(replies: &[wire::OpReply]) -> Option<Vec<wire::OpReply>> {
+    let mut bytes = 0;
+    let position = replies.iter().position(|reply| {
+        bytes += if reply.returned { reply.document.len() } else { 0 };
+        bytes > limits::RETURNED_BYTES_MAX
+    })?;
+    Some(refused_at(replies.len(), position, status(OpStatus::ReturnsTooMuch)))
+}
+
 /// The bytes that `op` adds to the outcome. `documents` holds the sizes after the earlier operations.
 fn merged_bytes<V: View + ?Sized>(
     view: &V,
@@ -70,7 +93,12 @@ fn merged_bytes<V: View + ?Sized>(
         }
         Some(Action::Merge(merge)) => merge.patch.len(),
         Some(Action::Add(add)) => add.fields.len() * ADD_FIELD_BYTES,
-        Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => return Ok(0),
+        Some(Action::Update(changes)) => {
+            update::payload_bytes(changes) + (changes.add.len() + changes.arrays.len()) * ADD_FIELD_BYTES
+        }
+        Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => {
+            return Ok(0);
+        }
     };
     let old_bytes = match documents.get(&key) {
         Some(&old_bytes) => old_bytes,

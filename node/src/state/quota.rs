@@ -63,7 +63,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.quotas.partitions.clear();
         self.quotas.collections.clear();
         for op in ops {
-            let may_grow = matches!(op.action, Some(Action::Put(_) | Action::Merge(_) | Action::Add(_)));
+            let may_grow = matches!(
+                op.action,
+                Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_))
+            );
             if !may_grow
                 || self.quotas.of(op.collection).is_none_or(|quota| quota.max_partition_bytes.is_none())
             {

@@ -249,13 +249,15 @@ impl Queues {
         use wire::ChangeKind::{Created, Deleted, Expired, Merged, Replaced};
         use wire::op::Action;
         let adds_event = |info: &wire::SubscriptionInfo, op: &wire::Op| {
-            let kinds: &[_] = match op.action {
+            let kinds: &[_] = match &op.action {
                 Some(Action::Put(_)) => &[Created, Replaced],
-                Some(Action::Merge(_) | Action::Add(_)) => &[Merged],
-                Some(Action::Delete(_)) => &[Deleted],
+                Some(Action::Update(update)) if update.create_ttl_ms.is_some() => &[Created, Merged, Expired],
+                Some(Action::Update(update)) if update.create.is_some() => &[Created, Merged],
+                Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)) => &[Merged],
+                Some(Action::Delete(_) | Action::DeleteAll(_)) => &[Deleted],
                 Some(Action::Check(_) | Action::Reindex(_)) | None => &[],
             };
-            op.collection == info.collection
+            op.collections().any(|collection| collection == info.collection)
                 && kinds.iter().copied().chain(op.ttl_ms.map(|_| Expired)).any(|kind| info.delivers(kind))
         };
         self.all()

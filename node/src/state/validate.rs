@@ -2,9 +2,11 @@
 //!
 //! A valid command is well formed, but can still fail when it is applied, for example on a precondition.
 
+use std::collections::BTreeSet;
+
 use borough_proto::document::{flags, inspect};
-use borough_proto::limits;
 use borough_proto::wire::{self, op::Action};
+use borough_proto::{limits, update};
 
 /// Most units in one command.
 pub const UNITS_MAX: usize = 1024;
@@ -45,6 +47,13 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     if command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::returns_document) {
         validate_locked_read(&command.units)?;
     }
+    let mut ops = command.units.iter().flat_map(|unit| &unit.ops);
+    if ops.clone().any(wire::Op::deletes_all) && ops.clone().count() > 1 {
+        return Err("deleting a partition must be the only operation of its command".to_owned());
+    }
+    if command.units.len() > 1 && ops.any(wire::Op::has_return) {
+        return Err("only a command of one unit can return documents".to_owned());
+    }
     let mut payload_bytes = 0_usize;
     for (number, unit) in command.units.iter().enumerate() {
         validate_unit(unit).map_err(|reason| format!("unit {number}: {reason}"))?;
@@ -71,7 +80,11 @@ fn payload(op: &wire::Op) -> usize {
     match &op.action {
         Some(Action::Put(put)) => put.document.len(),
         Some(Action::Merge(merge)) => merge.patch.len(),
-        Some(Action::Delete(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_)) | None => 0,
+        Some(Action::Update(changes)) => update::payload_bytes(changes),
+        Some(
+            Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Add(_) | Action::Reindex(_),
+        )
+        | None => 0,
     }
 }
 
@@ -106,21 +119,20 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
             ));
         }
     }
-    if let Some(ttl_ms) = op.ttl_ms.filter(|_| op.expires_ms.is_none()) {
-        let max = limits::TTL_MAX.as_millis();
-        if ttl_ms == 0 || u128::from(ttl_ms) > max {
-            return Err(format!("the TTL must be 1 to {max} ms, not {ttl_ms}"));
-        }
+    validate_ttl(op.ttl_ms.filter(|_| op.expires_ms.is_none()))?;
+    if let Some(condition) = op.options.as_ref().and_then(|options| options.condition.as_ref()) {
+        update::condition(condition).map_err(|problem| problem.base.detail)?;
     }
     match &op.action {
-        Some(Action::Put(put)) => {
-            let inspected = inspect(&put.document).map_err(|error| error.to_string())?;
-            let expected =
-                flags(&inspected, &op.id, op.sort.as_deref()).map_err(|error| error.to_string())?;
-            if put.flags != expected {
-                return Err(format!("the document's flags are {}, not {expected}", put.flags));
-            }
-            Ok(())
+        Some(Action::Put(put)) => validate_put(op, put),
+        Some(Action::Update(changes)) => {
+            validate_ttl(changes.create_ttl_ms)?;
+            changes.create.as_ref().map_or(Ok(()), |put| validate_put(op, put))?;
+            update::validate(changes).map_err(|problem| problem.base.detail)
+        }
+        Some(Action::DeleteAll(_)) => {
+            let (count, distinct) = (op.collections().count(), BTreeSet::from_iter(op.collections()).len());
+            if count > distinct { Err("a collection is listed twice".to_owned()) } else { Ok(()) }
         }
         // Whether a patch applies depends on the document, so apply decides that.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
@@ -128,6 +140,23 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         Some(Action::Add(add)) => borough_proto::add::validate(add).map_err(|invalid| invalid.to_string()),
         Some(Action::Reindex(_)) | None => Err("missing or unsupported action".to_owned()),
     }
+}
+
+fn validate_ttl(ttl_ms: Option<u64>) -> Result<(), String> {
+    let max = limits::TTL_MAX.as_millis();
+    match ttl_ms.filter(|&ttl_ms| ttl_ms == 0 || u128::from(ttl_ms) > max) {
+        Some(ttl_ms) => Err(format!("the TTL must be 1 to {max} ms, not {ttl_ms}")),
+        None => Ok(()),
+    }
+}
+
+fn validate_put(op: &wire::Op, put: &wire::Put) -> Result<(), String> {
+    let inspected = inspect(&put.document).map_err(|error| error.to_string())?;
+    let expected = flags(&inspected, &op.id, op.sort.as_deref()).map_err(|error| error.to_string())?;
+    if put.flags != expected {
+        return Err(format!("the document's flags are {}, not {expected}", put.flags));
+    }
+    Ok(())
 }
 
 fn not_empty(what: &str, text: &str) -> Result<(), String> {

@@ -87,7 +87,7 @@ impl HotKeys {
                 let units = write.command.iter().flat_map(|command| &command.units);
                 for op in units
                     .flat_map(|unit| &unit.ops)
-                    .filter(|op| !matches!(op.action, Some(wire::op::Action::Check(_))))
+                    .filter(|op| !matches!(op.action, Some(wire::op::Action::Check(_))) && !op.deletes_all())
                 {
                     let key =
                         DocumentKey { collection: op.collection, id: op.id.clone(), sort: op.sort.clone() };

@@ -20,8 +20,8 @@ use super::{Entry, Host, claims, unreadable};
 use crate::fault::crash;
 use crate::shard::locks::{Purpose, Ticket};
 use crate::shard::sealed;
-use crate::state::Header;
 use crate::state::txn::{self, locks_of};
+use crate::state::{Header, locked_for};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 pub(crate) const COMMIT_WITHIN_MS: u64 = 120_000;
@@ -51,6 +51,7 @@ fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
     command.units.iter().all(|unit| {
         (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
             && (indexes.is_empty()
+                || unit.ops.iter().all(wire::Op::deletes_all)
                 || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.unique)))
             && (!locks.in_use() || locks.is_free(&locks_of(unit)))
     })
@@ -274,7 +275,10 @@ impl<'h, H: Host> Coordinator<'h, H> {
         for shard in before.chunks(1) {
             self.prepare(shard, true).await?;
         }
-        let own = merge_locks(self.attempts().map(|attempt| &attempt.home));
+        let mut own = merge_locks(self.attempts().map(|attempt| &attempt.home));
+        for op in self.attempts().flat_map(|attempt| &attempt.home.ops).filter(|op| op.deletes_all()) {
+            own.extend(locked_for(&self.host.machine().locks.table(), op).into_iter().map(|key| (key, true)));
+        }
         let ticket = acquire(self.host, Purpose::Apply, own, self.wait).await?;
         for shards in after.chunks(if in_order { 1 } else { usize::MAX }) {
             self.prepare(shards, in_order).await?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::shard_of;
 use crate::fault::defect::{self, Defect};
 use crate::state::txn::{self, covers, find_refusal, state_of};
-use crate::state::{refused_at, status};
+use crate::state::{excess_returns, refused_at, status};
 
 /// One unit of a caller's command.
 pub(super) struct Transaction {
@@ -87,7 +87,7 @@ fn key_of(op: &wire::Op) -> DocumentKey {
 
 /// The unique values of a put. Those of a patch in another shard are known only after a first attempt.
 fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
-    let Some(Action::Put(put)) = &op.action else { return Vec::new() };
+    let (Some(Action::Put(put)), false) = (&op.action, op.if_exists()) else { return Vec::new() };
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
     let claims = map
         .indexes_of(op.collection)
@@ -255,7 +255,9 @@ impl Transaction {
             .into_iter()
             .flatten()
             .min_by_key(|ops| ops.iter().position(|op| op.status() != OpStatus::Aborted));
-        let returned = positions.iter().zip(&mut reply.ops).filter(|(_, op)| !op.document.is_empty());
+        // Documents with `return` go into the commit instead, so that a retry gets them too.
+        let returned =
+            positions.iter().zip(&mut reply.ops).filter(|(_, op)| !op.document.is_empty() && !op.returned);
         attempt
             .documents
             .extend(returned.map(|(&position, op)| (position, std::mem::take(&mut op.document))));
@@ -266,6 +268,7 @@ impl Transaction {
                     *place = op;
                 }
             }
+            self.refusal = self.refusal.take().or_else(|| excess_returns(&commit.replies));
         }
         self.learn(shard, *step);
     }

@@ -32,7 +32,10 @@ pub(super) fn allowed_until(command: &wire::Command) -> DiskLevel {
 
 fn adds_data(unit: &wire::Unit) -> bool {
     unit.step.as_ref().is_some_and(|step| !step.claims.is_empty())
-        || unit.ops.iter().any(|op| !matches!(op.action, Some(Action::Delete(_) | Action::Check(_))))
+        || unit
+            .ops
+            .iter()
+            .any(|op| !matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_))))
 }
 
 /// What the caller is told.

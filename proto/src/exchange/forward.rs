@@ -260,13 +260,10 @@ impl Forwarder {
             let now = Instant::now();
             u32::try_from((now - *first_sent.get_or_init(|| now)).as_millis()).unwrap_or(u32::MAX)
         };
-        let command = || wire::Command {
-            age_ms: age_ms(),
-            stamp_ms: 0,
-            session: Some(ticket.session()),
-            units: units.clone(),
-            sweep: None,
-            ..Default::default()
+        let command = || {
+            let (session, units) = (Some(ticket.session()), units.clone());
+            let command = wire::Command { age_ms: age_ms(), session, units, ..Default::default() };
+            format::guard(self.watch.topology().map(), command)
         };
         let reply = tries.send(|| data_request::Op::Write(wire::Write { command: Some(command()) })).await?;
         match reply.result {
@@ -291,7 +288,8 @@ impl Forwarder {
     fn check_format(&self, shard: ShardId, units: &[wire::Unit]) -> Result<(), String> {
         let topology = self.watch.topology();
         let map = topology.map();
-        if format::must_rise(map, shard, units) { format::check_nodes(map.wire()) } else { Ok(()) }
+        format::rise_for(map, shard, units)
+            .map_or(Ok(()), |needed| format::check_nodes_for(map.wire(), needed))
     }
 }
 

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::UpdateRequest;
+use super::object::optional_object;
+
 /// Numbers by field path, kept as JSON text so that no digit is lost.
 pub type Numbers = BTreeMap<String, Box<RawValue>>;
 
@@ -59,7 +62,7 @@ pub struct BatchAdd {
     pub ttl: Option<String>,
 }
 
-/// One operation of a transaction. Exactly one of `put`, `patch`, `add`, `delete`, `check` and `get` is set.
+/// One operation of a transaction. Exactly one of `put`, `patch`, `add`, `update`, `delete`, `check` and `get` is set.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -102,9 +105,27 @@ pub struct TransactionOp {
     pub if_absent: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
+    #[serde(default, deserialize_with = "optional_object", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = UpdateRequest, required = false))]
+    pub update: Option<UpdateRequest>,
+    /// An expression that the stored document must match. Needs the `read` right.
+    #[serde(rename = "if", default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// The item has the new `document`, or the deleted one. Needs the `read` right.
+    #[serde(rename = "return", default, skip_serializing_if = "std::ops::Not::not")]
+    pub returns: bool,
+    /// A missing document gives the item status 404, and the transaction goes on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub if_exists: bool,
 }
 
 impl TransactionOp {
+    /// Whether its result depends on the document's fields or shows them, so that it needs the `read` right.
+    pub fn reads(&self) -> bool {
+        let tests = self.update.as_ref().is_some_and(|update| update.condition.is_some());
+        self.get || self.returns || self.condition.is_some() || tests
+    }
+
     /// The position of the first operation whose document an earlier one names too, and of that earlier one.
     pub fn repeated(ops: &[Self]) -> Option<(usize, usize)> {
         let mut seen = BTreeMap::new();

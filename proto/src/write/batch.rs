@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::status::{Item, Refused};
 use super::{Change, Write, check_item, precondition, raw_bytes, shard_of, ttl};
-use crate::http_api::{AddRequest, BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore, Object};
+use crate::http_api::{
+    AddRequest, BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object,
+};
 use crate::idempotency::{CLAIM, Key, only_delete};
 use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, OpStatus};
@@ -23,6 +25,7 @@ pub enum BatchOp {
     Delete(Object<BatchDelete>),
     Restore(Object<BatchRestore>),
     Add(Object<BatchAdd>),
+    Update(Object<Box<BatchUpdate>>),
 }
 
 impl BatchOp {
@@ -34,7 +37,13 @@ impl BatchOp {
             Self::Delete(Object(delete)) => ("delete", &delete.id, delete.sort.as_deref()),
             Self::Restore(Object(restore)) => ("restore", &restore.record.id, restore.record.sort.as_deref()),
             Self::Add(Object(add)) => ("add", &add.id, add.sort.as_deref()),
+            Self::Update(Object(update)) => ("update", &update.id, update.sort.as_deref()),
         }
+    }
+
+    /// Whether it has a condition on fields, and so needs the `read` right.
+    pub fn reads(&self) -> bool {
+        matches!(self, Self::Update(Object(update)) if update.condition.is_some())
     }
 
     fn into_unit(
@@ -66,6 +75,10 @@ impl BatchOp {
                 false,
                 add.ttl,
             ),
+            Self::Update(Object(mut update)) => {
+                let (if_match, ttl) = (update.if_match.take(), update.ttl.take());
+                (Change::update(update.into_request()), None, if_match, false, ttl)
+            }
             Self::Delete(Object(delete)) => (Change::Delete, None, delete.if_match, false, None),
         };
         let mut write = Write::new(id, sort, change)
@@ -113,12 +126,7 @@ impl<'a> Batch<'a> {
         let (mut items, mut parts) = (Vec::with_capacity(writes.len()), BTreeMap::<_, Part>::new());
         for (position, write) in writes.into_iter().enumerate() {
             let (kind, id, sort) = write.outline();
-            let mut item = Item {
-                id: id.to_owned(),
-                sort: sort.map(str::to_owned),
-                result: Ok((0, 0)),
-                added: Vec::new(),
-            };
+            let mut item = Item::new(id, sort, kind);
             let unit = write.into_unit(info, position, key.map(|(key, _)| key));
             let unit = unit.map_err(|problem| problem.within(&format!("writes[{position}].{kind}")));
             match unit.and_then(|unit| Ok((shard_of(map, &item.id)?, unit))) {
@@ -155,8 +163,8 @@ impl<'a> Batch<'a> {
             let Some(item) = self.items.get_mut(position) else { continue };
             item.result = reply.and_then(|reply| match item.named(&self.info.name).status(&reply, map) {
                 Ok(status) => Ok((status, reply.version)),
-                Err(refused) if reply.status() == OpStatus::InvalidMerge && item.added.is_empty() => {
-                    Err(refused.problem.within(&format!("writes[{position}].patch.merge")).into())
+                Err(refused) if reply.status() == OpStatus::InvalidMerge && item.action != "add" => {
+                    Err(refused.problem.within(&format!("writes[{position}].{}.merge", item.action)).into())
                 }
                 Err(refused) => Err(refused),
             });

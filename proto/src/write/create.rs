@@ -74,6 +74,7 @@ impl<'a> Create<'a> {
             precondition: Some(wire::Precondition { if_absent: true, ..Default::default() }),
             ttl_ms,
             action: Action::Put(put),
+            options: wire::OpOptions::default(),
             text: Bytes::new(),
         };
         let ttl = ttl_ms.unwrap_or(0).to_le_bytes();

@@ -1,10 +1,13 @@
 //! What a shard did with one operation, as a status code or a problem.
 
-use crate::ClusterMap;
+use bytes::Bytes;
+
+use super::delete_all::protected;
 use crate::error::{Outcome, ProblemType};
-use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{AddField, OpReply, OpStatus};
+use crate::{ClusterMap, CollectionId};
 
 /// In [`OpReply::field`] of `KEY_REUSED`: the request is the same, but its collection is not.
 pub const COLLECTION_RECREATED: u32 = 1;
@@ -83,7 +86,22 @@ impl<'a> Named<'a> {
             OpStatus::Created => return Ok(201),
             OpStatus::Replaced | OpStatus::Merged | OpStatus::Checked => return Ok(200),
             OpStatus::Deleted => return Ok(204),
+            OpStatus::Skipped => return Ok(404),
             OpStatus::NotFound => self.not_found(),
+            OpStatus::ConditionFailed => {
+                let detail = format!("the condition is false for {}", self.name());
+                let problem = FullProblem::new(Kind::PreconditionFailed, detail).at("if");
+                return Err(Refused { problem, version: reply.version });
+            }
+            OpStatus::ReturnsTooMuch => {
+                let detail =
+                    format!("the returned documents would have more than {RETURNED_BYTES_MAX} bytes");
+                FullProblem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
+            }
+            OpStatus::Protected => protected(
+                map.collection_by_id(CollectionId(reply.index)).map_or("", |info| &info.name),
+                self.id,
+            ),
             OpStatus::Exists => {
                 let kind = if self.create { Kind::AlreadyExists } else { Kind::PreconditionFailed };
                 return conflict(kind, format!("{} already exists", self.name()));
@@ -137,6 +155,7 @@ impl<'a> Named<'a> {
             | OpStatus::Taken
             | OpStatus::BadValue
             | OpStatus::OutOfBounds
+            | OpStatus::NotAnArray
             | OpStatus::NotANumber => FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown),
             OpStatus::Unspecified => unknown(),
         };
@@ -152,16 +171,25 @@ pub struct Item {
     pub sort: Option<String>,
     /// The status code and the document's version, which is 0 if there is none.
     pub result: Result<(u16, u64), Refused>,
+    /// With `return`: the document as callers see it. Empty in a repeat whose stored document was dropped.
+    pub document: Option<Bytes>,
+    /// The member of the request that says what is done.
+    pub(super) action: &'static str,
     pub(super) added: Vec<AddField>,
 }
 
 impl Item {
+    pub(super) fn new(id: &str, sort: Option<&str>, action: &'static str) -> Self {
+        let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
+        Self { id, sort, result: Ok((0, 0)), document: None, action, added: Vec::new() }
+    }
+
     pub(super) fn named<'a>(&'a self, collection: &'a str) -> Named<'a> {
         Named { added: &self.added, ..Named::new(collection, &self.id, self.sort.as_deref()) }
     }
 }
 
-/// Whether `reply` repeats a patch or an add whose stored document was dropped.
+/// Whether `reply` to a patch, an add or an update is a repeat whose stored document was dropped.
 pub fn is_body_dropped(reply: &OpReply) -> bool {
-    reply.status() == OpStatus::Merged && reply.document.is_empty()
+    matches!(reply.status(), OpStatus::Merged | OpStatus::Created) && reply.document.is_empty()
 }

@@ -1,14 +1,15 @@
 //! Transactions that write. The leader of the first operation's shard coordinates the others.
 
-use super::status::{Item, Refused};
+use super::status::{Item, Named, Refused};
 use super::{Change, Write, check_key, check_sort, collection, precondition, raw_bytes, ttl};
+use crate::document::present;
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, TransactionOp};
 use crate::idempotency::{CLAIM, Key, only_delete, position_of};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, OpStatus};
-use crate::{ClusterMap, add};
+use crate::{ClusterMap, add, update};
 
 /// Gives each operation a valid `id`: its own, or the `partition` that the path names.
 ///
@@ -61,9 +62,14 @@ impl Transaction {
         let (mut sent, mut unit) = (Vec::with_capacity(ops.len()), wire::Unit::default());
         for (position, op) in ops.into_iter().enumerate() {
             let collection = op.collection.clone();
+            let action = match (&op.update, &op.add) {
+                (Some(_), _) => "update",
+                (None, Some(_)) => "add",
+                (None, None) => "patch",
+            };
             let op = plan(map, op).map_err(|problem| problem.within_op(position))?;
-            let (id, sort) = (op.id.clone(), op.sort.clone());
-            sent.push((collection, Item { id, sort, result: Ok((0, 0)), added: add::fields(&op) }));
+            let item = Item { added: add::fields(&op), ..Item::new(&op.id, op.sort.as_deref(), action) };
+            sent.push((collection, item));
             unit.ops.push(op);
         }
         unit.idempotency = key.map(|(key, body)| {
@@ -93,7 +99,7 @@ impl Transaction {
             }
             let status =
                 item.named(&collection).status(reply, map).map_err(|Refused { problem, version }| {
-                    let action = if item.added.is_empty() { "patch" } else { "add" };
+                    let action = item.action;
                     let mut problem = match reply.status() {
                         // A document that is missing fails the transaction as a precondition does.
                         OpStatus::NotFound => {
@@ -109,6 +115,10 @@ impl Transaction {
                     }
                 })?;
             item.result = Ok((status, reply.version));
+            item.document = reply.returned.then(|| {
+                let flags = if reply.document.is_empty() { 0 } else { reply.flags };
+                present(&item.id, item.sort.as_deref(), flags, &reply.document)
+            });
             items.push(item);
         }
         Ok(items)
@@ -123,29 +133,70 @@ fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
     let (precondition, ttl_ms) =
         (precondition(op.if_match.as_deref(), op.if_absent)?, ttl(op.ttl.as_deref())?);
     let counts = op.add.is_some() || !op.at_least.is_empty() || !op.at_most.is_empty();
-    let (change, member) = match (op.put, op.patch, counts, op.delete, op.check) {
-        (Some(put), None, false, false, false) => (Change::Put(raw_bytes(put)), Some("put")),
-        (None, Some(patch), false, false, false) => (Change::Patch(raw_bytes(patch)), Some("patch")),
-        (None, None, true, false, false) => {
+    if op.if_exists && (op.if_absent || op.update.as_ref().is_some_and(|update| update.or_create.is_some())) {
+        return Err(bad("\"ifExists\" cannot be combined with \"ifAbsent\" or \"orCreate\"").at("ifExists"));
+    }
+    let has_purpose = precondition.is_some() || op.condition.is_some() || op.returns || op.if_exists;
+    // The fingerprint covers the whole body, so an add or an update needs no text.
+    let (change, member) = match (op.put, op.patch, op.update, counts, op.delete, op.check) {
+        (Some(put), None, None, false, false, false) => (Change::Put(raw_bytes(put)), Some("put")),
+        (None, Some(patch), None, false, false, false) => (Change::Patch(raw_bytes(patch)), Some("patch")),
+        (None, None, Some(update), false, false, false) => {
+            (Change::Update(Box::new(update), Default::default()), Some("update"))
+        }
+        (None, None, None, true, false, false) => {
             let request = AddRequest::new(op.add.unwrap_or_default(), op.at_least, op.at_most);
-            // The fingerprint covers the whole body, so the add needs no text.
             (Change::Add(request, Default::default()), None)
         }
-        (None, None, false, true, false) => (Change::Delete, None),
-        (None, None, false, false, true) if precondition.is_none() => {
-            return Err(bad("\"check\" needs \"ifMatch\" or \"ifAbsent\"").at("check"));
+        (None, None, None, false, true, false) => (Change::Delete, None),
+        (None, None, None, false, false, true) if !has_purpose => {
+            return Err(bad("\"check\" needs \"ifMatch\", \"ifAbsent\", \"if\" or \"return\"").at("check"));
         }
-        (None, None, false, false, true) => (Change::Check, None),
+        (None, None, None, false, false, true) => (Change::Check, None),
         _ => {
             return Err(bad(
-                "exactly one of \"put\", \"patch\", \"add\", \"delete\", \"check\" and \"get\" must be set",
+                "exactly one of \"put\", \"patch\", \"add\", \"update\", \"delete\", \"check\" and \"get\" must be set",
             ));
         }
     };
     if ttl_ms.is_some() && matches!(change, Change::Delete | Change::Check) {
-        return Err(bad("only \"put\", \"patch\" and \"add\" take a \"ttl\"").at("ttl"));
+        return Err(bad("only \"put\", \"patch\", \"add\" and \"update\" take a \"ttl\"").at("ttl"));
     }
-    let write = Write::new(op.id.unwrap_or_default(), op.sort, change)
+    let mut write = Write::new(op.id.unwrap_or_default(), op.sort, change)
         .map_err(|problem| member.into_iter().fold(problem, FullProblem::within))?;
+    if let Some(condition) = op.condition {
+        update::condition(&condition)?;
+        if write.options.condition.replace(condition).is_some() {
+            return Err(bad("\"if\" is given both in the operation and in its update").at("if"));
+        }
+    }
+    (write.options.if_exists, write.options.returns) = (op.if_exists, op.returns);
     Write { precondition, ttl_ms, ..write }.into_op(info)
+}
+
+/// Tests the conditions of a transaction that only reads, on the `documents` that it has read.
+///
+/// # Errors
+/// 400 or 412, naming the first operation whose condition is malformed or false.
+pub fn test_reads(
+    map: &ClusterMap,
+    ops: &[TransactionOp],
+    documents: &[Option<wire::Document>],
+) -> Result<(), Refused> {
+    for (position, (op, document)) in ops.iter().zip(documents).enumerate() {
+        let Some(text) = &op.condition else { continue };
+        let condition = update::condition(text).map_err(|problem| problem.within_op(position))?;
+        let holds = document.as_ref().map_or(op.if_exists, |found| condition.matches_stored(found.into()));
+        if !holds {
+            let version = document.as_ref().map_or(0, |found| found.version);
+            let reply =
+                wire::OpReply { status: OpStatus::ConditionFailed.into(), version, ..Default::default() };
+            let named = Named::new(&op.collection, op.id.as_deref().unwrap_or_default(), op.sort.as_deref());
+            named.status(&reply, map).map_err(|mut refused| {
+                refused.problem.op = u32::try_from(position).ok();
+                refused
+            })?;
+        }
+    }
+    Ok(())
 }

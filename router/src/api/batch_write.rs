@@ -37,7 +37,10 @@ pub async fn batch_write(
     let map = call.map().await?;
     for (position, write) in request.writes.iter().enumerate() {
         let (kind, id, _) = write.outline();
-        let allowed = call.may_access(Right::Write, &info.name, id);
+        let mut allowed = call.may_access(Right::Write, &info.name, id);
+        if write.reads() {
+            allowed = allowed.and_then(|()| call.may_access(Right::Read, &info.name, id));
+        }
         allowed.map_err(|refusal| refusal.within(&format!("writes[{position}].{kind}")))?;
     }
     let mut batch = Batch::new(&map, info, request.writes, key.as_ref().map(|key| (key, &*body)));
@@ -92,6 +95,10 @@ fn put_item(out: &mut BytesMut, item: &Item) {
             if *status != 204 && *version != 0 {
                 out.put_slice(b",\"etag\":");
                 put_json(out, &etag(*version));
+            }
+            if let Some(document) = item.document.as_ref().filter(|document| !document.is_empty()) {
+                out.put_slice(b",\"document\":");
+                out.put_slice(document);
             }
         }
         Err(refused) => put_problem(out, &refused.problem),

@@ -169,6 +169,14 @@ impl<'a> Call<'a> {
     /// 413, 415, 400, 503.
     pub async fn body(&self, body: &mut Body, bytes_max: usize, accepted: &[&str]) -> Result<Bytes, Refusal> {
         headers::content_type(&self.head.headers, accepted)?;
+        self.untyped_body(body, bytes_max).await
+    }
+
+    /// The same, whatever its content type.
+    ///
+    /// # Errors
+    /// 413, 400, 503.
+    pub async fn untyped_body(&self, body: &mut Body, bytes_max: usize) -> Result<Bytes, Refusal> {
         self.idle(body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline)).await
     }
 

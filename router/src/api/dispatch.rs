@@ -9,8 +9,8 @@ use super::call::{Call, check_sort};
 use super::preconditions::{check_batch, check_post};
 use super::watcher::Subject;
 use super::{
-    admin, batch_get, batch_write, diagnostics, document, health, indexes, list, operations, query,
-    subscriptions, tokens, transact, watch, write,
+    admin, batch_get, batch_write, delete_all, diagnostics, document, health, indexes, list, operations,
+    query, subscriptions, tokens, transact, watch, write,
 };
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
@@ -27,6 +27,14 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             let info = call.collection(collection).await?;
             check_sort(&info, sort.as_deref())?;
             write::change(call, body, &info, id, sort.as_deref()).await
+        }
+        Target::Update { collection, id, sort } => {
+            let info = call.collection(collection).await?;
+            check_sort(&info, sort.as_deref())?;
+            Box::pin(write::update(call, body, &info, id, sort.as_deref())).await
+        }
+        Target::DeleteAll { collection, id } => {
+            Box::pin(delete_all::delete_all(call, body, collection.as_deref(), id)).await
         }
         Target::Collection { collection } => list_or_create(call, body, collection).await,
         Target::Count { collection } => {

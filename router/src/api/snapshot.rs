@@ -4,6 +4,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::write::check_item;
+use borough_proto::write::transaction::test_reads;
 use borough_proto::{ClusterMap, wire};
 use http::StatusCode;
 
@@ -27,6 +28,7 @@ pub async fn read(call: &Call<'_>, map: &ClusterMap, ops: &[TransactionOp]) -> R
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     let mut reader = reader(call, map);
     let documents = reader.snapshot(&keys).await?;
+    test_reads(map, ops, &documents)?;
     let mut items = Items::new(4096);
     for ((op, key), document) in ops.iter().zip(&keys).zip(documents) {
         let got = document.map_or(Got::Absent, Got::Document);
@@ -38,10 +40,15 @@ pub async fn read(call: &Call<'_>, map: &ClusterMap, ops: &[TransactionOp]) -> R
 }
 
 fn key(map: &ClusterMap, op: &TransactionOp) -> Result<wire::DocumentKey, Refusal> {
-    let writes = op.put.is_some() || op.patch.is_some() || op.add.is_some() || op.delete || op.check;
+    let writes = op.put.is_some()
+        || op.patch.is_some()
+        || op.add.is_some()
+        || op.update.is_some()
+        || op.delete
+        || op.check;
     let bounds = !op.at_least.is_empty() || !op.at_most.is_empty();
     if !op.get || writes || bounds || op.if_match.is_some() || op.if_absent || op.ttl.is_some() {
-        let detail = "\"get\" takes no options and cannot be mixed with other operations; read first, then write with \"ifMatch\"";
+        let detail = "\"get\" takes no precondition or TTL and cannot be mixed with other operations; to read while writing, use \"check\" with \"return\"";
         return Err(Refusal::new(ProblemType::BadRequest, detail));
     }
     let (info, id) = (collection(map, &op.collection)?, op.id.clone().unwrap_or_default());

@@ -6,9 +6,11 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::ClusterMap;
 use borough_proto::http_api::TransactionOp;
+use borough_proto::http_api::headers::BODY;
 use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::write::status::Item;
 use borough_proto::write::transaction::{Transaction, resolve_ids};
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 
 use super::batch_get::check_count;
 use super::batch_write::render;
@@ -51,12 +53,20 @@ pub async fn transact(
     trace.note_write(&answer);
     let replies = answer.body.units.pop().unwrap_or_default().ops;
     let items = transaction.conclude(&call.app.forwarder.watch().map(), &replies);
-    let mut result = items.map(|items| json(StatusCode::OK, render(&items))).map_err(Refusal::from);
+    let mut result = items.map(|items| committed(call, &items)).map_err(Refusal::from);
     trace.write(match &mut result {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),
     });
     result
+}
+
+fn committed(call: &Call<'_>, items: &[Item]) -> Response {
+    let mut response = json(StatusCode::OK, call.app.answers.hold(call.client, render(items)));
+    if items.iter().any(|item| item.document.as_ref().is_some_and(|document| document.is_empty())) {
+        response.headers_mut().insert(BODY, HeaderValue::from_static("dropped"));
+    }
+    response
 }
 
 /// The request's operations, each with a valid `id`.
@@ -70,9 +80,11 @@ fn operations(body: &[u8], partition: Option<&str>) -> Result<Vec<TransactionOp>
 
 fn authorize(call: &Call<'_>, ops: &[TransactionOp]) -> Result<(), Refusal> {
     for (position, op) in ops.iter().enumerate() {
-        let right = if op.get { Right::Read } else { Right::Write };
-        let allowed = call.may_access(right, &op.collection, op.id.as_deref().unwrap_or_default());
-        allowed.map_err(|refusal| refusal.detail(&format!("ops[{position}]")).op(position))?;
+        let needed = [(!op.get).then_some(Right::Write), op.reads().then_some(Right::Read)];
+        for right in needed.into_iter().flatten() {
+            let allowed = call.may_access(right, &op.collection, op.id.as_deref().unwrap_or_default());
+            allowed.map_err(|refusal| refusal.detail(&format!("ops[{position}]")).op(position))?;
+        }
     }
     Ok(())
 }

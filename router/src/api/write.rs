@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::add;
 use borough_proto::document::present;
+use borough_proto::http_api::UpdateRequest;
 use borough_proto::http_api::headers::{BODY, MERGE_PATCH};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::{self, CollectionInfo, op::Action};
@@ -59,6 +60,31 @@ pub async fn change(
     run(call, unit, Named::new(&info.name, id, sort)).await
 }
 
+/// `POST :update`.
+///
+/// # Errors
+/// A [`Refusal`] with the write's outcome.
+pub async fn update(
+    call: &Call<'_>,
+    body: &mut Body,
+    info: &CollectionInfo,
+    id: &str,
+    sort: Option<&str>,
+) -> Result<Response, Refusal> {
+    let query = Query::parse(call.head.uri.query(), &[Param::Ttl])?;
+    let conditions = Conditions::read(&call.head.headers)?;
+    require_precondition(info, !conditions.is_empty(), "if-match")?;
+    let text = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
+    let request: Box<UpdateRequest> = parse(&text)?;
+    if request.condition.is_some() {
+        call.may_access(Right::Read, &info.name, id).map_err(|refusal| refusal.field("if"))?;
+    }
+    let mut write = Write::new(id.to_owned(), sort.map(str::to_owned), Change::Update(request, text))?;
+    (write.precondition, write.ttl_ms) = (conditions.precondition(), query.ttl_ms);
+    let unit = write.into_unit(info, call.key()?.as_ref())?;
+    run(call, unit, Named::new(&info.name, id, sort)).await
+}
+
 /// `POST` to a collection: the id is in the body, or made.
 ///
 /// # Errors
@@ -100,7 +126,7 @@ async fn run(call: &Call<'_>, mut unit: wire::Unit, named: Named<'_>) -> Result<
     named.added = &added;
     let status = named.status(&reply, call.app.forwarder.watch().topology().map());
     let mut result = status.map_err(Refusal::from).map(|status| {
-        let dropped = !hidden && is_body_dropped(&reply);
+        let dropped = put.is_none() && !hidden && is_body_dropped(&reply);
         let document = match put {
             Some(put) => Some(present(named.id, named.sort, put.flags, &put.document)),
             None if status == 204 || hidden || dropped => None,

@@ -163,6 +163,15 @@ impl<'a> Caller<'a> {
         self.may(Right::Read, Some(collection), Ids::One(id)).is_ok()
     }
 
+    /// Whether it may write `id` in every collection, including those that are created later.
+    pub fn writes_everywhere(self, id: &str) -> bool {
+        self.0.is_none_or(|principal| {
+            principal.granting(Right::Write, None).any(|grant| {
+                grant.collections.is_none() && grant.partition.as_deref().is_none_or(|own| own == id)
+            })
+        })
+    }
+
     /// The only id that it may write in `collection`, if there is exactly one.
     pub fn own_partition(self, collection: &str) -> Option<&'a str> {
         let mut partitions =

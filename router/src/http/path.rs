@@ -75,6 +75,17 @@ pub enum Target<'a> {
         id: Cow<'a, str>,
         sort: Option<Cow<'a, str>>,
     },
+    /// `POST /v1/{collection}/{id}:update` and `/v1/{collection}/{id}/{sort}:update`
+    Update {
+        collection: Cow<'a, str>,
+        id: Cow<'a, str>,
+        sort: Option<Cow<'a, str>>,
+    },
+    /// `/v1/{collection}/{id}:deleteAll` and `/v1/partitions/{id}:deleteAll`
+    DeleteAll {
+        collection: Option<Cow<'a, str>>,
+        id: Cow<'a, str>,
+    },
     /// `/admin/v1/collections/{name}/indexes`
     Indexes {
         name: Cow<'a, str>,
@@ -169,18 +180,23 @@ pub enum NodeChange {
 }
 
 impl<'a> Target<'a> {
-    /// Like [`Self::parse`], but recognizes `:add`. With any method but POST, that is the end of a sort key.
+    /// Like [`Self::parse`], but recognizes `:add` and `:update`. With any method but POST, they are the end of a sort key.
     ///
     /// # Errors
     /// Those of [`Self::parse`].
     pub fn of(method: &Method, path: &'a str) -> Result<Self, Refusal> {
-        let document =
-            path.strip_suffix(":add").filter(|path| method == Method::POST && path.starts_with("/v1/"));
-        match document.map(Self::parse).transpose()? {
-            Some(Self::Document { collection, id }) => Ok(Self::Add { collection, id, sort: None }),
-            Some(Self::Item { collection, id, sort }) => Ok(Self::Add { collection, id, sort: Some(sort) }),
-            _ => Self::parse(path),
-        }
+        let split = path.rsplit_once(':').filter(|_| method == Method::POST && path.starts_with("/v1/"));
+        let Some((document, verb @ ("add" | "update"))) = split else { return Self::parse(path) };
+        let (collection, id, sort) = match Self::parse(document)? {
+            Self::Document { collection, id } => (collection, id, None),
+            Self::Item { collection, id, sort } => (collection, id, Some(sort)),
+            _ => return Self::parse(path),
+        };
+        Ok(if verb == "add" {
+            Self::Add { collection, id, sort }
+        } else {
+            Self::Update { collection, id, sort }
+        })
     }
 
     /// Takes the raw path of a request apart.
@@ -235,8 +251,17 @@ impl<'a> Target<'a> {
             (Some("partitions"), Some(last), None, None) => match last.split_once(':') {
                 Some((id, "watch")) => Ok(Self::WatchPartition { id: key(id, "id", ID_BYTES_MAX)? }),
                 Some((id, "transact")) => Ok(Self::Transact { id: key(id, "id", ID_BYTES_MAX)? }),
+                Some((id, "deleteAll")) => {
+                    Ok(Self::DeleteAll { collection: None, id: key(id, "id", ID_BYTES_MAX)? })
+                }
                 Some(_) | None => Err(no_such_path(path)),
             },
+            (Some(collection), Some(last), None, None) if last.ends_with(":deleteAll") => {
+                let id = last.strip_suffix(":deleteAll").unwrap_or(last);
+                no_colon(id)?;
+                let collection = Some(decode(collection, "collection")?);
+                Ok(Self::DeleteAll { collection, id: key(id, "id", ID_BYTES_MAX)? })
+            }
             (Some(collection), Some(id), None, None) => {
                 let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
@@ -372,7 +397,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add and GET :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add, :update and :deleteAll, and GET :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

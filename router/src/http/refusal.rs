@@ -39,6 +39,12 @@ impl Refusal {
         self
     }
 
+    /// Replaces the detail.
+    pub fn reworded(mut self, detail: &str) -> Self {
+        self.0.problem.detail = detail.to_owned();
+        self
+    }
+
     pub fn field(mut self, field: &str) -> Self {
         self.0.problem.field = Some(field.to_owned());
         self

@@ -92,9 +92,9 @@ fn describe(operation: &mut Operation) {
             "getDocument" | "getItem" => add(response, &["Cache-Status", "Borough-Refresh"]),
             "createDocument" => add(response, &["Location", "Content-Location"]),
             "putDocument" | "putItem" => add(response, &["Content-Location"]),
-            "patchDocument" | "patchItem" | "addToDocument" | "addToItem" => {
-                add(response, &["Content-Location", "Borough-Body"])
-            }
+            "patchDocument" | "patchItem" | "addToDocument" | "addToItem" | "updateDocument"
+            | "updateItem" => add(response, &["Content-Location", "Borough-Body"]),
+            "transact" | "runTransaction" => add(response, &["Borough-Body"]),
             _ => {}
         }
     }

@@ -262,7 +262,9 @@ impl Store {
                 },
                 None => failed(OpStatus::NotFound, 0),
             },
-            Action::Add(_) | Action::Reindex(_) => unreachable!("tested on real nodes"),
+            Action::Add(_) | Action::Update(_) | Action::DeleteAll(_) | Action::Reindex(_) => {
+                unreachable!("tested on real nodes")
+            }
             Action::Check(_) => {
                 wire::OpReply { status: OpStatus::Checked.into(), version, ..Default::default() }
             }

@@ -7,7 +7,7 @@ use borough_proto::error::Outcome;
 use borough_proto::idempotency::Key as IdempotencyKey;
 use borough_proto::problem::FullProblem;
 use borough_proto::wire;
-use borough_proto::write::status::{Item, Refused, is_body_dropped};
+use borough_proto::write::status::{Item, Refused};
 use borough_proto::write::{self, Change, Write};
 
 use crate::document::{Etag, RawDoc};
@@ -81,7 +81,7 @@ pub(super) fn shown(document: wire::Document) -> RawDoc {
 
 /// The result of an operation that was applied.
 pub(super) fn written(reply: &wire::OpReply, id: &str, sort: Option<&str>) -> RawWritten {
-    let has_document = reply.status() == wire::OpStatus::Merged && !is_body_dropped(reply);
+    let has_document = !reply.document.is_empty();
     RawWritten {
         id: None,
         created: reply.status() == wire::OpStatus::Created,

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
+use borough_proto::write::delete_all;
 use borough_proto::{ClusterMap, format};
 use tokio::time::Instant;
 
@@ -20,11 +22,22 @@ pub(super) async fn serve_write(
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
+    format::unguard(&mut command);
     state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?;
-    if format::must_rise(map, leader.id(), &command.units) {
-        Box::pin(raise_format(node, deadline)).await?;
+    if let Some(needed) = format::rise_for(map, leader.id(), &command.units) {
+        Box::pin(raise_format(node, needed, deadline)).await?;
+    }
+    if let Some(Action::DeleteAll(all)) =
+        command.units.first_mut().and_then(|unit| unit.ops.first_mut()?.action.as_mut())
+    {
+        if std::mem::take(&mut all.include_new) {
+            delete_all::include_new(map, all);
+        }
+        // A deleted collection is swept. A restore that the sender did not know of is ordered after its request.
+        all.collections.retain(|&id| !map.is_deleted(id) && map.restore_of(id).is_none());
+        all.protected.retain(|&id| !map.is_deleted(id));
     }
     if command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::returns_document) {
         // Repeating a read is harmless, and a session would store its documents.
@@ -65,8 +78,8 @@ pub(super) async fn serve_steps(
     Ok((Answer::Write(reply), index))
 }
 
-pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, deadline: Instant) -> Result<(), Fault> {
-    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V2)) };
+pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: Instant) -> Result<(), Fault> {
+    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(to)) };
     match meta_leader::propose(node, command, deadline).await {
         Ok(reply) if reply.refused.is_empty() => Ok(()),
         Ok(reply) => Err(Fault::new(FaultCode::OutdatedNode, reply.refused)),

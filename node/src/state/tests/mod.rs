@@ -144,6 +144,7 @@ pub fn op(id: &str, action: Action) -> wire::Op {
         precondition: None,
         ttl_ms: None,
         expires_ms: None,
+        options: None,
         action: Some(action),
     }
 }

@@ -159,7 +159,9 @@ impl Model {
                 (reply.version, reply.expires_ms) = (0, None);
                 OpStatus::Deleted
             }
-            (Action::Add(_) | Action::Reindex(_), _) => unreachable!("the model does not generate these"),
+            (Action::Add(_) | Action::Update(_) | Action::DeleteAll(_) | Action::Reindex(_), _) => {
+                unreachable!("the model does not generate these")
+            }
             (Action::Check(_), standing) => {
                 (reply.version, reply.expires_ms) = (at, standing.and_then(|standing| standing.expires_ms));
                 OpStatus::Checked

@@ -9,7 +9,7 @@ use prost::Message;
 use super::{Decision, Event, blocked, covers, in_state, operation_count};
 use crate::fault::defect::{self, Defect};
 use crate::state::index::Indexes;
-use crate::state::{Apply, Header, View, begin, keys, refused_at};
+use crate::state::{Apply, Header, View, begin, excess_returns, keys, refused_at};
 use crate::store::StoreError;
 
 /// Predicts what a unit does to unique values, without changing anything. `None` if it would be refused or replayed.
@@ -68,7 +68,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let before = self.begin_unit();
         self.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
         let own = self.run(&unit.ops)?;
-        if let Some(ops) = find_refusal(commit.replies.len(), &positions, &own) {
+        let refusal = find_refusal(commit.replies.len(), &positions, &own);
+        let mut ops = commit.replies.clone();
+        ops.iter_mut().filter(|reply| is_own(reply)).zip(own).for_each(|(place, reply)| *place = reply);
+        if let Some(ops) = refusal.or_else(|| excess_returns(&ops)) {
             self.end_unit(before, false);
             return Ok(wire::UnitReply { ops, ..Default::default() });
         }
@@ -82,8 +85,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !commit.participants.is_empty() {
             self.decide(Decision { txn, participants: commit.participants.clone() });
         }
-        let mut ops = commit.replies.clone();
-        ops.iter_mut().filter(|reply| is_own(reply)).zip(own).for_each(|(place, reply)| *place = reply);
         Ok(wire::UnitReply { ops, participants: commit.participants.clone(), ..in_state(State::Committed) })
     }
 

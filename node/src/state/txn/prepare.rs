@@ -91,7 +91,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
             ..Default::default()
         };
         let kinds = net_kinds(&unit.ops, &ops);
+        let skipped =
+            unit.ops.iter().zip(&ops).filter(|(_, reply)| reply.status() == wire::OpStatus::Skipped);
+        let skipped: Vec<_> =
+            skipped.map(|(op, _)| keys::document_key(op.collection, &op.id, op.sort.as_deref())).collect();
         let intent = |(key, writes): (Bytes, bool)| {
+            // A skipped operation only needs the document to stay missing.
+            let writes = writes && (kinds.contains_key(&key) || !skipped.contains(&key));
             let record = if writes { self.overlay.get(&key)? } else { None };
             let kind = kinds.get(&key).copied().unwrap_or_default().into();
             Ok(Intent { key: key.into(), writes, record, kind })

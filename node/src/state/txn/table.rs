@@ -140,6 +140,11 @@ impl Table {
         self.locks.range::<Bytes, _>(range).flat_map(|(_, holders)| holders).copied().collect()
     }
 
+    /// The locked documents in a range, which must not be inverted.
+    pub(in crate::state) fn locked_in(&self, range: KeyRange) -> impl Iterator<Item = &Bytes> {
+        self.locks.range::<Bytes, _>(range).map(|(key, _)| key)
+    }
+
     /// Whether a lock on the document blocks an operation that reads it, or with `writes` one that writes it.
     pub fn conflicts(&self, key: &[u8], writes: bool) -> bool {
         self.holders(key).iter().any(|&(_, exclusive)| exclusive || writes)

@@ -1,0 +1,96 @@
+//! Updates and conditions. Counters and arrays become one merge patch, so the rest of the document keeps its bytes.
+
+use std::collections::BTreeSet;
+
+use borough_proto::index::Expression;
+use borough_proto::index::path::{Found, find};
+use borough_proto::index::row::Source;
+use borough_proto::wire::{self, OpStatus};
+
+use super::merge::{self, MergeError, Merged, canonical};
+use super::record::Record;
+use super::{add, status};
+
+/// Whether the document of `op` matches `condition`.
+pub(super) fn holds(condition: &str, op: &wire::Op, live: &Record) -> bool {
+    let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: live.flags, body: &live.body };
+    Expression::parse(condition).is_ok_and(|expression| expression.matches_stored(document))
+}
+
+/// The document after `update`, or the refusal that names the field.
+pub(super) fn document(before: &[u8], update: &wire::Update, op: &wire::Op) -> Result<Merged, wire::OpReply> {
+    let sums = update
+        .add
+        .iter()
+        .map(|field| (&field.path, add::sum(before, field).map(|sum| Some(sum.to_string()))));
+    let arrays = update.arrays.iter().map(|change| (&change.path, array(before, change)));
+    let mut values = Vec::<(&str, String)>::new();
+    for (field, (path, value)) in (0..).zip(sums.chain(arrays)) {
+        let value = value.map_err(|why| wire::OpReply { field, ..status(why) })?;
+        values.extend(value.map(|value| (path.as_str(), value)));
+    }
+    let patch = if values.is_empty() { String::new() } else { patch_of(&mut values) };
+    let patches = [&update.merge[..], patch.as_bytes()].into_iter().filter(|patch| !patch.is_empty());
+    merge::all(before, patches, &op.id, op.sort.as_deref()).map_err(|error| status(error.into()))
+}
+
+/// The new text of an array. `None` if it is missing and stays so.
+fn array(document: &[u8], change: &wire::ArrayChange) -> Result<Option<String>, OpStatus> {
+    let elements = match find(document, &change.path) {
+        Found::Nothing if change.append.is_empty() => return Ok(None),
+        Found::Nothing => Vec::new(),
+        Found::Value(text) if text.starts_with('[') => merge::elements(text)?,
+        Found::Value(_) | Found::NoObject => return Err(OpStatus::NotAnArray),
+    };
+    Ok(Some(format!("[{}]", changed(elements, change)?.join(","))))
+}
+
+fn changed<'a>(
+    mut elements: Vec<&'a str>,
+    change: &'a wire::ArrayChange,
+) -> Result<Vec<&'a str>, MergeError> {
+    if change.remove.is_empty() && !change.distinct {
+        elements.extend(change.append.iter().map(String::as_str));
+        return Ok(elements);
+    }
+    let set =
+        |values: &[String]| values.iter().map(|value| canonical(value)).collect::<Result<BTreeSet<_>, _>>();
+    let (unwanted, mut missing) = (set(&change.remove)?, set(&change.append)?);
+    let mut kept = Vec::with_capacity(elements.len());
+    for element in elements {
+        let form = canonical(element)?;
+        if !unwanted.contains(&form) {
+            missing.remove(&form);
+            kept.push(element);
+        }
+    }
+    for value in &change.append {
+        if missing.remove(&canonical(value)?) || !change.distinct {
+            kept.push(value);
+        }
+    }
+    Ok(kept)
+}
+
+/// A merge patch that sets each path to its value. No path may lie inside another.
+fn patch_of(values: &mut [(&str, String)]) -> String {
+    fn head(path: &str) -> &str {
+        path.split_once('.').map_or(path, |(name, _)| name)
+    }
+    values.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let mut members = Vec::new();
+    for group in values.chunk_by_mut(|(a, _), (b, _)| head(a) == head(b)) {
+        let name = serde_json::Value::from(group.first().map_or("", |(path, _)| head(path)));
+        let value = match group.iter_mut().find(|(path, _)| !path.contains('.')) {
+            Some((_, value)) => std::mem::take(value),
+            None => {
+                for (path, _) in group.iter_mut() {
+                    *path = (*path).split_once('.').map_or("", |(_, rest)| rest);
+                }
+                patch_of(group)
+            }
+        };
+        members.push(format!("{name}:{value}"));
+    }
+    format!("{{{}}}", members.join(","))
+}

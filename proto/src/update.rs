@@ -1,0 +1,192 @@
+//! Validation of updates and conditions, shared by routers, direct clients and nodes.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use crate::document::{flags, inspect};
+use crate::error::ProblemType;
+use crate::http_api::{AddRequest, UpdateRequest};
+use crate::index::{Expression, Invalid, path};
+use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_VALUES_MAX};
+use crate::problem::FullProblem;
+use crate::write::{raw_bytes, ttl};
+use crate::{add, wire};
+
+/// Parses the `if` of a write.
+///
+/// # Errors
+/// 400 naming `if`.
+pub fn condition(text: &str) -> Result<Expression, FullProblem> {
+    Expression::parse(text).map_err(|invalid| Invalid { field: "if".to_owned(), ..invalid }.into())
+}
+
+/// The validated changes that a request describes, without its condition.
+pub(crate) fn from_request(
+    request: UpdateRequest,
+    id: &str,
+    sort: Option<&str>,
+) -> Result<wire::Update, FullProblem> {
+    let mut arrays = BTreeMap::<String, wire::ArrayChange>::new();
+    let texts = |values: Vec<Box<RawValue>>| -> Vec<String> {
+        values.into_iter().map(|value| String::from(Box::<str>::from(value))).collect()
+    };
+    for (path, values) in request.append {
+        if request.add_to_set.contains_key(&path) || request.remove.contains_key(&path) {
+            return Err(overlap("append", &path));
+        }
+        arrays.entry(path).or_default().append = texts(values);
+    }
+    for (path, values) in request.add_to_set {
+        let array = arrays.entry(path).or_default();
+        (array.append, array.distinct) = (texts(values), true);
+    }
+    for (path, values) in request.remove {
+        arrays.entry(path).or_default().remove = texts(values);
+    }
+    let mut update = wire::Update {
+        merge: request.merge.map(raw_bytes).unwrap_or_default(),
+        add: add::with_bounds(&AddRequest::new(request.add, request.at_least, request.at_most))?,
+        arrays: arrays.into_iter().map(|(path, array)| wire::ArrayChange { path, ..array }).collect(),
+        ..Default::default()
+    };
+    if let Some(create) = request.or_create {
+        let document = create.document.map_or_else(|| "{}".into(), raw_bytes);
+        let flags = inspect(&document).and_then(|inspected| flags(&inspected, id, sort));
+        let flags = flags.map_err(|error| FullProblem::from(error).within("orCreate.document"))?;
+        update.create = Some(wire::Put { document, flags });
+        update.create_ttl_ms = ttl(create.ttl.as_deref()).map_err(|problem| problem.within("orCreate"))?;
+    }
+    validate(&update).map(|()| update)
+}
+
+/// Checks the changes. The starting document is checked like that of a put.
+///
+/// # Errors
+/// 400 or 413, naming the first member of the request that is wrong.
+pub fn validate(update: &wire::Update) -> Result<(), FullProblem> {
+    if !update.merge.is_empty() {
+        inspect(&update.merge).map_err(|error| FullProblem::from(error).within("merge"))?;
+    }
+    if !update.add.is_empty() {
+        add::validate_fields(&update.add)?;
+    }
+    if let Some(extra) = update.arrays.get(UPDATE_ARRAYS_MAX) {
+        let detail = format!("an update can change at most {UPDATE_ARRAYS_MAX} arrays");
+        return Err(Invalid::new(member_of(extra), detail).limit(UPDATE_ARRAYS_MAX).into());
+    }
+    for array in &update.arrays {
+        path::validate(&array.path, member_of(array))?;
+        validate_values(member_of(array), &array.path, &array.append)?;
+        validate_values("remove", &array.path, &array.remove)?;
+    }
+    let added = update.add.iter().map(|field| ("add", field.path.as_str()));
+    let paths = added.chain(update.arrays.iter().map(|array| (member_of(array), array.path.as_str())));
+    for (position, (member, path)) in paths.clone().enumerate() {
+        let clashes = |(_, other): (&str, &str)| lies_in(path, other) || lies_in(other, path);
+        if paths.clone().take(position).any(clashes)
+            || (!update.merge.is_empty() && touches(&update.merge, path))
+        {
+            return Err(overlap(member, path));
+        }
+    }
+    Ok(())
+}
+
+/// The bytes of JSON that an update carries, without its counters.
+pub fn payload_bytes(update: &wire::Update) -> usize {
+    let values = update.arrays.iter().flat_map(|array| array.append.iter().chain(&array.remove));
+    let created = update.create.as_ref().map_or(0, |put| put.document.len());
+    update.merge.len() + created + values.map(|value| value.len() + 1).sum::<usize>()
+}
+
+fn member_of(array: &wire::ArrayChange) -> &'static str {
+    match (array.distinct, array.remove.is_empty()) {
+        (true, _) => "addToSet",
+        (false, true) => "append",
+        (false, false) => "remove",
+    }
+}
+
+/// The values must be valid at their depth in a document.
+fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), FullProblem> {
+    if values.is_empty() {
+        return Ok(());
+    }
+    let field = format!("{member}.{path}");
+    if values.len() > UPDATE_VALUES_MAX {
+        let detail = format!("has {} values; the limit is {UPDATE_VALUES_MAX}", values.len());
+        return Err(Invalid::new(field, detail).limit(UPDATE_VALUES_MAX).into());
+    }
+    let depth = path.split('.').count();
+    let document = format!("{}[{}]{}", "{\"a\":".repeat(depth), values.join(","), "}".repeat(depth));
+    inspect(document.as_bytes()).map(drop).map_err(|error| FullProblem::from(error).at(&field))
+}
+
+/// Whether `path` is `outer` or one of its members.
+fn lies_in(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// Whether a merge patch names `path`, or replaces or removes one of its parents.
+fn touches(patch: &[u8], path: &str) -> bool {
+    let Ok(members) = serde_json::from_slice::<BTreeMap<String, &RawValue>>(patch) else { return true };
+    match path.split_once('.') {
+        Some((name, rest)) => members.get(name).is_some_and(|inner| touches(inner.get().as_bytes(), rest)),
+        None => members.contains_key(path),
+    }
+}
+
+fn overlap(member: &str, path: &str) -> FullProblem {
+    let detail = format!("{path:?} is changed twice; only addToSet and remove can share a field");
+    FullProblem::new(ProblemType::BadRequest, detail).at(&format!("{member}.{path}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused_field(json: &str) -> Option<String> {
+        let problem = from_request(serde_json::from_str(json).unwrap(), "1", None).err()?;
+        assert_eq!(problem.status, 400, "{problem:?}");
+        problem.field.clone()
+    }
+
+    #[test]
+    fn a_field_has_one_change() {
+        for (json, field) in [
+            (r#"{"merge":{"a":1},"add":{"a":1}}"#, Some("add.a")),
+            (r#"{"merge":{"a":null},"add":{"a":1}}"#, Some("add.a")),
+            (r#"{"merge":{"a":null},"add":{"a.b":1}}"#, Some("add.a.b")),
+            (r#"{"merge":{"a":{"b":1}},"append":{"a":[1]}}"#, Some("append.a")),
+            (r#"{"add":{"a":1,"a.b":1}}"#, Some("add.a.b")),
+            (r#"{"add":{"a.b":1},"remove":{"a":[1]}}"#, Some("remove.a")),
+            (r#"{"append":{"a":[1]},"addToSet":{"a":[2]}}"#, Some("append.a")),
+            (r#"{"append":{"a":[1]},"remove":{"a":[2]}}"#, Some("append.a")),
+            (r#"{"addToSet":{"a":[1]},"remove":{"a":[2]}}"#, None),
+            (r#"{"merge":{"a":{"b":1}},"add":{"a.c":1,"a.cd":1},"append":{"ab":[]}}"#, None),
+            ("{}", None),
+        ] {
+            assert_eq!(refused_field(json).as_deref(), field, "{json}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_names_its_member() {
+        let deep = format!(r#"{{"append":{{"a.b":[{}{}]}}}}"#, "[".repeat(99), "]".repeat(99));
+        let many = format!(r#"{{"remove":{{"a":[{}1]}}}}"#, "1,".repeat(UPDATE_VALUES_MAX));
+        for (json, field) in [
+            (r#"{"merge":[]}"#, "merge"),
+            (r#"{"atMost":{"a":1}}"#, "atMost.a"),
+            (r#"{"add":{"a":"1"}}"#, "add.a"),
+            (r#"{"addToSet":{"a":[1e999]}}"#, "addToSet.a"),
+            (r#"{"append":{"a..b":[1]}}"#, "append"),
+            (r#"{"orCreate":{"document":{"id":"2"}}}"#, "orCreate.document.id"),
+            (r#"{"orCreate":{"ttl":"soon"}}"#, "orCreate.ttl"),
+            (&deep, "append.a.b"),
+            (&many, "remove.a"),
+        ] {
+            assert_eq!(refused_field(json).as_deref(), Some(field), "{json}");
+        }
+    }
+}

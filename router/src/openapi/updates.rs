@@ -1,0 +1,46 @@
+//! `:update` and `:deleteAll`.
+
+#![expect(dead_code, reason = "only their descriptions are used")]
+
+use borough_proto::http_api::{BatchUpdate, Deletion, UpdateRequest};
+use borough_proto::openapi::Document;
+
+use super::parameters::{Conditions, Idempotency, InCollection, NewTtl, OfId, OfSort, Session, Timeout};
+use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, WriteProblems};
+
+#[derive(utoipa::OpenApi)]
+#[openapi(
+    paths(update_document, update_item, delete_all, delete_partition),
+    components(schemas(BatchUpdate))
+)]
+pub struct Routes;
+
+/// Change fields, counters and arrays of a document atomically, or create it
+#[utoipa::path(post, path = "/v1/{collection}/{id}:update", operation_id = "updateDocument", tag = "documents",
+    params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
+    request_body(content = UpdateRequest, example = json!({"add": {"hits": 1}, "atMost": {"hits": 10}, "orCreate": {"ttl": "60s"}})),
+    responses((status = 200, description = "The updated document.", body = Document), (status = 201, description = "Created.", body = Document),
+        ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn update_document() {}
+
+/// Change fields, counters and arrays of an item atomically, or create it
+#[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:update", operation_id = "updateItem", tag = "documents",
+    params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
+    request_body(content = UpdateRequest, example = json!({"addToSet": {"tags": ["rust"]}, "orCreate": {}})),
+    responses((status = 200, description = "The updated item.", body = Document), (status = 201, description = "Created.", body = Document),
+        ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn update_item() {}
+
+/// Delete the documents of one id in a collection
+#[utoipa::path(post, path = "/v1/{collection}/{id}:deleteAll", operation_id = "deleteAll", tag = "partitions",
+    params(InCollection, OfId, Idempotency, Session, Timeout),
+    responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = Deletion),
+        (status = 428, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn delete_all() {}
+
+/// Delete the documents of one id in every collection
+#[utoipa::path(post, path = "/v1/partitions/{id}:deleteAll", operation_id = "deletePartition", tag = "partitions",
+    params(OfId, Idempotency, Session, Timeout),
+    responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = Deletion),
+        (status = 428, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn delete_partition() {}
