@@ -1,10 +1,11 @@
 //! Pulling and acknowledging the events of a subscription.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::error::Outcome;
 use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatus, LeaseStatusList};
-use borough_proto::limits::DEADLINE_MAX;
+use borough_proto::limits::{DEADLINE_MAX, LEASE_MAX};
 use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -42,6 +43,8 @@ pub struct Job {
     pub attempt: u32,
     /// The CloudEvent.
     pub event: Box<RawValue>,
+    /// Shared with the worker loop.
+    delay: Arc<OnceLock<Duration>>,
 }
 
 impl Job {
@@ -53,7 +56,13 @@ impl Job {
         let Delivery { ack_id, attempt, event, .. } = delivery;
         let Event { partitionkey } = serde_json::from_str(event.get())
             .map_err(|source| Error::decode::<Self>("pull", Outcome::Applied, source))?;
-        Ok(Self { id: partitionkey, ack_id, attempt, event })
+        Ok(Self { id: partitionkey, ack_id, attempt, event, delay: Arc::default() })
+    }
+
+    /// In a handler of [`Subscription::run`] that then fails: makes the next attempt wait for `delay`, at most 12 hours,
+    /// in place of the worker's backoff and the subscription's `retryDelay`. The first call counts.
+    pub fn retry_after(&self, delay: Duration) {
+        self.delay.get_or_init(|| delay.min(LEASE_MAX));
     }
 
     /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.
@@ -123,6 +132,17 @@ impl Subscription {
     /// When the request as a whole fails or times out.
     pub async fn extend_lease(&self, ack_ids: &[String], lease: Duration) -> Result<Vec<LeaseStatus>> {
         let body = json!({ "subscription": self.name, "ackIds": ack_ids, "lease": ttl_text(lease) });
+        Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
+    }
+
+    /// Gives up to 1,000 events back for another attempt after `delay`, at most 12 hours. Returns a status for each.
+    /// This raises the cluster to data format 3.
+    ///
+    /// # Errors
+    /// When the request as a whole fails or times out.
+    pub async fn retry_after(&self, ack_ids: &[String], delay: Duration) -> Result<Vec<LeaseStatus>> {
+        let body =
+            json!({ "subscription": self.name, "ackIds": ack_ids, "lease": "0s", "delay": ttl_text(delay) });
         Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
     }
 

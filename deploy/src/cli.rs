@@ -407,7 +407,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 77, "a command was added or lost");
+        assert_eq!(count, 78, "a command was added or lost");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `borough subscription create|list|show|seek|delete`.
+//! `borough subscription create|list|show|seek|redrive|delete`.
 
 use anyhow::{Result, ensure};
 use borough_proto::http_api::{SubscriptionOptions, WhenFull};
@@ -24,6 +24,7 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
             let named = Some(args.consumers).filter(|names| !names.is_empty());
             options.consumers = (named.is_some() || args.any_consumer).then_some(named);
+            options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);
             let admin = admin(&args.target)?;
             let shown = admin.put_subscription(&args.name, &options).await?;
             if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
@@ -39,6 +40,16 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
         }
         SubscriptionCommand::Seek { name, time, target } => {
             line(&admin(&target)?.seek_subscription(&name, time.as_deref()).await?)
+        }
+        SubscriptionCommand::Redrive { name, target } => {
+            let result = admin(&target)?.redrive_subscription(&name).await?;
+            line(&result)?;
+            ensure!(
+                result.skipped == 0,
+                "{} dead letters stay, because they are locked or no longer hold their event",
+                result.skipped
+            );
+            Ok(())
         }
         SubscriptionCommand::Delete { name, target } => {
             ensure!(admin(&target)?.delete_subscription(&name).await?, "there is no subscription {name:?}");

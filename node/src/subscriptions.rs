@@ -1,6 +1,7 @@
 //! The leader's side of subscriptions: serves routers' calls, and keeps the shard in step with the catalog.
 
 mod dead_letter;
+mod redrive;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,14 @@ use crate::transactions::{Host, Leader, scan};
 
 /// How long a subscription without workers keeps an event, unless it refuses writes when full.
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// The router has raised the format, but this node may not know yet.
+fn check_format(map: &ClusterMap) -> Result<(), Fault> {
+    if format::of(map) < format::V3 {
+        return Err(Fault::new(FaultCode::NotFresh, "this node has not heard of data format 3 yet"));
+    }
+    Ok(())
+}
 
 /// One subscription in a shard that this node leads.
 pub struct Subscription<'a> {
@@ -63,9 +72,18 @@ impl Subscription<'_> {
                 reply.outcome = Some(outcome);
             }
             Some(Call::Update(update))
-                if update.leases.len() <= PULL_EVENTS_MAX && update.extend_ms.is_none_or(allowed) =>
+                if update.leases.len() <= PULL_EVENTS_MAX
+                    && update.extend_ms.is_none_or(allowed)
+                    && update.delay_ms.is_none_or(allowed) =>
             {
+                if update.delay_ms.is_some() {
+                    check_format(&map)?;
+                }
                 reply.outcome = Some(self.propose(Task::Update(update), call.session).await?);
+            }
+            Some(Call::Redrive(page)) => {
+                check_format(&map)?;
+                reply.redrive = Some(Box::pin(self.redrive(&map, info, page)).await?);
             }
             Some(_) | None => {
                 return Err(Fault::new(FaultCode::Invalid, "the call is unknown or exceeds a limit"));
@@ -74,7 +92,8 @@ impl Subscription<'_> {
         Ok(reply)
     }
 
-    /// Does one step of a deletion or seek, or drops events that exceed a limit. Returns whether there was any work.
+    /// Does one step of a deletion or seek, queues jobs that are due, or drops events that exceed a limit. Returns
+    /// whether there was any work.
     ///
     /// # Errors
     /// When a proposal fails.
@@ -89,6 +108,8 @@ impl Subscription<'_> {
             Task::Remove(true)
         } else if queue.is_seeking() {
             Task::Seek(true)
+        } else if queue.has_due_jobs(self.leader.now_ms()) {
+            Task::Release(wire::ReleaseJobs::default())
         } else if let Some(limits) = self.exceeded_limits(Arc::clone(&queue)).await? {
             if queue.missing == 0 {
                 let (subscription, shard) = (&queue.info.name, self.leader.id().get());
@@ -106,7 +127,7 @@ impl Subscription<'_> {
     }
 
     async fn exceeded_limits(&self, queue: Arc<Queue>) -> Result<Option<wire::DropEvents>, Fault> {
-        if queue.info.refuse_when_full || queue.info.restoring || queue.events == 0 {
+        if queue.refuses() || queue.info.restoring || queue.events == 0 {
             return Ok(None);
         }
         let total_max = self.node.config.limits.changes_held_bytes_max;
@@ -145,17 +166,24 @@ impl Subscription<'_> {
         Ok(())
     }
 
-    /// Proposes nothing unless there are dead letters to move.
+    /// Proposes nothing unless there are jobs to queue or remove, or dead letters to move.
     async fn backlog(&self, map: &ClusterMap, max: u32) -> Result<wire::ShardBacklog, Fault> {
         let (mut queue, mut found) = self.peek(max).await?;
+        if !found.cancelled.is_empty() || queue.has_due_jobs(self.leader.now_ms()) {
+            let release = wire::ReleaseJobs { cancelled: std::mem::take(&mut found.cancelled) };
+            self.propose(Task::Release(release), None).await?;
+            (queue, found) = self.peek(max).await?;
+        }
         if !found.exhausted.is_empty() {
             self.move_dead_letters(map, &queue.info, &found.exhausted).await?;
             (queue, found) = self.peek(max).await?;
         }
-        let retry_in_ms = found.retry_at_ms.map(|at_ms| at_ms.saturating_sub(self.leader.now_ms()));
+        let retry_at_ms = found.retry_at_ms.into_iter().chain(queue.next_release_ms()).min();
+        let retry_in_ms = retry_at_ms.map(|at_ms| at_ms.saturating_sub(self.leader.now_ms()));
         Ok(wire::ShardBacklog {
             version: queue.version,
             events: queue.events,
+            waiting: queue.waiting,
             bytes: queue.bytes,
             leased: found.leased,
             missing: queue.missing,

@@ -51,6 +51,11 @@ impl ChangeRecord {
         self.hash.unwrap_or_else(|| hash_id(&self.id))
     }
 
+    /// The position of the change itself. A delayed job or a redriven event is queued at a later one.
+    pub fn change_position(&self) -> u64 {
+        if self.written_position == 0 { self.position } else { self.written_position }
+    }
+
     /// Drops the images that `images` does not include.
     pub fn limit_images(&mut self, images: Images) {
         self.after.take_if(|_| images < Images::After);
@@ -106,18 +111,19 @@ impl Event<'_> {
         // An implied expiry precedes the write that found it. Its sequence must lie between the two versions, or
         // consumers that drop repeated sequences would drop the write.
         let implied = self.kind != record.kind();
+        let position = record.change_position();
         let (suffix, sequence) = match self.kind {
-            _ if implied => ("-x", record.position.saturating_sub(1)),
+            _ if implied => ("-x", position.saturating_sub(1)),
             // A listed document has the position of the change that wrote it, but is another event.
-            ChangeKind::Current => ("-c", record.position),
-            _ => ("", record.position),
+            ChangeKind::Current => ("-c", position),
+            _ => ("", position),
         };
         // A cluster restored from a backup reuses the positions that the old one reached after that backup.
         let prefix = record.id_hash() ^ record.origin.unwrap_or_else(|| hash_id(cluster_id));
         write!(out, r#"{{"specversion":"1.0","type":"{name}","#)?;
         write!(out, r#""source":"/clusters/{cluster_id}/collections/{collection}""#)?;
         put_text(out, r#","subject":"#, &record.id);
-        write!(out, r#","id":"{prefix:016x}-{:x}{suffix}""#, record.position)?;
+        write!(out, r#","id":"{prefix:016x}-{position:x}{suffix}""#)?;
         write!(out, r#","sequence":"{sequence:016x}""#)?;
         put_text(out, r#","partitionkey":"#, &record.id);
         if let Some(sort) = &record.sort {

@@ -34,7 +34,8 @@ pub use replicas::SetReplicas;
 pub use size::Size;
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
-    PullRequest, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, WhenFull,
+    PullRequest, RedriveRequest, RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions,
+    SubscriptionStatus, WhenFull,
 };
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
 pub use update::{BatchUpdate, Deletion, Elements, OrCreate, UpdateRequest};

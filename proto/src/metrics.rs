@@ -116,6 +116,7 @@ pub const ALL: &[Metric] = table! {
     Node Counter "borough_changes_trimmed_total" [reason] "Change records removed: by age, by size, or while still held for a backup";
     Node Gauge "borough_subscription_backlog_events" [] "Unacknowledged events in the shards that the node leads";
     Node Gauge "borough_subscription_backlog_age_seconds" [] "Age of the oldest of those events";
+    Node Gauge "borough_subscription_waiting_jobs" [] "Delayed jobs in those shards that are not due yet";
     Node Gauge "borough_subscription_missing_events" [] "Events that those shards have dropped; pulls fail until a seek";
     Node Counter "borough_subscription_dead_letters_total" [] "Events moved to dead letters";
     Node Counter "borough_swept_documents_total" [] "Documents removed after they expired or their collection was deleted";

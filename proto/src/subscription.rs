@@ -1,5 +1,7 @@
 //! What routers and nodes share about subscriptions: valid definitions, event numbers and ack ids.
 
+pub mod job;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::BytesMut;
@@ -87,6 +89,28 @@ impl SubscriptionInfo {
         self.consumers.as_ref().is_some_and(|consumers| !consumers.names.is_empty())
     }
 
+    /// Whether it turns changes into delayed jobs or, in a put, asks for that.
+    pub fn delays_jobs(&self) -> bool {
+        self.not_before.as_ref().is_some_and(|field| !field.is_empty())
+    }
+
+    /// Applies what `not_before` implies: removals cancel jobs instead of being delivered, and no job is ever dropped.
+    ///
+    /// # Errors
+    /// A message if it names a removal among its types.
+    pub fn fit_to_jobs(&mut self) -> Result<(), &'static str> {
+        if !self.delays_jobs() {
+            return Ok(());
+        }
+        if self.kinds.len() < TYPES.len() && self.kinds().any(ChangeKind::is_removal) {
+            return Err("with notBefore, a delete or an expiry cancels its job and is not delivered; \
+                        remove deleted and expired from types, or use a second subscription for them");
+        }
+        self.kinds = self.kinds().filter(|kind| !kind.is_removal()).map(i32::from).collect();
+        self.refuse_when_full = true;
+        Ok(())
+    }
+
     /// Its JSON form, without the backlog.
     pub fn status(&self, map: &ClusterMap) -> SubscriptionStatus {
         let types = TYPES.iter().filter(|(_, kind)| self.delivers(*kind));
@@ -99,6 +123,7 @@ impl SubscriptionInfo {
             retry_delay: format_ttl(self.retry_delay_ms),
             when_full: if self.refuse_when_full { WhenFull::Refuse } else { WhenFull::Drop },
             consumers: self.consumers.clone().map(|consumers| consumers.names),
+            not_before: self.not_before.clone(),
             backlog: None,
         }
     }

@@ -143,6 +143,7 @@ table! { |method|
     Target::Subscriptions => "/admin/v1/subscriptions", admin(Get);
     Target::Subscription { .. } => "/admin/v1/subscriptions/{name}", admin(ByHandler);
     Target::Seek { .. } => "/admin/v1/subscriptions/{name}:seek", admin(Post);
+    Target::Redrive { .. } => "/admin/v1/subscriptions/{name}:redrive", admin(Post);
 
     Target::Tokens => "/admin/v1/tokens", admin(ByHandler);
     Target::Token { .. } => "/admin/v1/tokens/{name}", admin(ByHandler);

@@ -1,7 +1,7 @@
-//! Creating, inspecting, seeking and deleting subscriptions.
+//! Creating, inspecting, seeking, redriving and deleting subscriptions.
 
 use borough_proto::error::Outcome;
-use borough_proto::http_api::{SubscriptionList, SubscriptionOptions, SubscriptionStatus};
+use borough_proto::http_api::{RedriveResult, SubscriptionList, SubscriptionOptions, SubscriptionStatus};
 use http::Method;
 use serde_json::json;
 
@@ -12,7 +12,7 @@ use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
     /// Creates a subscription to the changes from now on, or replaces its options and keeps its backlog.
-    /// Turns the collection's change feed on if it is off. The consumers stay unless `options.consumers` is set.
+    /// Turns the collection's change feed on if it is off. `consumers` and `not_before` stay unless they are set.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the name belongs to a subscription of another collection, or a node is too old.
@@ -57,6 +57,27 @@ impl Admin {
         let body = encode(&operation, &json!({ "time": time }))?;
         let out = Outgoing::write(Method::POST, target + ":seek").repeatable().json(body);
         self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// Queues the subscription's dead letters again, and deletes each in the same atomic step. So after an error or a
+    /// crash, calling it again neither loses nor doubles an event. The counts leave out steps whose response was lost.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; [`Error::Conflict`] without `dead_letters`; or when the backlog is full or a request fails.
+    pub async fn redrive_subscription(&self, name: &str) -> Result<RedriveResult> {
+        let (operation, target) = target("redrive", name)?;
+        let mut total = RedriveResult::default();
+        loop {
+            let body = encode(&operation, &json!({ "pageToken": total.next_page_token }))?;
+            let out = Outgoing::write(Method::POST, format!("{target}:redrive")).repeatable().json(body);
+            let step: RedriveResult = self.typed(operation.clone(), out, Outcome::Applied).await?;
+            total.queued += step.queued;
+            total.skipped += step.skipped;
+            total.next_page_token = step.next_page_token;
+            if total.next_page_token.is_none() {
+                return Ok(total);
+            }
+        }
     }
 
     /// Deletes a subscription and its backlog. Returns whether it existed.

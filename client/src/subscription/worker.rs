@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use borough_proto::limits::PULL_EVENTS_MAX;
@@ -151,22 +151,27 @@ impl<'a> Batch<'a> {
         let mut jobs = jobs.into_iter();
         while let Some(job) = jobs.next() {
             let (id, ack_id, attempt) = (job.id.clone(), job.ack_id.clone(), job.attempt);
+            let delay = Arc::clone(&job.delay);
             let log = |error: E| tracing::warn!(subscription = self.subscription.name, id, attempt, %error, "job failed");
             let succeeded = self.holds(&ack_id) && handler(job).await.map_err(log).is_ok();
             if !succeeded {
                 let rest: Vec<_> = std::iter::once(ack_id).chain(jobs.map(|job| job.ack_id)).collect();
-                return Box::pin(self.give_back(&rest, attempt)).await;
+                return Box::pin(self.give_back(&rest, attempt, delay.get().copied())).await;
             }
             // The receiver outlives all senders.
             let _ = done.send(ack_id).await;
         }
     }
 
-    async fn give_back(&self, ack_ids: &[String], attempt: u32) {
+    async fn give_back(&self, ack_ids: &[String], attempt: u32, delay: Option<Duration>) {
         let (first, max) = self.subscription.backoff;
-        let delay = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(max);
+        let backoff = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(max);
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
-        if let Err(error) = self.subscription.extend_lease(ack_ids, delay).await {
+        let result = match delay {
+            Some(delay) => self.subscription.retry_after(ack_ids, delay).await,
+            None => self.subscription.extend_lease(ack_ids, backoff).await,
+        };
+        if let Err(error) = result {
             tracing::warn!(%error, "failed to give jobs back; they return when their leases end");
         }
     }

@@ -33,6 +33,16 @@ pub enum SubscriptionCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Queue the dead letters again, and delete them. It is safe to interrupt and repeat
+    ///
+    /// Raises the cluster to data format 3, like `borough cluster upgrade`.
+    #[command(after_help = "Example:\n  borough subscription redrive mailer")]
+    Redrive {
+        /// Subscription name
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Delete a subscription and its backlog. The documents stay
     #[command(after_help = "Example:\n  borough subscription delete mailer")]
     Delete {
@@ -76,6 +86,15 @@ pub struct CreateSubscriptionArgs {
     /// Remove the list of consumers, so that every token that may read the collection can pull
     #[arg(long, conflicts_with = "consumers")]
     pub any_consumer: bool,
+    /// Delay each document's event until the RFC 3339 time in this field. Without it, the field stays as it is
+    ///
+    /// A later write replaces the job, and a delete cancels it. Implies --when-full refuse, and raises the cluster to
+    /// data format 3.
+    #[arg(long, value_name = "FIELD")]
+    pub not_before: Option<String>,
+    /// Remove --not-before, so that new events are delivered at once
+    #[arg(long, conflicts_with = "not_before")]
+    pub immediate: bool,
     #[command(flatten)]
     pub target: Target,
 }

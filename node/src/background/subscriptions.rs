@@ -1,4 +1,4 @@
-//! Maintains subscriptions in the shards that this node leads: definitions, seeks, size limits and deletions.
+//! Maintains subscriptions in the shards that this node leads: definitions, seeks, due jobs, size limits and deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

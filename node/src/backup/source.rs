@@ -70,7 +70,7 @@ pub async fn page(
         );
     }
     let reading = read(leader, move |storage| {
-        if page.cursor.starts_with(backlogs::FIRST_CURSOR) {
+        if backlogs::is_cursor(&page.cursor) {
             let (events, next) =
                 backlogs::page(&storage.space, &selection.hashes, page.cursor, selection.bytes_max)?;
             return Ok((events.into_iter().map(|change| copy_of_backlog(change, origin)).collect(), next));

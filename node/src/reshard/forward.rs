@@ -288,7 +288,7 @@ impl<'a> Forward<'a> {
                 &outcome.leases,
             );
             let records = records.map_err(|error| unreadable(&error))?;
-            return Ok(wire::SubscriptionReply { outcome: Some(outcome), records, backlog: None });
+            return Ok(wire::SubscriptionReply { outcome: Some(outcome), records, ..Default::default() });
         }
         let reply =
             |answer| if let Answer::Subscription(reply) = answer { Ok(*reply) } else { Err(mismatch()) };
@@ -317,6 +317,7 @@ impl<'a> Forward<'a> {
                     let Some(backlog) = part.backlog else { return Ok(part) };
                     total.events += backlog.events;
                     total.bytes += backlog.bytes;
+                    total.waiting += backlog.waiting;
                     total.leased += backlog.leased;
                     total.missing += backlog.missing;
                     total.seeking |= backlog.seeking;
@@ -324,8 +325,8 @@ impl<'a> Forward<'a> {
                 }
                 Ok(wire::SubscriptionReply { backlog: Some(total), ..Default::default() })
             }
-            // A pull may find nothing at any time.
-            Some(Call::Pull(_)) | None => Ok(wire::SubscriptionReply::default()),
+            // A pull may find nothing at any time, and a redrive without an outcome is sent again.
+            Some(Call::Pull(_) | Call::Redrive(_)) | None => Ok(wire::SubscriptionReply::default()),
         }
     }
 }

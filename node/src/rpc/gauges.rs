@@ -89,11 +89,12 @@ fn replicas(node: &Node) {
 }
 
 fn subscriptions(node: &Node) {
-    let (mut events, mut missing, mut age_ms) = (0, 0, 0);
+    let (mut events, mut missing, mut waiting, mut age_ms) = (0, 0, 0, 0);
     for shard in node.led_shards() {
         let queues = shard.machine.queues.borrow().clone();
         for queue in queues.all().filter(|queue| !queue.removed) {
             (events, missing) = (events + queue.events, missing + queue.missing);
+            waiting += queue.waiting;
             if let Ok(Some(oldest_ms)) = oldest_ms(&shard.group.state.space().space, queue) {
                 age_ms = age_ms.max(clock::now_ms().saturating_sub(oldest_ms));
             }
@@ -101,6 +102,7 @@ fn subscriptions(node: &Node) {
     }
     gauge!("borough_subscription_backlog_events").set(events as f64);
     gauge!("borough_subscription_backlog_age_seconds").set(age_ms as f64 / 1e3);
+    gauge!("borough_subscription_waiting_jobs").set(waiting as f64);
     gauge!("borough_subscription_missing_events").set(missing as f64);
 }
 

@@ -11,7 +11,9 @@ mod backlog;
 pub mod backup;
 mod expiry;
 mod inherit;
+mod jobs;
 mod leases;
+mod redrive;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use borough_proto::wire::{self, subscription_task::Task};
 use bytes::Bytes;
 use prost::Message;
 
+pub(crate) use backlog::queued_bytes;
 pub use select::{Selection, peek};
 
 use super::apply::subtract;
@@ -40,6 +43,8 @@ const ENTRY: u8 = 1;
 const COPY: u8 = 2;
 const BY_TIME: u8 = 3;
 const DEFERRED_EXPIRY: u8 = 4;
+const WAITING: u8 = 5;
+const JOB: u8 = 6;
 
 /// A subscription's definition and exact counters.
 #[derive(Clone, PartialEq, Message)]
@@ -94,11 +99,25 @@ pub struct Queue {
     /// The restore has installed everything.
     #[prost(bool, tag = "116")]
     installed: bool,
+    /// Jobs that are not due yet. They count in `bytes`, but not in `events`.
+    #[prost(uint64, tag = "360")]
+    pub waiting: u64,
+    /// A lower bound on their times.
+    #[prost(uint64, tag = "361")]
+    due_from_ms: u64,
+    /// Entries that are the job of a document.
+    #[prost(uint64, tag = "362")]
+    queued_jobs: u64,
 }
 
 impl Queue {
     pub fn is_seeking(&self) -> bool {
         self.replayed.is_some()
+    }
+
+    /// Whether it refuses writes when full, instead of dropping events. Jobs can outlast the option that delayed them.
+    pub fn refuses(&self) -> bool {
+        self.info.refuse_when_full || self.waiting > 0
     }
 
     fn range(&self) -> KeyRange {
@@ -115,9 +134,9 @@ impl Queue {
         )
     }
 
-    /// The numbers of the events that `record` adds to it.
+    /// The numbers of the events that `record` adds to it, other than jobs.
     fn events_of(&self, record: &wire::ChangeRecord) -> impl Iterator<Item = u64> {
-        let wanted = record.collection == self.info.collection && !self.removed;
+        let wanted = record.collection == self.info.collection && !self.removed && !self.info.delays_jobs();
         let kinds = record.events().map(|event| event.kind);
         kinds.filter(move |&kind| wanted && self.info.delivers(kind)).map(|kind| event_number(record, kind))
     }
@@ -127,6 +146,7 @@ impl Queue {
         self.events += 1;
         self.bytes += entry.bytes;
         self.delivered += u64::from(entry.lease != 0);
+        self.queued_jobs += u64::from(entry.job.is_some());
         if entry.listed {
             self.listed_from_ms =
                 if self.listed == 0 { entry.stamp_ms } else { self.listed_from_ms.min(entry.stamp_ms) };
@@ -141,6 +161,7 @@ impl Queue {
         self.events = subtract(self.events, 1);
         self.bytes = subtract(self.bytes, entry.bytes);
         self.delivered = self.delivered.saturating_sub(u64::from(entry.lease != 0));
+        self.queued_jobs = subtract(self.queued_jobs, u64::from(entry.job.is_some()));
         self.listed = subtract(self.listed, u64::from(entry.listed));
         self.extra_bytes = self.extra_bytes.min(self.bytes);
     }
@@ -175,6 +196,15 @@ pub struct Entry {
     /// It is also listed by time, because an entry before it may be newer. Format 3.
     #[prost(bool, tag = "9")]
     listed: bool,
+    /// The digest of the document whose job it is. Format 3, like the fields below.
+    #[prost(fixed64, optional, tag = "360")]
+    job: Option<u64>,
+    /// It was replaced or cancelled while leased, so it gets no further attempt.
+    #[prost(bool, tag = "361")]
+    cancelled: bool,
+    /// The time of the next attempt, if the worker chose one.
+    #[prost(uint64, optional, tag = "362")]
+    retry_ms: Option<u64>,
 }
 
 impl Entry {
@@ -183,7 +213,7 @@ impl Entry {
     }
 
     fn undelivered(self) -> Self {
-        Self { lease: 0, until_ms: 0, attempts: 0, ..self }
+        Self { lease: 0, until_ms: 0, attempts: 0, retry_ms: None, ..self }
     }
 
     pub fn last_lease(&self) -> wire::Lease {
@@ -261,7 +291,7 @@ impl Queues {
                 && kinds.iter().copied().chain(op.ttl_ms.map(|_| Expired)).any(|kind| info.delivers(kind))
         };
         self.all()
-            .filter(|queue| queue.info.refuse_when_full && !queue.removed)
+            .filter(|queue| queue.refuses() && !queue.removed)
             .filter(|queue| ops.clone().any(|op| adds_event(&queue.info, op)))
             .find(|queue| queue.bytes >= self.bytes_max(queue, total_max))
             .map(|queue| queue.info.name.as_str())
@@ -282,9 +312,9 @@ fn parse_key(key: &[u8]) -> Option<(u8, u64, u64, u64)> {
     Some((*kind, subscription, event, hash))
 }
 
-/// The hash of the id that the entry or copy under `key` belongs to.
+/// The hash of the id that the entry, copy or waiting job under `key` belongs to.
 pub(super) fn hash_of(key: &[u8]) -> Option<u64> {
-    parse_key(key).filter(|(kind, ..)| matches!(*kind, ENTRY | COPY)).map(|(.., hash)| hash)
+    parse_key(key).filter(|(kind, ..)| matches!(*kind, ENTRY | COPY | WAITING)).map(|(.., hash)| hash)
 }
 
 /// The records of `leases`, up to the first one that is gone.
@@ -366,6 +396,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Some(Task::Update(update)), Some(queue)) => outcome = self.update_leases(queue, update)?,
             (Some(Task::DeadLetters(letters)), Some(queue)) => outcome = self.dead_letters(queue, letters)?,
             (Some(Task::ResumeExpiry(_)), Some(queue)) => self.resume_expiry(queue)?,
+            (Some(Task::Release(release)), Some(queue)) => self.release_jobs(queue, release)?,
+            (Some(Task::Redrive(letters)), Some(queue)) => outcome = self.redrive(queue, letters)?,
             (None, _) | (_, None) => {}
         }
         Ok(wire::UnitReply { leases: Some(Box::new(outcome)), ..Default::default() })
@@ -399,25 +431,33 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if entry.listed {
             self.overlay.put(entry.time_key(queue.info.id), Bytes::new());
         }
+        self.link_entry(queue, entry);
     }
 
     /// Undoes [`Self::add_entry`].
-    fn take_entry(&mut self, queue: &mut Queue, entry: &Entry) {
+    fn take_entry(&mut self, queue: &mut Queue, entry: &Entry) -> Result<(), StoreError> {
         queue.uncount(entry);
         self.overlay.remove(key(ENTRY, queue.info.id, entry.event, entry.hash));
         if entry.listed {
             self.overlay.remove(entry.time_key(queue.info.id));
         }
+        self.unlink_entry(queue, entry)
     }
 
-    fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) {
-        self.take_entry(queue, entry);
+    fn remove_entry(&mut self, queue: &mut Queue, entry: &Entry) -> Result<(), StoreError> {
+        self.take_entry(queue, entry)?;
         if entry.copied {
             self.overlay.remove(key(COPY, queue.info.id, entry.event, entry.hash));
         }
+        self.tell_backups(queue, key(ENTRY, queue.info.id, entry.event, entry.hash), entry.hash, None);
+        Ok(())
+    }
+
+    /// Records that the entry or waiting job under `key` was added with `record` or, without one, removed.
+    fn tell_backups(&mut self, queue: &Queue, key: Bytes, hash: u64, record: Option<&wire::ChangeRecord>) {
         // Later cuts lack a deleted subscription, and a restore ends all backup chains.
         if !queue.removed && !queue.info.restoring {
-            self.record_backlog(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.hash, None);
+            self.record_backlog(key, hash, record);
         }
     }
 }

@@ -70,8 +70,14 @@ impl Leader {
         let Some(name) = queues.refusing(ops, self.node.config.limits.changes_held_bytes_max) else {
             return Ok(());
         };
+        let has_waiting = queues.all().any(|queue| queue.info.name == name && queue.waiting > 0);
         let detail = format!(
-            "the backlog of subscription {name:?} is full; run more workers, or raise limits.changes-held-bytes-max"
+            "the backlog of subscription {name:?} is full; run more workers, or raise limits.changes-held-bytes-max{}",
+            if has_waiting {
+                "; jobs that are not due yet count too, until their documents are deleted"
+            } else {
+                ""
+            }
         );
         Err(Fault::new(FaultCode::ChangesFull, detail))
     }

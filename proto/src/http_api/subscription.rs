@@ -32,6 +32,13 @@ pub struct SubscriptionOptions {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub consumers: Option<Option<Vec<String>>>,
+    /// The field, such as `runAt`, with the RFC 3339 time before which a document's event is not delivered. A later
+    /// write replaces that job, and a delete or an expiry cancels it. Removals are then not delivered, and `whenFull` is
+    /// always `refuse`. Absent (`None`) keeps the field, and `null` (`Some(None)`) removes it. Setting it raises the
+    /// cluster to data format 3.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub not_before: Option<Option<String>>,
 }
 
 /// Tells `null` from an absent member.
@@ -77,6 +84,9 @@ pub struct SubscriptionStatus {
     /// Absent: every token that may read the collection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumers: Option<Vec<String>>,
+    /// Absent: events are delivered at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_before: Option<String>,
     /// Absent in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
@@ -98,6 +108,10 @@ pub struct Backlog {
     pub missing: u64,
     /// Shards that did not respond. The other numbers leave them out.
     pub unavailable_shards: u32,
+    /// Delayed jobs that are not due yet. They count in `bytes`, but not in `events` or `oldest`. Absent if there are
+    /// none and the subscription has no `notBefore`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<u64>,
 }
 
 /// `GET /admin/v1/subscriptions`.
@@ -117,6 +131,32 @@ pub struct SeekRequest {
     /// RFC 3339, `oldest` or `now`. Absent: keep the backlog, and accept the loss of dropped events.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
+}
+
+/// The body of `:redrive`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RedriveRequest {
+    /// The `nextPageToken` of the previous response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_token: Option<String>,
+}
+
+/// The response of `:redrive`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RedriveResult {
+    /// Dead letters that were deleted, and whose events were queued again.
+    pub queued: u64,
+    /// Dead letters that stay, because they are locked or no longer hold their event.
+    pub skipped: u64,
+    /// Absent when all dead letters have been visited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_page_token: Option<String>,
 }
 
 /// The body of `:pull`.
@@ -181,6 +221,9 @@ pub struct ExtendLeaseRequest {
     pub ack_ids: Vec<String>,
     /// The leases end this long from now. `0s` gives the events back.
     pub lease: String,
+    /// With a `lease` of `0s`: the pause before the next attempt, in place of the subscription's `retryDelay`. At most
+    /// 12 hours. Using it raises the cluster to data format 3.
+    pub delay: Option<String>,
 }
 
 /// The response of `:acknowledge` and `:extendLease`, in request order.

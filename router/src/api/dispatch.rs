@@ -79,6 +79,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Subscriptions => Box::pin(subscriptions::list(call)).await,
         Target::Subscription { name } => Box::pin(subscriptions::one(call, body, name)).await,
         Target::Seek { name } => Box::pin(subscriptions::seek(call, body, name)).await,
+        Target::Redrive { name } => Box::pin(subscriptions::redrive(call, body, name)).await,
         Target::Tokens => Box::pin(tokens::all(call, body)).await,
         Target::Token { name } => Box::pin(tokens::revoke(call, name)).await,
         Target::Whoami => tokens::whoami(call),

@@ -3,6 +3,7 @@
 mod admin;
 mod leases;
 mod pull;
+mod redrive;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 pub use admin::{list, one, seek};
+pub use redrive::redrive;
 
 use super::call::Call;
 use super::preconditions;

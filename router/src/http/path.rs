@@ -110,6 +110,10 @@ pub enum Target<'a> {
     Seek {
         name: Cow<'a, str>,
     },
+    /// `/admin/v1/subscriptions/{name}:redrive`
+    Redrive {
+        name: Cow<'a, str>,
+    },
     Cluster,
     /// `/admin/v1/cluster:setReplicas`
     SetReplicas,
@@ -297,10 +301,9 @@ impl<'a> Target<'a> {
             None if segment.is_empty() => Err(no_such_path(path).detail("remove the trailing slash")),
             None => Ok(Self::Subscription { name: decode(segment, "name")? }),
             Some((name, "seek")) => Ok(Self::Seek { name: decode(name, "name")? }),
-            Some(_) => {
-                Err(no_such_path(path)
-                    .detail("subscriptions support :seek; workers use /v1/{collection}:pull"))
-            }
+            Some((name, "redrive")) => Ok(Self::Redrive { name: decode(name, "name")? }),
+            Some(_) => Err(no_such_path(path)
+                .detail("subscriptions support :seek and :redrive; workers use /v1/{collection}:pull")),
         }
     }
 

@@ -3,8 +3,8 @@
 #![expect(dead_code, reason = "only their descriptions are used")]
 
 use borough_proto::http_api::{
-    AcknowledgeRequest, DeliveryList, ExtendLeaseRequest, LeaseStatusList, PullRequest, SeekRequest,
-    SubscriptionList, SubscriptionOptions, SubscriptionStatus,
+    AcknowledgeRequest, DeliveryList, ExtendLeaseRequest, LeaseStatusList, PullRequest, RedriveRequest,
+    RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus,
 };
 use utoipa::IntoParams;
 
@@ -12,7 +12,7 @@ use super::parameters::Timeout;
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(list, get, put, delete, seek, pull, acknowledge, extend_lease))]
+#[openapi(paths(list, get, put, delete, seek, redrive, pull, acknowledge, extend_lease))]
 pub struct Routes;
 
 #[derive(IntoParams)]
@@ -66,6 +66,17 @@ fn delete() {}
     request_body(content = SeekRequest, example = json!({"time": "oldest"})),
     responses((status = 200, description = "Its options and backlog.", body = SubscriptionStatus), BodyProblems, ReadProblems, CallProblems))]
 fn seek() {}
+
+/// Queue the dead letters again
+///
+/// Each letter is deleted in the same atomic step that queues its event, so the call is safe to repeat. Send it again
+/// with `nextPageToken` until there is none. It raises the cluster to data format 3.
+#[utoipa::path(post, path = "/admin/v1/subscriptions/{name}:redrive", operation_id = "redriveSubscription", tag = "subscriptions",
+    params(OfSubscription, Timeout),
+    request_body(content = RedriveRequest, example = json!({})),
+    responses((status = 200, description = "What this call did.", body = RedriveResult),
+        (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
+fn redrive() {}
 
 /// Lease events
 ///

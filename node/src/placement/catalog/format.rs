@@ -12,7 +12,7 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
         Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
-            if info.names_consumers() =>
+            if info.names_consumers() || info.delays_jobs() =>
         {
             format::V3
         }

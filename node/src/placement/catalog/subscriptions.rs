@@ -13,6 +13,11 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChan
     match (change.action, map.subscriptions.iter_mut().find(|info| info.name == change.name)) {
         (Some(Action::Put(mut wanted)), existing) => {
             let restoring = existing.as_ref().is_some_and(|info| info.restoring);
+            let not_before = wanted.not_before.take().or_else(|| existing.as_ref()?.not_before.clone());
+            wanted.not_before = not_before.filter(|field| !field.is_empty());
+            if let Err(reason) = wanted.fit_to_jobs() {
+                return refuse(reason);
+            }
             let consumers = wanted.consumers.take().or_else(|| existing?.consumers.clone());
             let consumers = consumers.filter(|consumers| !consumers.names.is_empty());
             return put(catalog, SubscriptionInfo { name: change.name, consumers, restoring, ..wanted });

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::wire::op::Action;
+use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
 use borough_proto::write::delete_all;
 use borough_proto::{ClusterMap, format};
@@ -59,8 +60,8 @@ pub(super) async fn serve_subscription(
     call: wire::SubscriptionCall,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    // A leader without a quorum must not attract pulls.
-    if matches!(call.call, Some(wire::subscription_call::Call::Peek(_))) {
+    // A leader without a quorum must not attract pulls, or report that no dead letters are left.
+    if matches!(call.call, Some(Call::Peek(_) | Call::Redrive(_))) {
         super::barrier(&node.map.get(), &shard, None, deadline).await?;
     }
     let leader = &Leader::new(node, shard)?;

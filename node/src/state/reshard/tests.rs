@@ -113,7 +113,7 @@ fn write(shards: &mut [(HashRange, Shard)], command: &wire::Command) {
         let mut leases =
             shard.apply(queue_task(QueueTask::Pull(pull))).units.remove(0).leases.unwrap().leases;
         leases.truncate(1);
-        shard.apply(queue_task(QueueTask::Update(wire::UpdateLeases { leases, extend_ms: None })));
+        shard.apply(queue_task(QueueTask::Update(wire::UpdateLeases { leases, ..Default::default() })));
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use borough_proto::format;
-use borough_proto::subscription::{event_number, position_of};
+use borough_proto::subscription::{event_number, job, position_of};
 use borough_proto::wire::{self, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
@@ -18,10 +18,19 @@ use crate::store::StoreError;
 /// An upper estimate of an entry with its key and the key of its copy.
 const ENTRY_BYTES: u64 = 112;
 
+/// An upper estimate of what an event of `record` adds to a backlog, if it is queued at a later position.
+pub fn queued_bytes(record: &ChangeRecord) -> u64 {
+    /// The fields of the later position.
+    const LATER_BYTES: u64 = 32;
+    bytes_u64(record.encoded_len()) + ENTRY_BYTES + LATER_BYTES
+}
+
 impl Entry {
     pub(super) fn new(record: &ChangeRecord, event: u64) -> Self {
         let bytes = bytes_u64(record.encoded_len()) + ENTRY_BYTES;
-        Self { event, hash: record.id_hash(), stamp_ms: record.stamp_ms, bytes, ..Self::default() }
+        let stamp_ms = record.stamp_ms.max(record.queued_ms);
+        let job = (record.due_ms != 0).then(|| job::digest(record));
+        Self { event, hash: record.id_hash(), stamp_ms, bytes, job, ..Self::default() }
     }
 }
 
@@ -41,21 +50,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !self.queues.is_empty() {
             let before = self.header.position(self.entry, 0).saturating_sub(1);
             for stored in self.overlay.written(changes::record_range(before, u64::MAX)) {
-                self.enqueue(&changes::decode(stored)?);
+                self.enqueue(&changes::decode(stored)?)?;
             }
         }
         Ok(())
     }
 
-    fn enqueue(&mut self, record: &ChangeRecord) {
+    fn enqueue(&mut self, record: &ChangeRecord) -> Result<(), StoreError> {
         for queue in self.queues_of(record) {
             let entries = entries_of(&queue, record);
-            if !entries.is_empty() {
+            if !entries.is_empty() || queue.has_jobs() {
                 let mut queue = Queue::clone(&queue);
+                let changed = self.schedule(&mut queue, record)?;
                 entries.iter().for_each(|entry| self.add_entry(&mut queue, entry));
-                self.store_queue(queue);
+                if changed || !entries.is_empty() {
+                    self.store_queue(queue);
+                }
             }
         }
+        Ok(())
     }
 
     /// Called for each record that retention removes.
@@ -138,7 +151,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let entries = self.overlay.first(range, WINDOW, |_, stored| queue.decode_entry(stored))?;
         for entry in &entries {
             if is_skipped(queue, entry) {
-                self.remove_entry(queue, entry);
+                self.remove_entry(queue, entry)?;
             }
         }
         let next = entries.get(WINDOW - 1).filter(|last| position_of(last.event) <= queue.seek_position);
@@ -149,6 +162,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn replay(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<(), StoreError> {
         if record.stamp_ms >= queue.info.seek_ms && record.position <= queue.seek_position {
+            self.schedule_again(queue, record)?;
             for entry in entries_of(queue, record) {
                 if self.find_entry(queue, entry.event, entry.hash)?.is_none() {
                     // The record may be from before a merge.
@@ -167,7 +181,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         limits: &wire::DropEvents,
     ) -> Result<(), StoreError> {
         let excess = |queue: &Queue, entry: &Entry| {
-            !queue.info.refuse_when_full
+            !queue.refuses()
                 && !queue.is_seeking()
                 && (queue.bytes > limits.bytes_max || entry.stamp_ms.max(queue.used_ms) < limits.before_ms)
         };
@@ -181,7 +195,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         queue.removed = true;
         if queue.deferred_from_ms.is_some() {
             self.resume_expiry(queue)?;
-        } else if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW {
+        } else if self.remove_oldest(&mut queue, |_, _| true)? == WINDOW
+            || self.remove_waiting_jobs(&mut queue)?
+        {
             self.store_queue(queue);
         } else {
             self.overlay.remove(key(QUEUE, queue.info.id, 0, 0));
@@ -202,7 +218,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if !unwanted(queue, &entry) {
                 break;
             }
-            self.remove_entry(queue, &entry);
+            self.remove_entry(queue, &entry)?;
             removed += 1;
         }
         Ok(removed)

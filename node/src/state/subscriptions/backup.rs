@@ -11,20 +11,37 @@ use borough_proto::wire::{self, BacklogChange, ChangeKind, ChangeRecord, QueuedE
 use bytes::Bytes;
 use prost::Message;
 
-use super::{COPY, ENTRY, Entry, Queue, Queues, key, parse_key, record_of};
+use super::jobs::{parse_waiting_key, waiting_key};
+use super::{COPY, ENTRY, Entry, Queue, Queues, WAITING, key, parse_key, record_of};
 use crate::state::install::FLOOR_MAX;
 use crate::state::{Apply, View, changes, keys};
 use crate::store::StoreError;
 
-/// The cursor of the first page. Those of later pages start with it.
+/// The cursor of the first page.
 pub const FIRST_CURSOR: &[u8] = &[keys::SUBSCRIPTION, ENTRY];
+/// The waiting jobs follow the entries.
+const WAITING_CURSOR: &[u8] = &[keys::SUBSCRIPTION, WAITING];
+
+/// Whether `cursor` is one for [`page`].
+pub fn is_cursor(cursor: &[u8]) -> bool {
+    cursor.starts_with(FIRST_CURSOR) || cursor.starts_with(WAITING_CURSOR)
+}
+
+/// The event of the entry or waiting job under `key`, as a change that removes it.
+fn removal(key: &[u8]) -> Option<BacklogChange> {
+    let (subscription, due_ms, hash, event) = match parse_key(key)? {
+        (WAITING, ..) => parse_waiting_key(key)?,
+        (_, subscription, event, hash) => (subscription, 0, hash, event),
+    };
+    Some(BacklogChange { hash, events: vec![QueuedEvent { subscription, event }], record: None, due_ms })
+}
 
 fn added(events: Vec<QueuedEvent>, mut record: ChangeRecord) -> BacklogChange {
     (record.queued, record.ends_unit) = (Vec::new(), false);
     if record.images.is_some() {
         record.limit_images(record.images());
     }
-    BacklogChange { hash: record.id_hash(), events, record: Some(record) }
+    BacklogChange { hash: record.id_hash(), events, record: Some(record), due_ms: 0 }
 }
 
 /// The events of `hashes` after the key `cursor`, and the next cursor unless that was all.
@@ -38,18 +55,29 @@ pub fn page<V: View + ?Sized>(
     bytes_max: usize,
 ) -> Result<(Vec<BacklogChange>, Option<Bytes>), StoreError> {
     let (queues, mut found, mut bytes) = (Queues::load(view)?, Vec::new(), 0);
-    for stored in view.scan((Bound::Excluded(cursor), keys::after_prefix(FIRST_CURSOR)), false) {
+    let rest = |prefix: &'static [u8]| {
+        let from = Bound::Excluded(cursor.clone().max(Bytes::from_static(prefix)));
+        view.scan((from, keys::after_prefix(prefix)), false)
+    };
+    let entries = cursor.starts_with(FIRST_CURSOR).then(|| rest(FIRST_CURSOR));
+    for stored in entries.into_iter().flatten().chain(rest(WAITING_CURSOR)) {
         let (key, value) = stored?;
         bytes += key.len() + value.len();
-        // An event without a record was removed just now, and a change record reports that.
-        if let Some((_, subscription, event, hash)) =
-            parse_key(&key).filter(|(.., hash)| hashes.contains(hash))
+        if let Some(BacklogChange { hash, events, due_ms, .. }) =
+            removal(&key).filter(|change| hashes.contains(&change.hash))
+            && let Some(&QueuedEvent { subscription, event }) = events.first()
             && let Some(queue) =
                 queues.get(subscription).filter(|queue| !queue.removed && !queue.info.restoring)
-            && let Some(record) = record_of(view, queue, event, hash)?
         {
-            bytes += record.encoded_len();
-            found.push(added(vec![QueuedEvent { subscription, event }], record));
+            if due_ms != 0 {
+                found.push(BacklogChange { due_ms, ..added(events, changes::decode(value)?) });
+            // An event without a record was removed just now, and a change record reports that.
+            } else if !queue.decode_entry(value)?.cancelled
+                && let Some(record) = record_of(view, queue, event, hash)?
+            {
+                bytes += record.encoded_len();
+                found.push(added(events, record));
+            }
         }
         if bytes >= bytes_max {
             return Ok((found, Some(key)));
@@ -66,11 +94,12 @@ pub fn change_of(record: &ChangeRecord) -> Result<Option<BacklogChange>, StoreEr
     if record.kind() != ChangeKind::Backlog {
         return Ok((!record.queued.is_empty()).then(|| added(record.queued.clone(), record.clone())));
     }
-    let Some((_, subscription, event, hash)) = parse_key(&record.key) else { return Ok(None) };
-    let events = vec![QueuedEvent { subscription, event }];
+    let Some(change) = removal(&record.key) else { return Ok(None) };
     Ok(Some(match record.after.clone() {
-        Some(stored) => added(events, changes::decode(stored)?),
-        None => BacklogChange { hash, events, record: None },
+        Some(stored) => {
+            BacklogChange { due_ms: change.due_ms, ..added(change.events, changes::decode(stored)?) }
+        }
+        None => change,
     }))
 }
 
@@ -88,6 +117,7 @@ pub fn is_well_formed(change: &BacklogChange) -> bool {
                 && record.hash.is_none()
                 && record.id_hash() == change.hash
                 && record.position <= FLOOR_MAX
+                && (change.due_ms == 0 || change.due_ms == record.due_ms)
                 && record.after.iter().chain(&record.before).all(is_image)
                 && change.events.iter().all(|queued| is_event_of(record, queued.event))
         })
@@ -109,9 +139,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for &QueuedEvent { subscription, event } in &change.events {
             let queue = self.queues.get(subscription).filter(|queue| queue.info.restoring && !queue.removed);
             let Some(mut queue) = queue.map(|queue| Queue::clone(queue)) else { continue };
-            match (self.find_entry(&queue, event, change.hash)?, &change.record) {
+            let collection = queue.info.collection;
+            let record = change.record.clone().map(|record| ChangeRecord { collection, ..record });
+            if change.due_ms != 0 {
+                let key = waiting_key(subscription, change.due_ms, change.hash, event);
+                self.install_waiting(&mut queue, key, record)?;
+                self.store_queue(queue);
+                continue;
+            }
+            match (self.find_entry(&queue, event, change.hash)?, record) {
                 (None, Some(record)) => {
-                    let record = ChangeRecord { collection: queue.info.collection, ..record.clone() };
                     self.add_entry(
                         &mut queue,
                         &Entry { copied: true, listed: true, ..Entry::new(&record, event) },
@@ -119,8 +156,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     self.overlay
                         .put(key(COPY, subscription, event, change.hash), record.encode_to_vec().into());
                 }
-                (Some(entry), None) => self.remove_entry(&mut queue, &entry),
-                (Some(_), Some(_)) | (None, None) => continue,
+                (Some(entry), None) => self.remove_entry(&mut queue, &entry)?,
+                // Earlier jobs of its document may have come and gone since a page installed it.
+                (Some(entry), Some(_)) => self.link_entry(&queue, &entry),
+                (None, None) => continue,
             }
             self.store_queue(queue);
         }

@@ -5,8 +5,8 @@ use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{ENTRY, Entry, Queue, Queues, parse_key};
-use crate::state::{Apply, View, damaged};
+use super::{ENTRY, Entry, Queue, Queues, WAITING, parse_key};
+use crate::state::{Apply, View, changes, damaged};
 use crate::store::StoreError;
 
 impl Queues {
@@ -23,7 +23,8 @@ impl Queues {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Installs or removes an entry or the copy of its record. Until the end, a queue has only its id and counters.
+    /// Installs or removes an entry, the copy of its record, or a waiting job. Until the end, a queue has only its id
+    /// and counters.
     pub(in crate::state) fn install_event(
         &mut self,
         key: Bytes,
@@ -34,12 +35,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
             queue.info.id = id;
             if let Some(old) = self.overlay.get(&key)? {
                 let old = queue.decode_entry(old)?;
-                self.take_entry(&mut queue, &old);
+                self.take_entry(&mut queue, &old)?;
             }
             if let Some(value) = value {
                 let entry = queue.decode_entry(value.clone())?;
                 self.add_entry(&mut queue, &Entry { listed: self.header.format >= format::V3, ..entry });
             }
+            self.store_queue(queue);
+            return Ok(());
+        }
+        if let Some((WAITING, id, ..)) = parse_key(&key) {
+            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            queue.info.id = id;
+            self.install_waiting(&mut queue, key, value.cloned().map(changes::decode).transpose()?)?;
             self.store_queue(queue);
             return Ok(());
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use borough_proto::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use borough_proto::wire::{self, LeaseOutcome};
 
+use super::jobs::STEP_BYTES;
 use super::select::select;
 use super::{Entry, Queue, WINDOW, first_listed_ms};
 use crate::state::{Apply, View};
@@ -21,7 +22,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
             LeaseOutcome { until_ms: now_ms.saturating_add(pull.lease_ms), ..Default::default() };
         for entry in selection.ready {
             queue.delivered += u64::from(entry.lease == 0);
-            let entry = Entry { lease: self.header.end_of(self.entry), until_ms: outcome.until_ms, ..entry };
+            let entry = Entry {
+                lease: self.header.end_of(self.entry),
+                until_ms: outcome.until_ms,
+                retry_ms: None,
+                ..entry
+            };
             self.store_entry(&queue, &entry);
             outcome.leases.push(entry.last_lease());
         }
@@ -46,14 +52,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let now_ms = self.header.time_ms;
         let until_ms = now_ms.saturating_add(update.extend_ms.unwrap_or(0));
         let mut outcome = LeaseOutcome { until_ms, ..Default::default() };
+        let (retry_ms, mut moved_bytes) =
+            (update.delay_ms.map(|delay_ms| until_ms.saturating_add(delay_ms)), 0);
         for lease in update.leases.iter().take(WINDOW) {
             let entry = self.entry_with(&queue, lease)?.filter(|entry| entry.until_ms > now_ms);
-            match entry {
-                Some(entry) if update.extend_ms.is_some() => {
-                    self.store_entry(&queue, &Entry { until_ms, ..entry })
+            match (entry, retry_ms) {
+                (Some(entry), _) if update.extend_ms.is_none() => self.remove_entry(&mut queue, &entry)?,
+                (Some(entry), Some(due_ms)) if queue.can_postpone(&entry) && moved_bytes < STEP_BYTES => {
+                    moved_bytes += entry.bytes;
+                    self.postpone(&mut queue, &entry, due_ms)?;
                 }
-                Some(entry) => self.remove_entry(&mut queue, &entry),
-                None => {}
+                (Some(entry), _) => self.store_entry(&queue, &Entry { until_ms, retry_ms, ..entry }),
+                (None, _) => {}
             }
             outcome.accepted.push(entry.is_some());
         }
@@ -69,7 +79,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for entry in self.oldest_entries(queue, WINDOW)? {
             if entry.lease != 0 && entry.until_ms <= self.header.time_ms && failed.contains(&entry.hash) {
                 queue.delivered = queue.delivered.saturating_sub(1);
-                self.store_entry(queue, &entry.undelivered());
+                self.store_entry(queue, &Entry { retry_ms: entry.retry_ms, ..entry.undelivered() });
             }
         }
         Ok(())
@@ -91,10 +101,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         for item in &letters.items {
             let entry = self.entry_with(&queue, &item.lease.unwrap_or_default())?;
-            let Some(entry) = entry.filter(|entry| entry.until_ms <= self.header.time_ms) else { continue };
+            let is_due = |entry: &Entry| entry.until_ms <= self.header.time_ms && !entry.cancelled;
+            let Some(entry) = entry.filter(is_due) else { continue };
             let stored = self.put_dead_letter(letters, item)?;
             if stored {
-                self.remove_entry(&mut queue, &entry);
+                self.remove_entry(&mut queue, &entry)?;
                 moved.insert(entry.hash);
             } else {
                 let until_ms = self.header.time_ms.saturating_add(DEAD_LETTER_RETRY_MS);

@@ -21,6 +21,8 @@ pub struct Selection {
     pub ready_bytes: u64,
     /// Events that have failed their last attempt.
     pub exhausted: Vec<Entry>,
+    /// Jobs that were cancelled during a lease that has ended.
+    pub cancelled: Vec<wire::Lease>,
     pub leased: u64,
     /// When the next lease or retry delay ends.
     pub retry_at_ms: Option<u64>,
@@ -79,11 +81,16 @@ fn select_among(entries: &[Entry], queue: &Queue, pull: &wire::Pull, now_ms: u64
         selection.retry_at(entry.until_ms);
     }
     for entry in entries {
+        if entry.cancelled {
+            selection.cancelled.extend((entry.until_ms <= now_ms).then(|| entry.last_lease()));
+            continue;
+        }
         if blocked.contains(&entry.hash) {
             continue;
         }
         let has_failed = started.insert(entry.hash) && entry.attempts > 0;
-        let due_ms = entry.until_ms.saturating_add(retry_delay_ms(queue, entry.attempts));
+        let backoff = || entry.until_ms.saturating_add(retry_delay_ms(queue, entry.attempts));
+        let due_ms = entry.retry_ms.unwrap_or_else(backoff);
         if has_failed && (1..=entry.attempts).contains(&queue.info.max_attempts) {
             blocked.insert(entry.hash);
             if selection.exhausted.len() < DEAD_LETTERS_MAX && exhausted_bytes < u64::from(PAGE_BYTES_MAX / 2)
@@ -91,7 +98,7 @@ fn select_among(entries: &[Entry], queue: &Queue, pull: &wire::Pull, now_ms: u64
                 exhausted_bytes += entry.bytes;
                 selection.exhausted.push(*entry);
             }
-        } else if has_failed && due_ms > now_ms {
+        } else if (has_failed || entry.retry_ms.is_some()) && due_ms > now_ms {
             blocked.insert(entry.hash);
             selection.retry_at(due_ms);
         } else if !selection.fills(pull) && queue.missing == 0 {

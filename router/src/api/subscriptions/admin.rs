@@ -9,7 +9,8 @@ use borough_proto::http_api::{
     Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, format_time,
     parse_time,
 };
-use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, RETRY_DELAY_MAX};
+use borough_proto::index::path;
+use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::subscription::{NAME_RULE, TYPES, valid_name};
 use borough_proto::token::now_ms;
@@ -135,7 +136,13 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
             (max.unwrap_or(MAX_ATTEMPTS_DEFAULT), call.collection(name).await.map_err(explain)?.id)
         }
     };
-    Ok(SubscriptionInfo {
+    if let Some(Some(field)) = &options.not_before {
+        path::validate(field, "notBefore").map_err(|_| {
+            let rule = format!("must be a field path such as runAt, of at most {FIELD_PATH_BYTES_MAX} bytes");
+            invalid("notBefore", &rule).limit(FIELD_PATH_BYTES_MAX)
+        })?;
+    }
+    let mut info = SubscriptionInfo {
         collection: call
             .collection(&options.collection)
             .await
@@ -147,8 +154,11 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
         retry_delay_ms,
         refuse_when_full: options.when_full == WhenFull::Refuse,
         consumers: options.consumers.as_ref().map(|names| consumers(names.as_deref())).transpose()?,
+        not_before: options.not_before.clone().map(Option::unwrap_or_default),
         ..Default::default()
-    })
+    };
+    info.fit_to_jobs().map_err(|detail| Refusal::new(ProblemType::BadRequest, detail).field("types"))?;
+    Ok(info)
 }
 
 /// `None` is `null`, which removes the list.
@@ -181,9 +191,12 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
     {
         return Err(invalid(header.as_str(), "is not supported: subscriptions have no ETags"));
     }
-    if matches!(&action, Action::Put(info) if info.names_consumers()) {
-        // The catalog would raise it too, but an old node on the way there would drop the list and report success.
-        raise_format(call, format::V3).await.map_err(|refusal| refusal.field("consumers"))?;
+    if let Action::Put(info) = &action
+        && (info.names_consumers() || info.delays_jobs())
+    {
+        let field = if info.names_consumers() { "consumers" } else { "notBefore" };
+        // The catalog would raise it too, but an old node on the way there would drop the option and report success.
+        raise_format(call, format::V3).await.map_err(|refusal| refusal.field(field))?;
     }
     format::check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
@@ -203,7 +216,7 @@ async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Respons
     let (info, map) = (find(call, name).await?, call.map().await?);
     let shards: Vec<_> =
         map.shards().iter().map(|shard| settled_backlog(call, &info, ShardId(shard.id))).collect();
-    let (mut backlog, mut oldest) = (Backlog::default(), Vec::new());
+    let (mut backlog, mut oldest, mut waiting) = (Backlog::default(), Vec::new(), 0);
     for result in join_all(shards).await {
         match result {
             Ok(None) => return Err(not_found(name)),
@@ -212,6 +225,7 @@ async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Respons
                 backlog.bytes += shard.bytes;
                 backlog.leased += shard.leased;
                 backlog.missing += shard.missing;
+                waiting += shard.waiting;
                 oldest.extend(shard.oldest_ms);
             }
             Err(_) if call.head.method.is_safe() => backlog.unavailable_shards += 1,
@@ -225,6 +239,7 @@ async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Respons
         }
     }
     backlog.oldest = oldest.into_iter().min().map(format_time);
+    backlog.waiting = (waiting > 0 || info.delays_jobs()).then_some(waiting);
     let mut shown = info.status(&map);
     shown.backlog = Some(backlog);
     Ok(json_value(status, &shown))

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::ShardId;
 use borough_proto::error::Problem;
 use borough_proto::http_api::{
     AcknowledgeRequest, ExtendLeaseRequest, LeaseStatus, LeaseStatusList, format_time,
@@ -12,11 +11,13 @@ use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
 use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::subscription::AckIds;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
+use borough_proto::{ShardId, format};
 use futures::future::join_all;
 use http::StatusCode;
 
 use super::{duration_ms, find_for_worker, invalid};
 use crate::api::call::Call;
+use crate::api::operations::raise_format;
 use crate::http::answer::json_value;
 use crate::http::refusal::Refusal;
 
@@ -25,8 +26,8 @@ pub(super) async fn acknowledge(
     collection: &str,
     request: AcknowledgeRequest,
 ) -> Result<Response, Refusal> {
-    update(call, &find_for_worker(call, collection, &request.subscription).await?, &request.ack_ids, None)
-        .await
+    let info = find_for_worker(call, collection, &request.subscription).await?;
+    update(call, &info, &request.ack_ids, wire::UpdateLeases::default()).await
 }
 
 pub(super) async fn extend(
@@ -35,20 +36,24 @@ pub(super) async fn extend(
     request: ExtendLeaseRequest,
 ) -> Result<Response, Refusal> {
     let lease_ms = duration_ms("lease", &request.lease, LEASE_MAX)?;
-    update(
-        call,
-        &find_for_worker(call, collection, &request.subscription).await?,
-        &request.ack_ids,
-        Some(lease_ms),
-    )
-    .await
+    let delay_ms = request.delay.map(|delay| duration_ms("delay", &delay, LEASE_MAX)).transpose()?;
+    if delay_ms.is_some() && lease_ms > 0 {
+        return Err(invalid("delay", "gives the events back, so it needs \"lease\": \"0s\""));
+    }
+    let info = find_for_worker(call, collection, &request.subscription).await?;
+    if delay_ms.is_some() {
+        Box::pin(raise_format(call, format::V3)).await.map_err(|refusal| refusal.field("delay"))?;
+    }
+    let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms };
+    update(call, &info, &request.ack_ids, change).await
 }
 
+/// Makes `change`, which has no leases yet, to those of `ack_ids`.
 async fn update(
     call: &Call<'_>,
     info: &SubscriptionInfo,
     ack_ids: &[String],
-    extend_ms: Option<u64>,
+    change: wire::UpdateLeases,
 ) -> Result<Response, Refusal> {
     if ack_ids.len() > PULL_EVENTS_MAX {
         return Err(
@@ -65,9 +70,8 @@ async fn update(
         })?;
         by_shard.entry(shard).or_default().push((position, lease));
     }
-    let updates = by_shard
-        .into_iter()
-        .map(|(shard, leases)| update_shard(call, info, ShardId(shard), leases, extend_ms));
+    let updates =
+        by_shard.into_iter().map(|(shard, leases)| update_shard(call, info, ShardId(shard), leases, &change));
     let statuses: BTreeMap<_, _> = join_all(updates).await.into_iter().flatten().collect();
     let mut list = LeaseStatusList::default();
     list.items.extend(statuses.into_values());
@@ -80,10 +84,10 @@ async fn update_shard(
     info: &SubscriptionInfo,
     shard: ShardId,
     leases: Vec<(usize, wire::Lease)>,
-    extend_ms: Option<u64>,
+    change: &wire::UpdateLeases,
 ) -> Vec<(usize, LeaseStatus)> {
     let (positions, leases): (Vec<_>, _) = leases.into_iter().unzip();
-    let update = subscription_call::Call::Update(wire::UpdateLeases { leases, extend_ms });
+    let update = subscription_call::Call::Update(wire::UpdateLeases { leases, ..*change });
     let reply = call.app.forwarder.subscription(shard, info, update, call.deadline).await;
     let result = reply.map(|reply| reply.outcome.unwrap_or_default()).map_err(Refusal::from);
     let status = |number: usize| match &result {

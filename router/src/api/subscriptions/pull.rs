@@ -36,6 +36,8 @@ const SLOW_SHARD_WAIT: Duration = Duration::from_secs(1);
 const READY_WAIT: Duration = Duration::from_millis(50);
 /// A waiting pull asks the shards this often, in case a notification was lost.
 const RECHECK: Duration = Duration::from_secs(5);
+/// The shortest pause between two surveys, unless a backlog changes. A job that falls due can be this late.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Attempts when other workers take the events first.
 const RACES_MAX: usize = 4;
 
@@ -134,7 +136,7 @@ impl Pull<'_> {
         }
         if timeout(pause, self.call.app.forwarder.backlog_changed(self.info.id, versions)).await.is_err() {
             // A shard's time stands still while it is ahead of its leader's clock.
-            sleep(READY_WAIT.saturating_sub(pause)).await;
+            sleep(PAUSE_MIN.saturating_sub(pause)).await;
         }
     }
 

@@ -88,7 +88,7 @@ fn seeks_and_the_oldest_time_are_exact_after_merges() {
     for (max, expected) in [(300, 1), (500, 101)] {
         let pull = wire::Pull { max, bytes_max: u64::MAX, lease_ms: 50 };
         let leases = shard.apply(queue_task(QueueTask::Pull(pull))).units.remove(0).leases.unwrap().leases;
-        shard.apply(queue_task(QueueTask::Update(wire::UpdateLeases { leases, extend_ms: None })));
+        shard.apply(queue_task(QueueTask::Update(wire::UpdateLeases { leases, ..Default::default() })));
         assert_eq!(oldest(shard), Some(expected));
     }
 }
