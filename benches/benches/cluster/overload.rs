@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use borough::local_cluster::LocalCluster;
+use borough_benches::load::Load;
 use borough_benches::mix::Mix;
 use borough_benches::options::Options;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -13,13 +14,20 @@ use super::{Usage, on};
 
 const RECOVERY_SLICE: f64 = 0.5;
 /// Enough to fill Raft's batches, and below `limits.queue-length-min`, so that nothing is refused.
-pub const PEAK_CONNECTIONS: usize = 512;
+const PEAK_CONNECTIONS: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Duration of the overload, in seconds. Finding the peak takes as long.
     #[arg(long, default_value_t = 60.0)]
     seconds: f64,
+    #[command(flatten)]
+    flood: Flood,
+}
+
+/// The load that overloads the cluster.
+#[derive(Debug, clap::Args)]
+pub struct Flood {
     /// The offered rate as a multiple of the peak.
     #[arg(long, default_value_t = 3.0)]
     factor: f64,
@@ -34,18 +42,36 @@ pub struct Args {
     keys: u64,
 }
 
+impl Flood {
+    /// The options that all loads of a run share.
+    pub fn base(&self, seconds: f64) -> Options {
+        let Self { value_bytes, keys, .. } = *self;
+        Options { seconds, value_bytes, keys, mix: self.mix.clone(), ..Options::default() }
+    }
+
+    /// Loads the documents and measures the peak rate. Returns it with the options that offer a multiple of it.
+    pub async fn prepare(
+        &self,
+        seconds: f64,
+        load: impl Fn(Options) -> Result<Load>,
+    ) -> Result<(f64, Options)> {
+        let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+        let saturating = load(Options { connections: PEAK_CONNECTIONS, ..self.base(seconds) })?;
+        saturating.preload().await?;
+        let peak = saturating.measure().await?.per_second;
+        println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
+        let rate = Some((peak * self.factor).round());
+        Ok((peak, Options { rate, connections: self.connections, ..self.base(seconds) }))
+    }
+}
+
 /// Finds the peak rate, offers a multiple of it in an open loop, and then watches latency recover.
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    let Args { seconds, factor, connections, value_bytes, keys, .. } = *args;
-    let base = Options { seconds, value_bytes, keys, mix: args.mix.clone(), ..Options::default() };
-    on(cluster, &base)?.preload().await?;
-    let saturating = Options { connections: PEAK_CONNECTIONS, ..base.clone() };
-    let peak = on(cluster, &saturating)?.measure().await?.per_second;
-    println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
+    let seconds = args.seconds;
+    let (peak, flood) = args.flood.prepare(seconds, |options| on(cluster, &options)).await?;
     Usage::of(cluster)?.print_memory("at the peak");
-    let light = Options { rate: Some(peak / 4.0), seconds: RECOVERY_SLICE, warm_up: 0.0, ..base.clone() };
+    let light = Options { rate: Some(peak / 4.0), warm_up: 0.0, ..args.flood.base(RECOVERY_SLICE) };
     let probe = async |when: String| {
         let report = on(cluster, &light)?.measure().await?;
         let [p50, p99] = [report.all.p50_us, report.all.p99_us].map(|micros| micros as f64 / 1e3);
@@ -56,7 +82,7 @@ pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
         anyhow::Ok(())
     };
     probe("before".to_owned()).await?;
-    let flood = on(cluster, &Options { rate: Some((peak * factor).round()), connections, ..base })?;
+    let flood = on(cluster, &flood)?;
     let halfway = async {
         tokio::time::sleep(Duration::from_secs_f64(seconds / 2.0)).await;
         Usage::of(cluster)

@@ -5,53 +5,37 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use borough::local_cluster::LocalCluster;
 use borough_benches::load::Load;
-use borough_benches::mix::Mix;
 use borough_benches::options::Options;
 use borough_benches::report::Report;
 use borough_benches::service::Service;
 use borough_client::Client;
 use borough_proto::http_api::TokenRequest;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::overload::PEAK_CONNECTIONS;
+use super::overload::Flood;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Duration of each phase, in seconds: the peak, the light tenant alone, and both tenants.
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
-    /// The heavy tenant's rate as a multiple of the peak.
-    #[arg(long, default_value_t = 3.0)]
-    factor: f64,
     /// The light tenant's rate as a fraction of the peak.
     #[arg(long, default_value_t = 0.02)]
     light: f64,
-    /// The heavy tenant's connections; must be well above `limits.queue-length-min`.
-    #[arg(long, default_value_t = 6000)]
-    connections: usize,
-    #[arg(long, default_value = "put=1")]
-    mix: Mix,
-    #[arg(long, default_value_t = 300)]
-    value_bytes: usize,
-    #[arg(long, default_value_t = 10_000)]
-    keys: u64,
+    #[command(flatten)]
+    flood: Flood,
 }
 
 /// Finds the peak rate, and then measures the light tenant without and with the heavy one.
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    let Args { seconds, factor, connections, value_bytes, keys, .. } = *args;
-    let base = Options { seconds, value_bytes, keys, mix: args.mix.clone(), ..Options::default() };
     let (heavy, light) = (tenant(cluster, "heavy").await?, tenant(cluster, "light").await?);
-    let saturating = Load::new(heavy.clone(), Options { connections: PEAK_CONNECTIONS, ..base.clone() })?;
-    saturating.preload().await?;
-    let peak = saturating.measure().await?.per_second;
-    println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
-    let light = Load::new(light, Options { rate: Some((peak * args.light).ceil()), ..base.clone() })?;
+    let (peak, flood) = args.flood.prepare(args.seconds, |options| Load::new(heavy.clone(), options)).await?;
+    let light = Load::new(
+        light,
+        Options { rate: Some((peak * args.light).ceil()), ..args.flood.base(args.seconds) },
+    )?;
     let alone = light.measure().await?;
     print("light, alone", &alone);
-    let heavy = Load::new(heavy, Options { rate: Some((peak * factor).round()), connections, ..base })?;
+    let heavy = Load::new(heavy, flood)?;
     // On a thread of its own, so that the light tenant's requests do not wait for the generator.
     let flood = tokio::task::spawn_blocking(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(heavy.measure())
