@@ -16,6 +16,8 @@ use serde_json::json;
 
 use super::remedies::{Operator, shown_everywhere};
 
+mod long;
+
 const DAMAGED: &str = "borough_replicas_damaged";
 const FOUND: &str = "borough_damage_found_total";
 
@@ -326,8 +328,14 @@ async fn the_only_copy_is_kept() -> Result<()> {
     let node = cluster.node_mut(1)?;
     age(node, &marked, "200ms").await?;
     marked.flip(node, "log")?;
-    let finding = Operator::at(cluster.router.http.base()).finds("it has no intact replica").await?;
+    let operator = Operator::at(cluster.router.http.base());
+    let finding = operator.finds("it has no intact replica").await?;
     marked.is_read(&cluster).await?;
+    let saved = cluster.dir().join("saved").display().to_string();
+    operator.follow(&finding.fix, "backup run", &[("LOCATION", &saved)]).await?;
+    ensure!(
+        operator.follow(&finding.fix, "export", &[("COLLECTION", "users")]).await?.contains(&marked.value)
+    );
     recovers(&mut cluster, &finding.fix, &marked).await?;
     let node = cluster.node_mut(1)?;
     node.launch().await?;

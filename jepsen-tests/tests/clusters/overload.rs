@@ -20,6 +20,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::tenants::shares::token;
 use crate::monitoring::{env, metric, restart_router};
 
 const WRITERS: usize = 200;
@@ -97,14 +98,66 @@ async fn an_early_refusal_keeps_the_connection_or_says_that_it_closes() -> Resul
     .await
 }
 
-/// A slow disk keeps the node the bottleneck on any machine.
-async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) -> Result<()> {
+/// A cluster with one shard on each node.
+async fn start(nodes: u32, node_env: (&str, &str), router_env: &[(&str, &str)]) -> Result<Cluster> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     // sled would also sync while it applies writes, and stall instead of serving slowly.
     let env = env(&[node_env, ("BOROUGH_ENGINE", "fjall"), ("BOROUGH_LOG__CACHE_BYTES", "1048576")]);
+    let (shards, nodes) = (nodes, usize::try_from(nodes)?);
     let mut cluster =
-        Cluster::start(Options { nodes: 1, shards: 1, env, preload, ..Options::default() }).await?;
+        Cluster::start(Options { nodes, shards, replicas: 1, env, preload, ..Options::default() }).await?;
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     restart_router(&mut cluster, router_env).await?;
+    Ok(cluster)
+}
+
+/// The flood has no token. The light callers write a little to its node, and much to the other one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_caller_that_overloads_a_node_is_refused() -> Result<()> {
+    let mut cluster = start(2, SHORT_QUEUE, &[SHORT_QUEUE, NO_ADMISSION]).await?;
+    let (http, flood) = (&cluster.http(), &Flood::default());
+    let mut ids = cluster.ids_by_shard("id", WRITERS + 1).await?.into_values();
+    let (mut on_slow, on_other) = ids.next().zip(ids.next()).context("not two shards")?;
+    let near = format!("/v1/users/{}", on_slow.pop().context("no id")?);
+    let far = format!("/v1/users/{}", on_other.first().context("no id")?);
+    let slow = http.put(&near, &json!({})).expect(201).await?.need("borough-node")?.parse()?;
+    let tokens = [token(http, "first --right write").await?, token(http, "second --right write").await?];
+    cluster.node_mut(slow)?.shim()?.set(Word::SyncDelayMs, 200)?;
+    let refusals = async |token: &str, path: &str, bytes: usize| {
+        let (document, mut refused) = (json!({"fill": "x".repeat(bytes)}), 0_u64);
+        while !flood.stop.load(Relaxed) {
+            let put = http
+                .put(path, &document)
+                .headers(&[("authorization", token), ("borough-timeout-ms", "60000")]);
+            let answer = put.send().await?;
+            if answer.status >= 300 {
+                answer.refused_as(&[ProblemType::Overloaded])?;
+                refused += 1;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        anyhow::Ok(refused)
+    };
+    let caller = async |token: &str| {
+        let (near, far) = tokio::try_join!(refusals(token, &near, 0), refusals(token, &far, 8 * BODY_BYTES))?;
+        anyhow::Ok(near + far)
+    };
+    let light = try_join_all(tokens.iter().map(|token| caller(token.as_str())));
+    let writers = try_join_all(on_slow.into_iter().map(|id| flood.write(http, id, "on a node")));
+    let watch = async {
+        flood.next_refusals(3000).await?;
+        flood.stop.store(true, Relaxed);
+        anyhow::Ok(())
+    };
+    let (refused, _, ()) = tokio::try_join!(light, writers, watch)?;
+    // By chance, the router may count one of them together with the flood.
+    ensure!(refused.contains(&0), "the light callers were refused {refused:?} times");
+    Ok(())
+}
+
+/// A slow disk keeps the node the bottleneck on any machine.
+async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) -> Result<()> {
+    let cluster = start(1, node_env, router_env).await?;
     let (http, node) = (cluster.http(), cluster.nodes.first().context("no node")?);
     node.shim()?.set(Word::SyncDelayMs, 200)?;
     let light = || try_join_all((0..6).map(|n| http.post("/v1/users", &json!({"n": n})).expect(201)));
@@ -132,7 +185,7 @@ async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) 
         flood.stop.store(true, Relaxed);
         Ok(())
     };
-    let writers = try_join_all((0..WRITERS).map(|writer| flood.write(&http, writer, place)));
+    let writers = try_join_all((0..WRITERS).map(|writer| flood.write(&http, writer.to_string(), place)));
     let (acknowledged, ()) = tokio::try_join!(writers, watch)?;
     light().await.context("right after the overload")?;
     for (writer, last) in acknowledged.into_iter().enumerate() {
@@ -161,7 +214,7 @@ struct Flood {
 
 impl Flood {
     /// Writes one document again and again, ignoring `Retry-After`. Returns the last acknowledged number.
-    async fn write(&self, http: &Http, writer: usize, place: &str) -> Result<Option<u64>> {
+    async fn write(&self, http: &Http, writer: String, place: &str) -> Result<Option<u64>> {
         let (path, fill, mut acknowledged) = (format!("/v1/users/{writer}"), "x".repeat(BODY_BYTES), None);
         for n in (0..).take_while(|_| !self.stop.load(Relaxed)) {
             let (body, sent) = (format!(r#"{{"n":{n},"fill":"{fill}"}}"#), Instant::now());

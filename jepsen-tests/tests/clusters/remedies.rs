@@ -17,6 +17,9 @@ use serde_json::json;
 
 use crate::monitoring::{env, metric};
 
+mod long;
+mod machine;
+
 /// Somebody who has the command line, and does what it says.
 pub struct Operator {
     pub env: Vec<(String, String)>,
@@ -134,12 +137,22 @@ async fn for_one_node() -> Result<()> {
     let mut cluster = Cluster::start(Options { nodes: 1, replicas: 1, preload, ..options() }).await?;
     let operator = &Operator::at(cluster.router.http.base());
     let mut cases = Cases::new();
+    cases.run("the node's machine", machine::remedies(&cluster)).await;
+    cases.run("a router without nodes", stopped(&mut cluster, operator)).await;
     cases.run("missing and failing backups", backups(&cluster, operator)).await;
     cases.run("settings that need a restart", settings(&mut cluster, operator)).await;
     cases.run("a wrong clock", clock(&cluster, operator)).await;
     cases.run("more data than sled's cache", engine(&mut cluster, operator)).await;
     cases.run("tokens", tokens(operator)).await;
     cases.finish().with_context(|| cluster.logs(10))
+}
+
+async fn stopped(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
+    let node = cluster.node_mut(1)?;
+    node.terminate().await?;
+    ensure!(operator.finds("the router reaches no node").await?.fix.starts_with("check that the nodes run"));
+    node.launch().await?;
+    operator.passes("status").await
 }
 
 async fn back_up(cluster: &Cluster, operator: &Operator, remedy: &str) -> Result<String> {

@@ -6,6 +6,7 @@ mod forwarding;
 mod long;
 mod tokens;
 mod transactions;
+mod unfilled;
 
 use std::sync::Arc;
 

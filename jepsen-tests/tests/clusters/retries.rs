@@ -14,7 +14,7 @@ use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
 /// Above the reserve by so little that a shard has only its smallest room for keys, 16 MiB.
-const FREE_BYTES: u64 = 257 << 20;
+pub const FREE_BYTES: u64 = 257 << 20;
 
 fn clients(cluster: &Cluster) -> Result<[Client; 2]> {
     Ok([
@@ -89,7 +89,7 @@ async fn a_small_disk_drops_bodies_and_refuses_the_heaviest_caller_but_keeps_eve
 }
 
 /// Sends batches with long keys under a new token until one is refused, and returns its `Authorization` header.
-async fn refused_caller(http: &Http) -> Result<String> {
+pub async fn refused_caller(http: &Http) -> Result<String> {
     let request = json!({"name": "heavy", "rights": ["read", "write"]});
     let created = http.post("/admin/v1/tokens", &request).expect(201).await?.json()?;
     let bearer = format!("Bearer {}", created["token"].as_str().context("no token")?);

@@ -3,7 +3,7 @@
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 mod quotas;
-mod shares;
+pub mod shares;
 
 use anyhow::{Context as _, Result};
 use jepsen_tests::cases::Cases;
@@ -13,10 +13,15 @@ use jepsen_tests::http::Http;
 use serde_json::{Value, json};
 
 use crate::monitoring::env;
+use crate::watch::configure;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenants_cannot_hurt_each_other() -> Result<()> {
-    let env = env(&[("BOROUGH_LIMITS__CHANGES_BYTES_MAX", "262144"), ("BOROUGH_LIMITS__CUT_HOLD_MAX", "2s")]);
+    let env = env(&[
+        ("BOROUGH_LIMITS__CHANGES_BYTES_MAX", "262144"),
+        ("BOROUGH_LIMITS__CUT_HOLD_MAX", "2s"),
+        ("BOROUGH_LOG__PURGE_AFTER_BYTES", "65536"),
+    ]);
     let options = Options { nodes: 2, replicas: 1, shards: 2, env, ..Options::default() };
     let mut cluster = Box::pin(Cluster::start(options)).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
@@ -28,17 +33,10 @@ async fn tenants_cannot_hurt_each_other() -> Result<()> {
     cases.run("backups, exports and imports", quotas::copies(&cluster)).await;
     cases.run("a caller gets watches from one that has them all", shares::watches(&cluster)).await;
     cases.run("a busy collection leaves a quiet one its changes", shares::changes(http)).await;
-    cases.run("quotas hold across splits and restarts", quotas::reshaped(&mut cluster)).await;
+    cases.run("quotas hold across splits, restarts and snapshots", quotas::reshaped(&mut cluster)).await;
     cases.finish().with_context(|| cluster.logs(5))?;
     check_eq!(http.faults(), [""; 0]);
     Ok(())
-}
-
-async fn configure(http: &Http, name: &str, options: Value) -> Result<Value> {
-    let call = http.put(&format!("/admin/v1/collections/{name}"), &options);
-    let answer = call.header("borough-timeout-ms", "30000").send().await?;
-    anyhow::ensure!(answer.status < 300, "{answer}");
-    answer.json()
 }
 
 /// A document whose JSON has this many bytes.

@@ -36,7 +36,7 @@ async fn contract() -> Result<()> {
     Ok(())
 }
 
-async fn configure(http: &Http, name: &str, options: Value) -> Result<Value> {
+pub async fn configure(http: &Http, name: &str, options: Value) -> Result<Value> {
     let call = http.put(&format!("/admin/v1/collections/{name}"), &options);
     let answer = call.header("borough-timeout-ms", "30000").send().await?;
     anyhow::ensure!(answer.status < 300, "{answer}");

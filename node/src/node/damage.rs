@@ -20,7 +20,7 @@ pub(crate) const RECOVER: &str = "Keep every data directory. Stop the nodes, run
                                   --to BACKUP`, and restore that or an earlier backup into a new cluster";
 /// What to do first if the only copy is damaged and still serves.
 pub(crate) const SAVE_FIRST: &str = "damaged data may not open again, so before you stop the node run \
-                                     `borough backup run`, or `borough export` if that fails";
+                                     `borough backup run --to LOCATION`, or `borough export COLLECTION --full` if that fails";
 const HAND_OVER_MAX: Duration = Duration::from_millis(500);
 const HAND_OVER_POLL: Duration = Duration::from_millis(10);
 /// The meta group grows to at least this size if there are enough nodes.

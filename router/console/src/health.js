@@ -31,7 +31,7 @@ function backups(cluster) {
         Cut: backup.cut,
         Chain: code(backup.chain),
       }))
-      : div("empty", "No backup has finished. Take one with ", code("borough backup run"), "."));
+      : div("empty", "No backup has finished. Take one with ", code("borough backup run --to LOCATION"), "."));
 }
 
 /** @param {ClusterEvent} event */

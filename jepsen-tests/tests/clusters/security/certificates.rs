@@ -258,7 +258,12 @@ async fn doctor_names_expired_node_certificates_before_and_after_a_router_restar
     assert_eq!(before.fix, after.fix);
     operator.follow(&after.fix, "cert node", &[]).await?;
     operator.passes("certificates").await?;
-    operator.passes("status").await
+    operator.passes("status").await?;
+
+    operator.ok("cert router --force --days 5").await?;
+    let expiring = operator.finds("certificate of the router expires in").await?;
+    operator.follow(&expiring.fix, "cert router", &[]).await?;
+    operator.passes("certificates").await
 }
 
 #[tokio::test]

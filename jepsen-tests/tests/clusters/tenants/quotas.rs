@@ -228,5 +228,34 @@ pub async fn reshaped(cluster: &mut Cluster) -> Result<()> {
         node.launch().await?;
     }
     until(HEAL_LIMIT, "the nodes", || size(http, "moved")).await?;
-    holds("d").await.context("restart")
+    holds("d").await.context("restart")?;
+    for id in cluster.ids_by_shard("filler", 3).await?.into_values().flatten() {
+        http.put(&format!("/v1/users/{id}"), &document(60_000)).expect(201).await?;
+    }
+    move_by_snapshot(cluster).await?;
+    holds("e").await.context("snapshot")?;
+    configure(http, "moved", json!({"maxBytes": 8 * 60})).await?;
+    for id in ids() {
+        until(HEAL_LIMIT, "the collection's quota", || async {
+            let path = format!("/v1/moved/{id}/f");
+            http.delete(&path).send().await?;
+            http.put(&path, &json!({})).refused(COLLECTION).await
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Drains each node in turn, so that every shard is moved. Their logs were purged, so they go as snapshots.
+async fn move_by_snapshot(cluster: &Cluster) -> Result<()> {
+    let operator = Operator::at(cluster.router.http.base());
+    for node in &cluster.nodes {
+        let id = node.identity()?.node;
+        let [drain, undrain] = [format!("cluster drain {id} --wait"), format!("cluster undrain {id}")];
+        until(HEAL_LIMIT, "the drain", || operator.ok(&drain)).await?;
+        let sent = node.metric(r#"borough_moved_bytes_total{way="snapshot"}"#).await?;
+        ensure!(sent > Some(0.0), "node {id} sent no snapshot");
+        until(HEAL_LIMIT, "the undrain", || operator.ok(&undrain)).await?;
+    }
+    Ok(())
 }

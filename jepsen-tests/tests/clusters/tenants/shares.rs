@@ -14,7 +14,7 @@ use crate::watch::streams::{SSE, Stream};
 use crate::watch::{drain, record};
 
 /// The `Authorization` header of a new token.
-async fn token(http: &Http, arguments: &str) -> Result<String> {
+pub async fn token(http: &Http, arguments: &str) -> Result<String> {
     Ok(format!("Bearer {}", borough(http, &format!("token create {arguments}"), "", 0).await?.out.trim()))
 }
 

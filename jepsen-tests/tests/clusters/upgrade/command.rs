@@ -14,6 +14,7 @@ use jepsen_tests::{binary, check_eq};
 use serde_json::{Value, json};
 
 use super::{LIMIT, rollback_is_refused, switch};
+use crate::slow::remedies::Operator;
 
 const JOBS: &str = "/admin/v1/subscriptions/jobs";
 
@@ -44,6 +45,8 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     for &node in nodes.iter().filter(|&&node| node != last) {
         switch(&mut cluster, &load, node, None).await?;
     }
+    let operator = Operator::at(new.base());
+    operator.follow(&operator.finds("versions are mixed").await?.fix, "cluster status", &[]).await?;
     refused_because(new, last, "too old").await?;
     new.put(JOBS, &with_consumers()).expect(409).await?;
     new.get(JOBS).expect(404).await?;
@@ -64,6 +67,7 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     cluster.wait_whole(LIMIT).await?;
     refused_because(new, last, "too old").await?;
     switch(&mut cluster, &load, last, None).await?;
+    operator.passes("versions").await?;
     check_eq!(data_format(new).await?, created_with);
     until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
         .await?;
