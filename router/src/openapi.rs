@@ -13,7 +13,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api;
 use http::StatusCode;
-use utoipa::openapi::schema::{AdditionalProperties, OneOfBuilder, SchemaType, Type};
+use utoipa::openapi::schema::{OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
@@ -26,6 +26,7 @@ use crate::http::refusal::Refusal;
 mod admin;
 mod collections;
 mod documents;
+mod generators;
 mod headers;
 mod indexes;
 mod parameters;
@@ -37,7 +38,8 @@ mod watch;
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
-    let pages: Router<Arc<App>> = SwaggerUi::new("/docs").url("/openapi.json", description()).into();
+    let pages: Router<Arc<App>> =
+        SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).into();
     pages.layer(from_fn(as_every_answer))
 }
 
@@ -53,7 +55,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     response
 }
 
-fn description() -> utoipa::openapi::OpenApi {
+fn description() -> serde_json::Value {
     let mut api = Description::openapi();
     for routes in [
         collections::Routes::openapi(),
@@ -67,9 +69,11 @@ fn description() -> utoipa::openapi::OpenApi {
     ] {
         api.merge(routes);
     }
-    for modifier in [&Headers as &dyn Modify, &AddedMembers, &OneMember, &Tokens] {
+    for modifier in [&Headers as &dyn Modify, &AddedMembers, &Tokens] {
         modifier.modify(&mut api);
     }
+    let mut api = serde_json::to_value(api).unwrap_or_default();
+    generators::adapt(&mut api);
     api
 }
 
@@ -155,24 +159,6 @@ impl Modify for AddedMembers {
         }
         if let Some(RefOr::T(Schema::Object(item))) = schemas.get_mut("BatchItem") {
             item.properties.insert("record".to_owned(), Ref::from_schema_name("Record").into());
-        }
-    }
-}
-
-/// A write of a batch has the one member that says what is done, and no other.
-struct OneMember;
-
-impl Modify for OneMember {
-    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let schemas = api.components.as_mut().map(|components| &mut components.schemas);
-        if let Some(RefOr::T(Schema::OneOf(write))) =
-            schemas.and_then(|schemas| schemas.get_mut("BatchWrite"))
-        {
-            for item in &mut write.items {
-                if let RefOr::T(Schema::Object(variant)) = item {
-                    variant.additional_properties = Some(Box::new(AdditionalProperties::FreeForm(false)));
-                }
-            }
         }
     }
 }

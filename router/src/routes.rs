@@ -111,6 +111,8 @@ table! { |method|
     // The handler checks every collection.
     Target::DeleteAll { collection: None, id } => "/v1/partitions/{id}:deleteAll",
         spec(Post, Route::DeleteAll, Need::Write).id(id);
+    Target::Partition { collection, id } => "/v1/{collection}/{id}:list",
+        spec(Get, Route::Get, Need::Read).collection(collection).id(id);
     Target::Count { collection } => "/v1/{collection}:count",
         spec(Get, Route::Count, Need::Read).collection(collection);
     Target::Size { collection, id: None } => "/v1/{collection}:size",

@@ -37,6 +37,15 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             Box::pin(delete_all::delete_all(call, body, collection.as_deref(), id)).await
         }
         Target::Collection { collection } => list_or_create(call, body, collection).await,
+        Target::Partition { collection, id } => {
+            let info = call.collection(collection).await?;
+            if !info.sort_key {
+                let detail =
+                    format!("collection {collection:?} is not sorted, so its ids have no items to list");
+                return Err(Refusal::new(ProblemType::NotFound, detail));
+            }
+            Box::pin(list::partition(call, &info, id)).await
+        }
         Target::Count { collection } => {
             let info = call.collection(collection).await?;
             Box::pin(query::count(call, &info)).await

@@ -60,6 +60,11 @@ pub enum Target<'a> {
     },
     /// `/v1:transact`
     Transaction,
+    /// `/v1/{collection}/{id}:list`
+    Partition {
+        collection: Cow<'a, str>,
+        id: Cow<'a, str>,
+    },
     /// `/v1/{collection}:count`
     Count {
         collection: Cow<'a, str>,
@@ -266,6 +271,14 @@ impl<'a> Target<'a> {
                 let collection = Some(decode(collection, "collection")?);
                 Ok(Self::DeleteAll { collection, id: key(id, "id", ID_BYTES_MAX)? })
             }
+            (Some(collection), Some(id), None, None) if id.ends_with(":list") => {
+                let id = id.strip_suffix(":list").unwrap_or(id);
+                no_colon(id)?;
+                Ok(Self::Partition {
+                    collection: decode(collection, "collection")?,
+                    id: key(id, "id", ID_BYTES_MAX)?,
+                })
+            }
             (Some(collection), Some(id), None, None) => {
                 let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
@@ -400,7 +413,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add, :update and :deleteAll, and GET :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add, :update and :deleteAll, and GET :list, :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

@@ -7,13 +7,15 @@ use borough_proto::http_api::{
 };
 
 use super::parameters::{
-    Filter, Freshness, Full, Idempotency, InCollection, OfId, OrderBy, Paging, Session, Timeout, View,
+    Filter, Freshness, Full, Idempotency, InCollection, OfId, OrderBy, Paging, Session, SortRange, Timeout,
+    View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
 #[derive(utoipa::OpenApi)]
 #[openapi(paths(
     list_documents,
+    list_partition,
     batch_get,
     batch_write,
     transact,
@@ -30,6 +32,12 @@ pub struct Routes;
     responses((status = 200, body = Page,
         description = "A page. Documents that exist for the whole listing appear exactly once, even while shards move."), ReadProblems, CallProblems))]
 fn list_documents() {}
+
+/// List the items of one id in a sorted collection, or query them through an index
+#[utoipa::path(get, path = "/v1/{collection}/{id}:list", operation_id = "listPartition", tag = "partitions",
+    params(InCollection, OfId, SortRange, Paging, View, Full, Freshness, Session, Timeout, Filter, OrderBy),
+    responses((status = 200, description = "A page.", body = Page), ReadProblems, CallProblems))]
+fn list_partition() {}
 
 /// Read up to 100 documents
 #[utoipa::path(post, path = "/v1/{collection}:batchGet", operation_id = "batchGet", tag = "collections",

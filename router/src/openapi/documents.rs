@@ -4,9 +4,6 @@
 
 use borough_proto::http_api::AddRequest;
 use borough_proto::openapi::Document;
-use utoipa::openapi::schema::{AnyOf, AnyOfBuilder};
-use utoipa::openapi::{Ref, RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
 
 use super::parameters::{
     Conditions, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy, Paging,
@@ -30,22 +27,6 @@ use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, Re
 ))]
 pub struct Routes;
 
-/// What `GET` of an id answers: a document, or in a sorted collection a page of its partition.
-pub struct DocumentOrPage;
-
-impl PartialSchema for DocumentOrPage {
-    fn schema() -> RefOr<Schema> {
-        // Any rather than one of them: a page is an object too.
-        let any: AnyOf = AnyOfBuilder::new()
-            .item(Ref::from_schema_name("Document"))
-            .item(Ref::from_schema_name("Page"))
-            .build();
-        Schema::AnyOf(any).into()
-    }
-}
-
-impl ToSchema for DocumentOrPage {}
-
 /// Create a document under its own id or a generated one (UUIDv7)
 #[utoipa::path(post, path = "/v1/{collection}", operation_id = "createDocument", tag = "documents",
     params(InCollection, Ttl, Idempotency, Session, Timeout),
@@ -53,10 +34,12 @@ impl ToSchema for DocumentOrPage {}
     responses((status = 201, description = "Created.", body = Document), (status = 409, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn create_document() {}
 
-/// Read a document; in a sorted collection list the partition of `id`
+/// Read a document
+///
+/// In a sorted collection it returns a `Page` of the partition, like `listPartition`. The parameters of pages apply only there.
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
     params(InCollection, OfId, Conditions, View, RefreshAhead, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
-    responses((status = 200, description = "The document, or a page of the partition.", body = DocumentOrPage),
+    responses((status = 200, description = "The document.", body = Document),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}
 

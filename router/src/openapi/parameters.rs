@@ -22,7 +22,8 @@ pub struct InCollection {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub struct OfId {
-    /// 1 to 256 bytes of UTF-8, percent-encoded (`/` and `:` too).
+    /// 1 to 256 bytes of UTF-8, percent-encoded (`/` and `:` too). Never put `.` or `..` here: HTTP clients drop
+    /// such segments, and so call another route.
     #[param(min_length = 1, max_length = 256)]
     id: String,
 }
@@ -31,7 +32,8 @@ pub struct OfId {
 #[into_params(parameter_in = Path)]
 pub struct OfSort {
     /// The sort key, 1 to 1024 bytes of UTF-8, percent-encoded (`:` may stay as it is). Keys sort bytewise, so `10` comes
-    /// before `9`. Pad numbers with zeros (`0009`, `0010`).
+    /// before `9`. Pad numbers with zeros (`0009`, `0010`). Never put `.` or `..` here: HTTP clients drop
+    /// such segments, and so call another route.
     #[param(min_length = 1, max_length = 1024)]
     sort: String,
 }
@@ -127,8 +129,8 @@ pub struct Full {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 pub struct Paging {
-    /// Maximum number of items per page.
-    #[param(minimum = 1, maximum = 1000, default = json!(100), required = false)]
+    /// Maximum number of items per page. Default: 100.
+    #[param(minimum = 1, maximum = 1000, required = false)]
     page_size: u32,
     /// Return items as `{"id", "sort", "document"}`. Useful when documents have unrelated `id` or `sort` fields.
     #[param(required = false)]
@@ -148,7 +150,7 @@ pub struct SortRange {
     #[param(max_length = 1024, required = false)]
     end: String,
     /// Partitions: list in descending order.
-    #[param(default = json!(false), required = false)]
+    #[param(required = false)]
     reverse: bool,
 }
 

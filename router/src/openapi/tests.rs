@@ -10,13 +10,9 @@ use super::*;
 use crate::http::path::Target;
 use crate::routes::{Spec, TEMPLATES};
 
-fn document() -> Value {
-    serde_json::to_value(description()).unwrap()
-}
-
 #[test]
 fn every_route_is_described_and_parses_to_its_own_row() {
-    let document = document();
+    let document = description();
     let described: BTreeSet<&str> =
         document["paths"].as_object().unwrap().keys().map(|path| &**path).collect();
     assert_eq!(described, TEMPLATES.iter().copied().chain(["/openapi.json", "/docs"]).collect());
@@ -34,7 +30,7 @@ fn every_route_is_described_and_parses_to_its_own_row() {
 
 #[test]
 fn every_call_but_those_of_the_process_may_ask_for_a_token() {
-    let document = document();
+    let document = description();
     assert_eq!(
         document["components"]["securitySchemes"]["bearer"],
         json!({"type": "http", "scheme": "bearer"})
@@ -67,14 +63,14 @@ fn every_reference_has_its_target() {
             check(root, value, count);
         }
     }
-    let (document, mut count) = (document(), 0);
+    let (document, mut count) = (description(), 0);
     check(&document, &document, &mut count);
     assert!(count > 200, "only {count} references");
 }
 
 #[test]
 fn bounds_are_those_of_the_contract() {
-    let document = document();
+    let document = description();
     let parameter = |path: &str, method: &str, name: &str| {
         let all = document["paths"][path][method]["parameters"].as_array().unwrap();
         all.iter().find(|parameter| parameter["name"] == name).unwrap().clone()
@@ -91,9 +87,11 @@ fn bounds_are_those_of_the_contract() {
     assert_eq!(item("Borough-Timeout-Ms")["schema"]["maximum"], millis);
     let rest = limits::COLLECTION_NAME_BYTES_MAX - 1;
     assert_eq!(item("collection")["schema"]["pattern"], format!("^[a-z][a-z0-9_-]{{0,{rest}}}$"));
-    let page = &parameter("/v1/{collection}", "get", "pageSize")["schema"];
-    assert_eq!(page["maximum"], limits::PAGE_SIZE_MAX);
-    assert_eq!(page["default"], limits::PAGE_SIZE_DEFAULT);
+    let page = parameter("/v1/{collection}", "get", "pageSize");
+    assert_eq!(page["schema"]["maximum"], limits::PAGE_SIZE_MAX);
+    assert!(
+        page["description"].as_str().unwrap().ends_with(&format!("Default: {}.", limits::PAGE_SIZE_DEFAULT))
+    );
     assert_eq!(
         parameter("/v1/{collection}", "get", "filter")["schema"]["maxLength"],
         limits::FILTER_BYTES_MAX

@@ -23,8 +23,8 @@ struct Watching {
     /// Pages: how long to wait for a first event, at most `60s`. Default: `0s`.
     #[param(example = json!("20s"), required = false)]
     wait: String,
-    /// Pages: the number of events. A page may have more, to complete a transaction.
-    #[param(minimum = 1, maximum = 1000, default = json!(100), required = false)]
+    /// Pages: the number of events, by default 100. A page may have more, to complete a transaction.
+    #[param(minimum = 1, maximum = 1000, required = false)]
     page_size: u32,
     /// Which versions of the document to include. Default: all that are recorded.
     #[param(pattern = "^(none|after|both)$", required = false)]

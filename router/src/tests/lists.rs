@@ -47,6 +47,17 @@ async fn a_sparse_collection_needs_one_page() {
 }
 
 #[tokio::test]
+async fn the_list_method_returns_only_pages() {
+    let world = World::new().await;
+    for path in ["/v1/posts/7/a", "/v1/posts/7/b", "/v1/users/7"] {
+        world.put(path, "{}").await;
+    }
+    assert_eq!(walk(&world, "/v1/posts/7:list?reverse=true&pageSize=1", "sort").await, ["b", "a"]);
+    assert_eq!(world.get("/v1/users/7:list").await.status, 404);
+    assert_eq!(world.get("/v1/posts/7:8:list").await.status, 400);
+}
+
+#[tokio::test]
 async fn a_partition_is_listed_in_order_within_bounds() {
     let world = World::new().await;
     for sort in ["a", "b", "c", "d"] {

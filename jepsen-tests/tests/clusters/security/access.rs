@@ -47,7 +47,7 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("get", "/admin/v1/whoami") => (AnyToken, Value::Null),
         _ if path.starts_with("/admin/v1/") => (Admin, Value::Null),
         ("get", "" | ":count" | ":size" | ":watch") => (ReadAll, Value::Null),
-        ("get", "/{id}" | "/{id}:size" | "/{id}/{sort}") => (Read, Value::Null),
+        ("get", "/{id}" | "/{id}:list" | "/{id}:size" | "/{id}/{sort}") => (Read, Value::Null),
         ("put" | "patch" | "delete", "/{id}" | "/{id}/{sort}") => (Write, json!({})),
         ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
         ("get", "/v1/partitions/{id}:watch") => (Credentials, Value::Null),
