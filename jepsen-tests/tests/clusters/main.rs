@@ -3,6 +3,7 @@
 //! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
 //! The README's test command runs every module but those in `slow`, which `.ci/run` runs afterwards.
 
+mod apply;
 mod auth;
 mod backups;
 mod change_records;
