@@ -21,6 +21,9 @@ pub const TYPES: [(&str, ChangeKind); 5] = [
     ("expired", ChangeKind::Expired),
 ];
 
+/// `maxAttempts` of a subscription that has dead letters and does not set it.
+pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
+
 /// Completes "the name ...".
 pub const NAME_RULE: &str = "must be a letter, then up to 63 letters, digits, dots, _ or -";
 

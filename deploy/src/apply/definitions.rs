@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use borough_proto::http_api::IndexDefinition;
-use borough_proto::subscription::TYPES;
+use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, TYPES};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -76,6 +76,7 @@ pub fn set<'a>(options: &'a Members, member: &str) -> Option<&'a Value> {
 fn is_default(member: &str, value: &Value) -> bool {
     match (member, value) {
         (_, Value::Null | Value::Bool(false)) => true,
+        ("maxAttempts", attempts) => attempts.as_u64() == Some(MAX_ATTEMPTS_DEFAULT.into()),
         ("types", Value::Array(types)) => types.len() == TYPES.len(),
         (_, Value::String(text)) => matches!(
             (member, text.as_str()),

@@ -4,6 +4,9 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use borough_proto::http_api::IndexDefinition;
+use borough_proto::index::path;
+use borough_proto::subscription::TYPES;
+use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
@@ -182,16 +185,37 @@ impl Plan {
         }
     }
 
+    /// Adds what `notBefore` implies, or the file would never match the cluster.
+    fn fit_to_jobs(&mut self, subject: &str, wanted: &mut Members, current: Option<&Members>) {
+        let effective = |member: &str| wanted.get(member).or_else(|| current?.get(member));
+        let Some(field) = effective("notBefore").and_then(Value::as_str) else { return };
+        let types = effective("types").and_then(Value::as_array);
+        let kinds =
+            TYPES.iter().filter(|(name, _)| types.is_none_or(|types| types.iter().any(|it| it == name)));
+        let mut info = SubscriptionInfo {
+            kinds: kinds.map(|&(_, kind)| kind.into()).collect(),
+            not_before: Some(field.to_owned()),
+            ..Default::default()
+        };
+        let checked = path::validate(field, "notBefore").map_err(|invalid| invalid.to_string());
+        if let Err(mistake) = checked.and_then(|()| info.fit_to_jobs().map_err(str::to_owned)) {
+            self.obstacles.push(format!("{subject}: {mistake}"));
+        }
+        let types = TYPES.iter().filter(|(_, kind)| info.delivers(*kind)).map(|&(name, _)| name);
+        wanted.insert("types".to_owned(), types.collect());
+        wanted.insert("whenFull".to_owned(), "refuse".into());
+    }
+
     /// Returns all options that the subscription will have.
     fn subscription(&mut self, name: &str, wanted: &Members, current: Option<&Members>) -> Members {
-        let subject = format!("subscription {name}");
+        let (subject, mut wanted) = (format!("subscription {name}"), wanted.clone());
+        self.fit_to_jobs(&subject, &mut wanted, current);
         let put =
             |options: &Members| Action::PutSubscription { name: name.to_owned(), options: options.clone() };
         let Some(current) = current else {
-            self.add(put(&short(wanted)), format!("create {subject}"), assignments(&short(wanted)));
-            return wanted.clone();
+            self.add(put(&short(&wanted)), format!("create {subject}"), assignments(&short(&wanted)));
+            return wanted;
         };
-        let mut wanted = wanted.clone();
         if wanted.get("deadLetters").is_some_and(Value::is_null) {
             wanted.entry("maxAttempts").or_insert(Value::Null);
         }

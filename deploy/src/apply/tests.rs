@@ -108,6 +108,7 @@ fn mistakes_and_impossible_changes_are_explained() {
         ("collection = \"articles\"", "collection = \"failed\"", "cannot move"),
         ("= \"failed\"", "= \"faild\"", "faild is neither in the file nor in the cluster"),
         ("collections.failed", "collections.Failed", "the name must match"),
+        ("maxAttempts", "notBefore = \"at\"\nmaxAttempts", "remove deleted and expired from types"),
         ("mail.v2", "2mail", "the name must be a letter"),
         (FILE, "", "neither `collections` nor"),
         (FILE, "collections:\n  a: {}", "TOML parse error at line 1"),

@@ -45,6 +45,7 @@ async fn contract() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("simultaneous runs succeed, and a dump changes nothing", simultaneous(http)).await;
     cases.run("a file is changed, refused whole, and pruned", changes(http)).await;
+    cases.run("what the cluster fills in is no difference", implied_options(http)).await;
     cases.run("a patch keeps the other options", patch(http)).await;
     cases.run("an index on an empty collection is ready at once", ready_at_once(http)).await;
     cases.run("writes during the creation of an index are not missed", racing_writes(http)).await;
@@ -92,6 +93,18 @@ async fn changes(http: &Http) -> Result<()> {
     let is_pruned = left.starts_with("[collections.articles]\n\n") && !left.contains("mailer");
     ensure!(is_pruned && left.contains("byTime"), "{left}");
     http.get("/v1/b-articles/1").expect(200).await.map(drop)
+}
+
+async fn implied_options(http: &Http) -> Result<()> {
+    let file = r#"{"collections": {"jobs": {}, "dead": {"sortKey": true}}, "subscriptions": {
+        "later": {"collection": "jobs", "notBefore": "runAt", "types": [], "deadLetters": "dead", "retryDelay": "2m"}}}"#;
+    printed(http, "apply - --prefix c-", file).await?;
+    check_eq!(http.get("/admin/v1/subscriptions/c-later").expect(200).await?.json()?["notBefore"], "runAt");
+    let dump = printed(http, "apply --dump --prefix c-", "").await?;
+    for file in [file, dump.as_str()] {
+        check_eq!(printed(http, "apply - --prefix c-", file).await?, "done: no changes\n");
+    }
+    Ok(())
 }
 
 async fn patch(http: &Http) -> Result<()> {

@@ -12,7 +12,7 @@ use borough_proto::http_api::{
 use borough_proto::index::path;
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
-use borough_proto::subscription::{NAME_RULE, TYPES, valid_name};
+use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, valid_name};
 use borough_proto::token::now_ms;
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
@@ -30,7 +30,6 @@ use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
-const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 const SEEK_POLL: Duration = Duration::from_millis(50);
 /// Allows for a caller whose clock is ahead.
 const SEEK_AHEAD_MAX_MS: u64 = 60_000;
