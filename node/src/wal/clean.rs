@@ -94,6 +94,7 @@ impl Cleaner {
                 Ok(()) => {}
                 Err(WalError::Damaged(damage)) => {
                     tracing::error!(%replica, %damage, "damaged log record; stopping the replica");
+                    group.damage.get_or_init(|| damage.clone());
                     ops.push_front(Op::new(group, Change::Damage(damage), None, None));
                     if next.is_some() {
                         victim.replicas.pop();
@@ -145,6 +146,7 @@ fn read(
             Err(WalError::Damaged(damage)) => {
                 let Some(term) = segment.term_at(loc) else { return Err(WalError::Damaged(damage)) };
                 tracing::error!(%damage, "damaged log record; dropping its payload");
+                group.damage.get_or_init(|| damage);
                 records.push(Record { index, term, payload: bytes::Bytes::new() });
             }
             Err(error) => return Err(error),

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,11 +28,13 @@ pub(super) struct Group {
     pub replica: ReplicaId,
     pub order: Mutex<()>,
     pub view: Mutex<View>,
+    /// The first damage that the cleaner has met.
+    pub damage: OnceLock<Damage>,
 }
 
 impl Group {
     pub fn new(replica: ReplicaId, view: View) -> Self {
-        Self { replica, order: Mutex::new(()), view: Mutex::new(view) }
+        Self { replica, order: Mutex::new(()), view: Mutex::new(view), damage: OnceLock::new() }
     }
 }
 

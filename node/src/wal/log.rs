@@ -377,6 +377,11 @@ impl GroupLog {
         self.group.replica
     }
 
+    /// Damage that was met while records were copied forward, which no read may have seen.
+    pub(crate) fn damage(&self) -> Option<WalError> {
+        self.group.damage.get().cloned().map(WalError::Damaged)
+    }
+
     /// The state as last submitted.
     pub fn state(&self) -> GroupState {
         self.group.view.lock().state.clone()

@@ -2,11 +2,13 @@
 //!
 //! The file is a series of segments. Each has a header with its position in sled's log, followed by messages:
 //! `crc u32, kind u8, length, segment number, page`, the last three as variable-length integers, and the body.
-//! What follows a segment's last message is arbitrary. A message therefore counts as damaged only if its checksum
-//! fails and an intact message of the same segment follows it.
+//! The newest segment ends with arbitrary bytes, and every other one with padding. Where the messages break off, a
+//! segment is therefore damaged if an intact message of its own follows, or if a newer segment exists. Free segments
+//! are intact or all zeros, because sled clears them when it opens.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Weak;
 
 use super::SledSpace;
@@ -17,90 +19,153 @@ const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;
 /// The kind of the padding that ends a segment.
 const PADDING: u8 = 2;
+/// A segment is full when less than this is left.
+const MESSAGE_HEADER_BYTES_MAX: usize = 32;
+const KINDS: RangeInclusive<u8> = 1..=11;
+
+/// What was found in a segment. Offsets are within it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Unused,
+    Whole {
+        number: u64,
+    },
+    /// Nothing of its own follows `at`.
+    Unfinished {
+        number: u64,
+        at: usize,
+    },
+    Damaged {
+        number: Option<u64>,
+        at: usize,
+    },
+}
 
 /// Verifies one segment in each step, up to the first error.
 pub(super) fn segments(space: Weak<SledSpace>) -> impl Iterator<Item = Result<usize, (SpaceId, StoreError)>> {
-    let mut next = Some(0);
+    let mut pass = Some(Pass::default());
     std::iter::from_fn(move || {
-        let (space, offset) = (space.upgrade()?, next.take()?);
-        match verify(&space, offset) {
-            Ok(0) => None,
-            Ok(bytes) => {
-                next = Some(offset + SEGMENT_BYTES as u64);
-                Some(Ok(bytes))
-            }
-            Err(error) => Some(Err((space.id, error))),
-        }
+        let space = space.upgrade()?;
+        let step = pass.as_mut()?.step(&space).transpose();
+        pass.take_if(|_| !matches!(step, Some(Ok(_))));
+        Some(step?.map_err(|error| (space.id, error)))
     })
 }
 
-/// Returns the bytes read, which are 0 at the end of the file.
-fn verify(space: &SledSpace, offset: u64) -> Result<usize, StoreError> {
-    let path = space.dir.join("db");
-    let read = || {
-        // A rewrite renames the directory.
-        let _in_place = space.open.read();
-        let file = File::open(&path)?;
-        crate::disk::uncache(&file, offset, SEGMENT_BYTES);
-        let mut segment = vec![0; SEGMENT_BYTES];
-        let bytes = file.read_at(&mut segment, offset)?;
-        segment.truncate(bytes);
-        Ok(segment)
-    };
-    let segment: Vec<u8> = read().map_err(failed("read", &path))?;
-    if let Some(found) = find_damage(&segment) {
-        // sled writes its buffers in any order, so the message may have been in flight.
-        space.with_open("verify", |open| Ok(open.db.flush()?))?;
-        if find_damage(&read().map_err(failed("read", &path))?) == Some(found) {
-            let (path, at) = (path.display(), offset + found.1 as u64);
-            return Err(space.damaged_error(format!("{path} at offset {at} does not match its checksum")));
-        }
-    }
-    Ok(segment.len())
+#[derive(Default)]
+struct Pass {
+    offset: u64,
+    /// The highest number so far, with the segment's offset if it is unfinished.
+    newest: Option<(u64, Option<(u64, Found)>)>,
+    /// Tells whether a rewrite has replaced the file, in which case the numbers start anew.
+    inode: Option<u64>,
 }
 
-/// The segment's number and the offset of its first damaged message.
-fn find_damage(segment: &[u8]) -> Option<(u64, usize)> {
-    let (crc, header) = segment.get(..SEGMENT_HEADER_BYTES)?.split_first_chunk::<4>()?;
-    if !u32::from_le_bytes(*crc) != crc32fast::hash(header) {
-        return None;
+impl Pass {
+    /// Returns the bytes read, or `None` at the end of the file.
+    fn step(&mut self, space: &SledSpace) -> Result<Option<usize>, StoreError> {
+        let offset = self.offset;
+        self.offset += SEGMENT_BYTES as u64;
+        let Some(segment) = self.read(space, offset)? else { return Ok(None) };
+        let found = examine(&segment);
+        let (number, unfinished) = match found {
+            Found::Unused => return Ok(Some(segment.len())),
+            Found::Damaged { .. } => return self.confirm(space, offset, found).map(|()| Some(segment.len())),
+            Found::Whole { number } => (number, None),
+            Found::Unfinished { number, .. } => (number, Some((offset, found))),
+        };
+        let older = match self.newest {
+            Some((newest, _)) if newest > number => unfinished,
+            _ => self.newest.replace((number, unfinished)).and_then(|(_, unfinished)| unfinished),
+        };
+        older.map_or(Ok(()), |(offset, found)| self.confirm(space, offset, found))?;
+        Ok(Some(segment.len()))
     }
-    let position = u64::from_le_bytes(*header.first_chunk()?) ^ (u64::MAX >> 1);
-    let number = position / SEGMENT_BYTES as u64;
+
+    /// Fails if the segment still looks the same after a flush. sled writes its buffers in any order, so one may have
+    /// been in flight.
+    fn confirm(&mut self, space: &SledSpace, offset: u64, found: Found) -> Result<(), StoreError> {
+        space.with_open("verify", |open| Ok(open.db.flush()?))?;
+        match self.read(space, offset)?.map(|segment| examine(&segment)).filter(|again| *again == found) {
+            Some(Found::Unfinished { at, .. } | Found::Damaged { at, .. }) => {
+                let (path, at) = (space.dir.join("db"), offset + at as u64);
+                Err(space
+                    .damaged_error(format!("{} at offset {at} does not match its checksum", path.display())))
+            }
+            Some(Found::Unused | Found::Whole { .. }) | None => Ok(()),
+        }
+    }
+
+    fn read(&mut self, space: &SledSpace, offset: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let path = space.dir.join("db");
+        let mut read = || -> std::io::Result<_> {
+            // A rewrite renames the directory.
+            let _in_place = space.open.read();
+            let file = File::open(&path)?;
+            let inode = file.metadata()?.ino();
+            crate::disk::uncache(&file, offset, SEGMENT_BYTES);
+            let mut segment = vec![0; SEGMENT_BYTES];
+            let bytes = file.read_at(&mut segment, offset)?;
+            segment.truncate(bytes);
+            Ok((bytes > 0 && *self.inode.get_or_insert(inode) == inode).then_some(segment))
+        };
+        read().map_err(failed("read", &path))
+    }
+}
+
+fn examine(segment: &[u8]) -> Found {
+    let any_intact = |from: usize, number| {
+        (from..segment.len())
+            .any(|at| segment.get(at..).and_then(|rest| Message::parse(rest, number)).is_some())
+    };
+    let Some(number) = number_of(segment) else {
+        return if any_intact(SEGMENT_HEADER_BYTES, None) {
+            Found::Damaged { number: None, at: 0 }
+        } else {
+            Found::Unused
+        };
+    };
     let mut at = SEGMENT_HEADER_BYTES;
-    loop {
-        let message = Message::parse(segment.get(at..)?, number)?;
-        if message.kind == PADDING && message.intact {
-            return None;
+    while at + MESSAGE_HEADER_BYTES_MAX < SEGMENT_BYTES {
+        match segment.get(at..).and_then(|rest| Message::parse(rest, Some(number))) {
+            Some(message) if message.kind == PADDING => break,
+            Some(message) => at += message.bytes,
+            None if any_intact(at, Some(number)) => return Found::Damaged { number: Some(number), at },
+            None => return Found::Unfinished { number, at },
         }
-        if !message.intact {
-            let next = Message::parse(segment.get(at + message.bytes..)?, number)?;
-            return next.intact.then_some((number, at));
-        }
-        at += message.bytes;
     }
+    Found::Whole { number }
+}
+
+/// `None` unless the segment's header is intact.
+fn number_of(segment: &[u8]) -> Option<u64> {
+    let (crc, header) = segment.get(..SEGMENT_HEADER_BYTES)?.split_first_chunk::<4>()?;
+    let position = u64::from_le_bytes(*header.first_chunk()?) ^ (u64::MAX >> 1);
+    (!u32::from_le_bytes(*crc) == crc32fast::hash(header)).then_some(position / SEGMENT_BYTES as u64)
 }
 
 struct Message {
     kind: u8,
     /// With its header.
     bytes: usize,
-    /// It matches its checksum and belongs to the segment.
-    intact: bool,
 }
 
 impl Message {
-    fn parse(bytes: &[u8], segment: u64) -> Option<Self> {
+    /// `None` unless it is intact, and belongs to `segment` if that is given.
+    fn parse(bytes: &[u8], segment: Option<u64>) -> Option<Self> {
         let (crc, checked) = bytes.split_first_chunk::<4>()?;
-        let (&kind, mut rest) = checked.split_first()?;
+        let (&kind, mut rest) = checked.split_first().filter(|(kind, _)| KINDS.contains(*kind))?;
         let (length, number, _page) = (integer(&mut rest)?, integer(&mut rest)?, integer(&mut rest)?);
+        if segment.is_some_and(|segment| segment != number) {
+            return None;
+        }
         let header = checked.get(..checked.len() - rest.len())?;
         let body = rest.get(..usize::try_from(length).ok()?)?;
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(body);
         hasher.update(header);
-        let intact = number == segment && hasher.finalize() == !u32::from_le_bytes(*crc);
-        Some(Self { kind, bytes: crc.len() + header.len() + body.len(), intact })
+        let intact = hasher.finalize() == !u32::from_le_bytes(*crc);
+        intact.then_some(Self { kind, bytes: crc.len() + header.len() + body.len() })
     }
 }
 
