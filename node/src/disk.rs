@@ -11,6 +11,11 @@ pub fn free_bytes(path: &Path) -> nix::Result<u64> {
     nix::sys::statvfs::statvfs(path).map(|stat| bytes(stat.blocks_available(), stat.fragment_size()))
 }
 
+/// The size of the file system of `path`.
+pub(crate) fn volume_bytes(path: &Path) -> nix::Result<u64> {
+    nix::sys::statvfs::statvfs(path).map(|stat| bytes(stat.blocks(), stat.fragment_size()))
+}
+
 /// Drops a range of `file` from the page cache, so that the next read comes from the disk. Pages that are not
 /// written yet stay.
 #[cfg(target_os = "linux")]

@@ -39,7 +39,7 @@ impl Budget {
         let (shards, used) = serving.fold((0, 0), |(count, used), (_, shard)| {
             (count + 1, used + shard.machine.header().idempotency_bytes)
         });
-        let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(limits.disk_free_bytes_min);
+        let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(node.groups.reserve.bytes());
         Self {
             explicit: Some(limits.idempotency_bytes_max).filter(|&bytes| bytes != 0),
             bytes_max: spare.saturating_add(used) / DISK_PARTS,

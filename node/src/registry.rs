@@ -212,6 +212,12 @@ impl Registry {
     }
 }
 
+/// The damaged replicas of a directory that is not locked. None if their file is unreadable.
+pub(crate) fn peek_damaged(dir: &std::path::Path) -> BTreeMap<u64, Damaged> {
+    let bytes = std::fs::read(dir.join(DAMAGED_FILE)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
 fn write_damaged(dir: &DataDir, damaged: &BTreeMap<u64, Damaged>) -> Result<(), DataDirError> {
     dir.write(DAMAGED_FILE, &serde_json::to_vec(damaged).map_err(|error| dir.error(error.to_string()))?)
 }

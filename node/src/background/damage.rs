@@ -11,7 +11,7 @@ use super::ticker;
 use crate::node::Node;
 use crate::node::damage::{group_of, is_only_copy};
 use crate::registry::Damaged;
-use crate::store::remove_moved_aside;
+use crate::store::{Engine as _, remove_moved_aside};
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pause after starting a witness or asking it to hand over, before either is tried again.
@@ -38,8 +38,17 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn set_aside_damaged(node: &Node) {
+    for (space, error) in node.engine.damaged() {
+        let group = node.groups.replica(space.replica);
+        if let Some(group) = group.filter(|group| group.state.space().number == space.generation) {
+            group.state.damage.set(&error);
+        }
+    }
     let mut leaving = Vec::new();
     for group in node.groups.all() {
+        if let Some(error) = group.state.log().damage() {
+            group.state.damage.set(&error);
+        }
         if !node.registry.is_damaged(group.replica) {
             let Some(damage) = group.state.damage.get() else { continue };
             node.record_damage(group.replica, damage);
@@ -82,8 +91,39 @@ async fn tend(node: &Node, replica: ReplicaId, record: &Damaged) -> bool {
 /// Deletes logs and engines that were moved aside whole.
 async fn remove_moved_files(node: &Node) {
     let dir = node.dir.path().to_owned();
-    let removing = move || remove_moved_aside(&dir).and_then(|()| remove_moved_aside(&dir.join("engine")));
+    let removing = move || remove_moved_aside(&dir);
     if let Ok(Err(error)) = crate::blocking::spawn(removing).await {
         tracing::warn!(%error, "failed to delete damaged files");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::put;
+    use crate::wal::Record;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_payload_that_the_log_cleaner_drops_is_recorded_as_damage() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let node = &alone.node;
+        alone.write(1, vec![put("id", r#"{"v":"MARKED"}"#)]).await;
+        let path = node.dir.path().join("log/0000000000000001.seg");
+        let at = std::fs::read(&path).unwrap().windows(6).position(|bytes| bytes == b"MARKED").unwrap();
+        std::fs::File::options().write(true).open(&path).unwrap().write_all_at(b"X", at as u64).unwrap();
+        let busy = node.wal.group(ReplicaId(9)).unwrap();
+        for index in 1..=100 {
+            let (sender, purged) = tokio::sync::oneshot::channel();
+            busy.append(vec![Record { index, term: 1, payload: vec![1; 100_000].into() }], Box::new(drop));
+            busy.purge((1, index), Box::new(move |result| drop(sender.send(result))));
+            purged.await.unwrap().unwrap();
+        }
+        assert!(!path.exists(), "the segment was not cleaned");
+        set_aside_damaged(node).await;
+        assert!(node.registry.is_damaged(ReplicaId(1)));
+        alone.end().await;
     }
 }

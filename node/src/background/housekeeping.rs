@@ -8,6 +8,7 @@ use borough_proto::wire::DiskLevel;
 
 use super::shrink::Shrinker;
 use super::ticker;
+use crate::config::EngineKind;
 use crate::idempotency::Budget;
 use crate::node::Node;
 use crate::shard::Shard;
@@ -16,6 +17,8 @@ use crate::state::SweepLimits;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
+/// What the engine stores for a document besides its key and body.
+const RECORD_EXTRA_BYTES: u64 = 100;
 
 /// Expires documents in the shards this node leads, and checks the disk and the Raft groups.
 ///
@@ -132,12 +135,27 @@ pub async fn compact(node: Arc<Node>) {
     }
 }
 
+/// About what a shard's records take, without its index rows.
+fn stored_bytes(shard: &Shard) -> u64 {
+    let header = shard.machine.header();
+    header.document_bytes
+        + header.documents * RECORD_EXTRA_BYTES
+        + header.idempotency_bytes
+        + header.changes_bytes
+}
+
 pub(super) fn check_disk(node: &Node) {
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
     let reserve = &node.groups.reserve;
+    if node.config.engine == EngineKind::Sled {
+        // Once writes have resumed, the copy that the room was kept for must not stop them again.
+        let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
+        let largest = node.shards.load().values().map(stored_bytes).max().filter(|_| !in_use);
+        reserve.keep_room_for(largest.unwrap_or(0), crate::disk::volume_bytes(node.dir.path()).unwrap_or(0));
+    }
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
-    let full = free < node.config.limits.disk_free_bytes_min;
+    let full = free < reserve.bytes();
     if node.disk_full.swap(full, Ordering::Relaxed) != full {
         if full {
             tracing::error!(free, "disk is full: writes are refused; reads and deletions are served");

@@ -202,8 +202,9 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.engine = format!("{:?}", node.config.engine).to_lowercase();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
     report.disk_full = node.disk_full.load(Ordering::Relaxed);
-    report.disk_full_in_seconds =
-        node.disk_trend.lock().seconds_until(node.config.limits.disk_free_bytes_min);
+    report.disk_full_in_seconds = node.disk_trend.lock().seconds_until(node.groups.reserve.bytes());
+    report.reclaim_blocked =
+        report.disk_full && node.groups.reserve.is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
     report
 }

@@ -60,6 +60,8 @@ impl Shrinker {
         let full = node.disk_full.load(Ordering::Relaxed);
         if full {
             self.full_at = Some(Instant::now());
+        } else {
+            node.groups.reserve.lacks_room.store(false, Ordering::Relaxed);
         }
         let urgent = self.full_at.is_some_and(|at| at.elapsed() < URGENT_FOR);
         let mut due: Vec<Shard> = node.shards.load().values().cloned().collect();
@@ -68,10 +70,13 @@ impl Shrinker {
             let (bytes, applied) = (shard.machine.header().document_bytes, shard.group.state.applied());
             self.seen.entry(shard.group.replica).or_default().is_due(bytes, applied, full, urgent)
         });
-        let unswept = unswept(due.clone(), node.map.get()).await;
-        due.retain(|shard| !unswept.contains(&shard.group.group));
-        // Even a flush takes space.
         let (reserve, free) = (&node.groups.reserve, node.disk_free_bytes.load(Ordering::Relaxed));
+        // Wait for the removal of a collection to end, unless it waits for space itself.
+        if reserve.removes_collections(free) {
+            let unswept = unswept(due.clone(), node.map.get()).await;
+            due.retain(|shard| !unswept.contains(&shard.group.group));
+        }
+        // Even a flush takes space.
         if due.is_empty() || free <= reserve.floor_bytes() {
             return;
         }
@@ -97,6 +102,7 @@ impl Shrinker {
         };
         let result = crate::blocking::spawn(shrink).await;
         reserve.shrinking.store(false, Ordering::Relaxed);
+        reserve.lacks_room.store(full && matches!(result, Ok(Ok(false))), Ordering::Relaxed);
         if let Ok(Err(error)) = &result
             && !error.is_dropped()
         {
@@ -115,7 +121,63 @@ impl Shrinker {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::shard::tests::Alone;
+    use crate::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, StoreError};
+
+    /// An engine, or one of its spaces, whose flushes meet damage.
+    #[derive(Debug)]
+    struct Damaged<T>(T);
+
+    impl Engine for Damaged<MemoryEngine> {
+        fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
+            Ok(Arc::new(Damaged(self.0.open_space(id)?)))
+        }
+
+        fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
+            self.0.spaces()
+        }
+
+        fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
+            self.0.drop_space(id)
+        }
+
+        fn disk_bytes(&self) -> Result<u64, StoreError> {
+            self.0.disk_bytes()
+        }
+    }
+
+    impl Space for Damaged<Arc<dyn Space>> {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+            self.0.scan(range, reverse)
+        }
+
+        fn apply(&self, batch: Batch) -> Result<(), StoreError> {
+            self.0.apply(batch)
+        }
+
+        fn flush(&self) -> Result<(), StoreError> {
+            Err(StoreError::Damaged { space: "test".to_owned(), detail: "checksum".to_owned() })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn damage_that_the_flush_before_shrinking_meets_marks_its_replica() {
+        let alone = Alone::on(Arc::new(Damaged(MemoryEngine::new())), Duration::from_millis(1)).await;
+        alone.write(1, vec![crate::state::tests::put("id", "{}")]).await;
+        alone.node.disk_full.store(true, Ordering::Relaxed);
+        alone.node.disk_free_bytes.store(1 << 20, Ordering::Relaxed);
+        assert_eq!(alone.shard.group.state.damage.get(), None);
+        Shrinker::default().run_if_due(&alone.node).await;
+        assert!(alone.shard.group.state.damage.get().is_some());
+        alone.end().await;
+    }
 
     #[test]
     fn a_shard_is_shrunk_after_large_deletions_have_ended_or_on_a_full_disk() {

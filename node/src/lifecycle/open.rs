@@ -28,7 +28,7 @@ use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
-use crate::store::{BufferedEngine, Engine, move_aside, open_engine, salvage};
+use crate::store::{BufferedEngine, Engine, move_aside, open_engine};
 use crate::traffic::Traffic;
 use crate::wal::{Options, Wal, WalError};
 
@@ -268,14 +268,7 @@ async fn recover_engine(
     }
     let open = || {
         let (path, kind, cache_bytes) = (path.clone(), config.engine, config.effective_engine_cache_bytes());
-        // Salvaging leaves out a damaged replica, which must stay where `borough recover` reads it.
-        let may_salvage = !has_only_copy(registry, map);
-        blocking(move || {
-            if may_salvage {
-                salvage(&path)?;
-            }
-            open_engine(kind, &path, cache_bytes, SPACES_EXPECTED)
-        })
+        blocking(move || open_engine(kind, &path, cache_bytes, SPACES_EXPECTED))
     };
     let opened = match open().await? {
         Err(error) if error.is_damage() => {

@@ -3,11 +3,13 @@
 //! Writes stop when a disk is full, and deletions when it is low. The removal of deleted collections stops a little
 //! above the floor, and the catalog at the floor. A leader goes by its own disk and by those of its best quorum, which
 //! the meta leader tells it.
+//!
+//! sled frees space only by copying a whole shard, so there the reserve grows with the largest one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -15,10 +17,14 @@ use borough_proto::GroupId;
 use borough_proto::wire::DiskLevel;
 use tokio::time::Instant;
 
+use crate::config::LimitsConfig;
+
 /// Enough for new log segments and a flush of the engine's write buffer, however high the limit is.
 const LOW_BYTES_MAX: u64 = 128 << 20;
 /// How long the meta leader's word on other disks counts. Without that leader, nobody would take it back.
 const TOLD_FOR: Duration = Duration::from_secs(10);
+/// The reserve grows to at most one part in this many of the volume.
+const VOLUME_PARTS: u64 = 10;
 
 fn low_bytes(limit: u64) -> u64 {
     (limit / 2).min(LOW_BYTES_MAX)
@@ -33,6 +39,10 @@ pub fn has_reserve(dir: &Path, limit: u64) -> bool {
 /// What a node knows about its own reserve and those of its groups.
 pub(crate) struct Reserve {
     limit: u64,
+    /// The free bytes that deleting from the largest shard needs.
+    needed: AtomicU64,
+    /// Whether the last rewrite on a full disk did not fit.
+    pub(crate) lacks_room: AtomicBool,
     /// Whether this disk was low or exhausted at the last check.
     pub(crate) low: AtomicBool,
     /// Whether the engine is rewriting files to free space.
@@ -46,11 +56,33 @@ impl Reserve {
     pub(super) fn new(limit: u64) -> Self {
         Self {
             limit,
+            needed: AtomicU64::new(0),
+            lacks_room: AtomicBool::new(false),
             low: AtomicBool::new(false),
             shrinking: AtomicBool::new(false),
             unswept: ArcSwap::default(),
             told: ArcSwap::from_pointee((Instant::now(), BTreeMap::new())),
         }
+    }
+
+    /// The free bytes below which the disk is full.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.limit.max(self.needed.load(Ordering::Relaxed))
+    }
+
+    /// Keeps room to delete from a sled shard of `shard_bytes` and to copy the rest. An operator who has lowered the
+    /// limit wants no more than that.
+    pub(crate) fn keep_room_for(&self, shard_bytes: u64, volume_bytes: u64) {
+        if self.limit >= LimitsConfig::default().disk_free_bytes_min {
+            let needed = self.floor_bytes() * 3 / 2 + shard_bytes / 2 * 5;
+            self.needed.store(needed.min(volume_bytes / VOLUME_PARTS), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a full disk with `free` bytes has too little room to free the space of deleted data.
+    pub(crate) fn is_stuck(&self, free: u64) -> bool {
+        self.lacks_room.load(Ordering::Relaxed)
+            || !(self.removes_collections(free) || self.unswept.load().is_empty())
     }
 
     /// The free bytes that no change may use.
@@ -66,7 +98,7 @@ impl Reserve {
 
     /// The level of this node's disk when it has `free` bytes.
     pub(crate) fn level(&self, free: u64) -> DiskLevel {
-        if free >= self.limit {
+        if free >= self.bytes() {
             DiskLevel::Free
         } else if free > low_bytes(self.limit) {
             DiskLevel::Full
@@ -109,6 +141,18 @@ impl Reserve {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reserve_follows_the_largest_shard_within_bounds() {
+        let mib = |limit: u64, shard: u64| {
+            let reserve = Reserve::new(limit << 20);
+            reserve.keep_room_for(shard << 20, 100_000 << 20);
+            assert_eq!(reserve.level(reserve.bytes() - 1), DiskLevel::Full);
+            reserve.bytes() >> 20
+        };
+        assert_eq!([10, 1000, 9000].map(|shard| mib(256, shard)), [256, 2596, 10_000]);
+        assert_eq!([100, 20_000].map(|limit| mib(limit, 9000)), [100, 20_000]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_uses_the_reserve_only_where_that_helps_and_never_the_floor() {

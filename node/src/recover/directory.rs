@@ -13,7 +13,8 @@ use super::report::Report;
 use super::{Observer, Progress, ensure_supported};
 use crate::identity::{self, ENGINE_DIR, LOG_DIR};
 use crate::raft::stored;
-use crate::store::{self, Engine, FJALL_DIR, FjallEngine, Space, StoreError};
+use crate::registry::{self, Damaged};
+use crate::store::{self, Engine, Space, StoreError};
 use crate::wal::{Salvage, SalvagedLog};
 
 /// The page cache of each directory's engine, and the number of spaces that it is divided among.
@@ -39,7 +40,17 @@ pub(super) struct Stored {
     /// The log is known to have its last records.
     pub has_tail: bool,
     /// In the working copy: one for each engine that has it and can open it.
-    pub spaces: Vec<Arc<dyn Space>>,
+    pub spaces: Vec<(Arc<dyn Space>, Trust)>,
+}
+
+/// What is known of a space. The better comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trust {
+    Intact,
+    /// Its node has recorded damage. Reads of the damaged records fail.
+    Damaged,
+    /// It opened only without its checks, so it may lack writes without any read failing.
+    Partial,
 }
 
 impl Directory {
@@ -73,24 +84,41 @@ impl Directory {
         observer: Observer<'_>,
     ) -> Result<Vec<Stored>> {
         let (mut logs, mut spaces) = (self.logs(report)?, BTreeMap::<ReplicaId, Vec<_>>::new());
-        for engine in self.engines(work, report, observer)? {
+        for (engine, copy) in self.engines(work, report, observer)? {
             for space in self.tolerate(engine.spaces(), report)?.into_iter().flatten() {
-                spaces.entry(space.replica).or_default().push((space, Arc::clone(&engine)));
+                spaces.entry(space.replica).or_default().push((space, Arc::clone(&engine), copy.clone()));
                 logs.entry(space.replica).or_default();
             }
         }
-        let mut replicas = Vec::new();
+        let (mut replicas, recorded) = (Vec::new(), registry::peek_damaged(&self.path));
         for (id, (log, has_tail)) in logs {
             observer(Progress::Working)?;
             let (logged, spaces) = (log.generation.as_ref(), spaces.remove(&id).unwrap_or_default());
             let group = logged.and_then(|(_, data)| stored::group(data));
-            let Some(group) = group.or_else(|| known.get(&id.get()).copied()) else { continue };
+            let damaged = recorded.get(&id.get());
+            let group = group.or_else(|| known.get(&id.get()).copied());
+            let Some(group) = group.or_else(|| Some(GroupId(damaged?.group?))) else { continue };
+            if let Some(Damaged { detail, .. }) = damaged {
+                report.add_damage(
+                    &self.path,
+                    format!("{}: the node had found damage: {detail}", group.title()),
+                );
+            }
             // A later generation may be a snapshot that has not arrived in full.
-            let oldest = spaces.iter().map(|(space, _)| space.generation).min();
+            let oldest = spaces.iter().map(|(space, ..)| space.generation).min();
             let generation = logged.map(|(generation, _)| *generation).or(oldest);
             let mut opened = Vec::new();
-            for (space, engine) in spaces.iter().filter(|(space, _)| Some(space.generation) == generation) {
-                opened.extend(self.tolerate(engine.open_space(*space), report)?);
+            for (space, engine, copy) in
+                spaces.iter().filter(|(space, ..)| Some(space.generation) == generation)
+            {
+                opened.extend(match self.tolerate(engine.open_space(*space), report)? {
+                    Some(space) => {
+                        Some((space, if damaged.is_some() { Trust::Damaged } else { Trust::Intact }))
+                    }
+                    None => {
+                        store::open_damaged_sled(&**engine, copy, *space).map(|space| (space, Trust::Partial))
+                    }
+                });
             }
             replicas.push(Stored { directory: self.path.clone(), id, group, log, has_tail, spaces: opened });
         }
@@ -116,12 +144,13 @@ impl Directory {
         Ok(logs)
     }
 
+    /// Each with the directory of its copy.
     fn engines(
         &self,
         work: &Path,
         report: &mut Report,
         observer: Observer<'_>,
-    ) -> Result<Vec<Arc<dyn Engine>>> {
+    ) -> Result<Vec<(Arc<dyn Engine>, PathBuf)>> {
         let mut engines = Vec::new();
         fs::create_dir(work)?;
         for (number, original) in versions(&self.path, ENGINE_DIR)?.iter().enumerate() {
@@ -131,16 +160,9 @@ impl Directory {
                 report.add_damage(&self.path, format!("{} has no valid engine marker", original.display()));
                 continue;
             };
-            // fjall moves a damaged database aside within the engine's directory.
-            for database in versions(&copy, FJALL_DIR)?.iter().filter(|path| !path.ends_with(FJALL_DIR)) {
-                let parent = database.with_extension("engine");
-                fs::create_dir(&parent).and_then(|()| fs::rename(database, parent.join(FJALL_DIR)))?;
-                let engine = self.tolerate(FjallEngine::open(&parent, CACHE_BYTES), report)?;
-                engines.extend(engine.map(|engine| Arc::new(engine) as Arc<dyn Engine>));
-            }
-            engines.extend(
-                self.tolerate(store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED), report)?,
-            );
+            let engine =
+                self.tolerate(store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED), report)?;
+            engines.extend(engine.map(|engine| (engine, copy)));
         }
         Ok(engines)
     }

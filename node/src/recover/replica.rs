@@ -10,7 +10,7 @@ use anyhow::Result;
 use borough_proto::{ClusterMap, GroupId, ReplicaId, wire};
 use bytes::Bytes;
 
-use super::directory::Stored;
+use super::directory::{Stored, Trust};
 use super::report::Report;
 use crate::cache::Cache;
 use crate::map::MapCell;
@@ -40,6 +40,7 @@ pub(super) struct Replica {
     membership: wire::Membership,
     /// It has every entry that it ever acknowledged.
     whole: bool,
+    trust: Trust,
     machine: Option<(Arc<dyn Machine>, VersionedSpace)>,
 }
 
@@ -51,6 +52,11 @@ impl Replica {
             return Err(StoreError::Damaged { space, detail });
         };
         machine.apply(space, commands, (Bytes::from_static(POSITION_KEY), Bytes::new())).map(drop)
+    }
+
+    /// Whether it has all writes up to `reached`, except in records that fail to read.
+    pub fn is_exact(&self) -> bool {
+        self.trust != Trust::Partial
     }
 
     fn next_index(&self) -> u64 {
@@ -114,7 +120,8 @@ pub(super) fn is_quorum(replicas: &[Replica]) -> bool {
     let is_here = |id: &&u64| replicas.iter().any(|replica| replica.whole && replica.id.get() == **id);
     let has_majority =
         |voters: &wire::VoterSet| 2 * voters.replicas.iter().filter(is_here).count() > voters.replicas.len();
-    let configs = replicas.first().map_or(&[][..], |best| &best.membership.configs);
+    let best = replicas.first().filter(|best| best.is_exact());
+    let configs = best.map_or(&[][..], |best| &best.membership.configs);
     !configs.is_empty() && configs.iter().all(has_majority)
 }
 
@@ -147,23 +154,25 @@ impl Replayer {
         let mut replicas = Vec::new();
         for stored in group {
             let mut copies = Vec::new();
-            for space in &stored.spaces {
-                copies.extend(self.replay_over(Arc::clone(space), &stored, report)?);
+            for (space, trust) in &stored.spaces {
+                copies.extend(self.replay_over(Arc::clone(space), *trust, &stored, report)?);
             }
-            let is_sound = |copy: &Replica| copy.reached >= stored.log.last() && copy.is_readable();
+            let is_sound =
+                |copy: &Replica| copy.is_exact() && copy.reached >= stored.log.last() && copy.is_readable();
             // A log that was never purged can replace a damaged engine.
             if stored.spaces.is_empty() || (stored.log.read(0).is_some() && !copies.iter().any(is_sound)) {
-                replicas.extend(self.replay_over(self.new_space()?, &stored, report)?);
+                replicas.extend(self.replay_over(self.new_space()?, Trust::Intact, &stored, report)?);
             }
             replicas.append(&mut copies);
         }
-        replicas.sort_by_key(|replica| Reverse(replica.reached));
+        replicas.sort_by_key(|replica| (Reverse(replica.reached), replica.trust));
         Ok(replicas)
     }
 
     fn replay_over(
         &self,
         space: Arc<dyn Space>,
+        trust: Trust,
         stored: &Stored,
         report: &mut Report,
     ) -> Result<Option<Replica>> {
@@ -176,6 +185,7 @@ impl Replayer {
             id: stored.id,
             membership: wire::Membership::default(),
             whole: false,
+            trust,
             machine: None,
         };
         let catalog = CatalogMachine::new(MapCell::default());

@@ -66,6 +66,11 @@ pub(super) fn choose(
         let parts = uncovered(&covered, range);
         let Some(best) = replicas.first().filter(|_| !parts.is_empty()) else { continue };
         covered.advance(range, 1);
+        if !best.is_exact() {
+            let detail =
+                format!("shard {id}: its engine opened only in part, so earlier writes may be lost too");
+            report.add_damage(&best.directory, detail);
+        }
         let header = replicas.iter().find_map(header_of).unwrap_or_default();
         // Successors or sources that are not here may have served since.
         let may_be_replaced = header.phase() == Phase::Sealed || map.is_target(ShardId(id));
@@ -143,7 +148,7 @@ impl Shard {
     /// Whether there is a replica of this rank, and it has the same entries as the best.
     fn is_current(&self, rank: usize) -> bool {
         let reached = |rank: usize| self.replicas.get(rank).map(|replica| replica.reached);
-        reached(rank) == reached(0)
+        reached(rank) == reached(0) && self.replicas.get(rank).is_some_and(Replica::is_exact)
     }
 
     pub fn unreadable(&self, definitions: &wire::ClusterMap) -> Vec<Unreadable> {

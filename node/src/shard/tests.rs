@@ -28,9 +28,13 @@ pub struct Alone {
 impl Alone {
     /// With a log that gathers for so long.
     pub async fn start(pause: Duration) -> Self {
+        Self::on(Arc::new(MemoryEngine::new()), pause).await
+    }
+
+    pub async fn on(engine: Arc<dyn crate::store::Engine>, pause: Duration) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let environment = Environment {
-            engine: Some(Arc::new(MemoryEngine::new())),
+            engine: Some(engine),
             log: Driver::Task(Arc::new(move || pause)),
             ..Environment::default()
         };

@@ -108,6 +108,10 @@ impl Engine for BufferedEngine {
         self.inner.verify()
     }
 
+    fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
+        self.inner.damaged()
+    }
+
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
         self.inner.share_cache(shares);
     }

@@ -32,13 +32,12 @@ use borough_proto::ReplicaId;
 use bytes::Bytes;
 
 pub use self::buffer::BufferedEngine;
-pub(crate) use self::fjall::DATABASE as FJALL_DIR;
 pub use self::fjall::FjallEngine;
-pub(crate) use self::fjall::salvage;
 pub use self::memory::MemoryEngine;
 pub(crate) use self::open::kind_in;
 pub use self::open::{is_new, open_engine};
 pub use self::sled::SledEngine;
+pub(crate) use self::sled::open_damaged as open_damaged_sled;
 pub use self::snapshot::{PointInTime, VersionedSpace};
 #[cfg(test)]
 pub(crate) use self::tests::StopOnDrop;
@@ -187,6 +186,11 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Verifies the checksums of the engine's files, reading past all caches. Each step blocks briefly.
     fn verify(&self) -> Verification {
         Box::new(std::iter::empty())
+    }
+
+    /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.
+    fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
+        Vec::new()
     }
 
     /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep

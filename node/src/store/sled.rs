@@ -140,6 +140,19 @@ impl Engine for SledEngine {
     }
 }
 
+/// Opens a space that `engine` refuses as damaged, by deleting from the engine's directory `dir` first the checkpoint
+/// file and then sled's index of its log. The space may lack any writes, so this is only for copies.
+pub(crate) fn open_damaged(engine: &dyn Engine, dir: &Path, id: SpaceId) -> Option<Arc<dyn Space>> {
+    ["checkpoint", "snap."].into_iter().find_map(|prefix| {
+        for entry in std::fs::read_dir(dir.join(id.to_string())).ok()?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with(prefix) {
+                std::fs::remove_file(entry.path()).ok()?;
+            }
+        }
+        engine.open_space(id).ok()
+    })
+}
+
 /// An open database. It closes when its last handle is dropped.
 #[derive(Clone)]
 struct Open {

@@ -1,7 +1,7 @@
 //! The suite that every engine must pass, and engine-specific tests.
 
 mod buffer;
-mod damage;
+pub(super) mod damage;
 mod point_in_time;
 mod removal;
 

@@ -78,7 +78,7 @@ fn rewrite_below(dir: &Path) -> Result<(), StoreError> {
     sync_dir(dir)
 }
 
-fn rewrite(path: &Path) -> io::Result<()> {
+pub(super) fn rewrite(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut end = 0;

@@ -1,23 +1,30 @@
 //! The condition of shards that refuse writes, because they have no quorum without a full disk.
 
 use borough_proto::conditions::{Condition, Kind};
-use borough_proto::wire::DiskLevel;
+use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::wire::{self, DiskLevel};
 
 use super::Facts;
 use crate::placement::disks::full_groups;
 
 const WAYS_OUT: &str = "grow the volumes, add a node with `borough node --join ADDR`, or delete data with \
-                        `borough collection delete NAME`; writes then resume by themselves. Deleting frees \
-                        space only if a copy of the remaining data fits into the free space: on sled twice the data \
-                        of one shard, on fjall the data of the node";
+                        `borough collection delete NAME`; writes then resume by themselves";
+const ADD_ROOM: &str = "grow the volumes, or add a node with `borough node --join ADDR`; there is too little room \
+                        to free the space of deleted data";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let full = full_groups(facts.map, facts.observed);
     let shards = full.iter().filter(|(group, _)| group.shard().is_some()).count();
+    let is_stuck = |report: &wire::NodeReport| {
+        report.disk_full
+            && serde_json::from_str::<NodeDiagnostics>(&report.diagnostics)
+                .is_ok_and(|node| node.reclaim_blocked)
+    };
+    let ways_out = if facts.reports().any(is_stuck) { ADD_ROOM } else { WAYS_OUT };
     let (rest, remedy) = match full.iter().map(|(_, level)| *level).max() {
         None | Some(DiskLevel::Free) => return Vec::new(),
-        Some(DiskLevel::Full) => ("reads, deletions and backups still work", WAYS_OUT),
-        Some(DiskLevel::Low) => ("the reserve is too low even for deleting documents", WAYS_OUT),
+        Some(DiskLevel::Full) => ("reads, deletions and backups still work", ways_out),
+        Some(DiskLevel::Low) => ("the reserve is too low even for deleting documents", ways_out),
         Some(DiskLevel::Exhausted) => ("the reserve is used up, so only reads work", "grow the volumes"),
     };
     let message =

@@ -1,17 +1,69 @@
-//! Verifies fjall's table lists, which fjall reads unchecked. After a bit flip it would omit tables and then
-//! delete them.
+//! Verifies and changes fjall's table lists. fjall reads them unchecked, so after a bit flip it would omit tables and
+//! then delete them.
 //!
 //! Format of version 3, from the source of the `lsm-tree` crate: a keyspace's `current` file holds its
-//! version number `N` (`u64 LE`), the `xxh3_128` of the file `vN` (`u128 LE`), and a zero byte.
+//! version number `N` (`u64 LE`), the `xxh3_128` of the file `vN` (`u128 LE`), and a zero byte. That file lists a
+//! table as its id (`u64 LE`), a zero byte and its checksum (`u128 LE`).
 
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::Path;
-use std::{fs, io};
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::KEYSPACES;
+use crate::store::StoreError;
+use crate::store::files::{failed, sync_dir};
 
 const CURRENT: &str = "current";
+const NEXT: &str = "current.new";
+
+/// A table as its list names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Listed {
+    pub id: u64,
+    pub checksum: u128,
+}
+
+impl Listed {
+    fn entry(self) -> Vec<u8> {
+        [&self.id.to_le_bytes()[..], &[0], &self.checksum.to_le_bytes()].concat()
+    }
+}
+
+/// Atomically puts new tables in the places of old ones in the list of a closed keyspace. Those that it no longer has
+/// are skipped.
+pub(super) fn replace(
+    keyspace: &Path,
+    tables: impl Iterator<Item = (Listed, Listed)>,
+) -> Result<(), StoreError> {
+    let read = |name: &str| fs::read(keyspace.join(name)).map_err(failed("read", &keyspace.join(name)));
+    let write = |name: &str, bytes: &[u8]| {
+        let path = keyspace.join(name);
+        let written =
+            File::create(&path).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+        written.map_err(failed("write", &path)).and_then(|()| sync_dir(keyspace))
+    };
+    let pointer =
+        |number: u64, list: &[u8]| [&number.to_le_bytes()[..], &xxh3_128(list).to_le_bytes(), &[0]].concat();
+    let current = read(CURRENT)?;
+    let number = current.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
+    let mut list = read(&format!("v{number}"))?;
+    if current != pointer(number, &list) {
+        let detail = format!("{}: the table list does not match its checksum", keyspace.display());
+        return Err(StoreError::Damaged { space: "any".to_owned(), detail });
+    }
+    for (old, new) in tables.map(|(old, new)| (old.entry(), new.entry())) {
+        if let Some(at) = list.windows(old.len()).position(|entry| entry == old) {
+            list.splice(at..at + old.len(), new);
+        }
+    }
+    write(&format!("v{}", number + 1), &list)?;
+    write(NEXT, &pointer(number + 1, &list))?;
+    fs::rename(keyspace.join(NEXT), keyspace.join(CURRENT))
+        .map_err(failed("rename", &keyspace.join(NEXT)))?;
+    sync_dir(keyspace)
+}
 
 /// Checks the table list of every keyspace in `dir`, and describes the first corruption found.
 ///

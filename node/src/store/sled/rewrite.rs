@@ -238,3 +238,24 @@ pub(super) fn recover(dir: &Path) -> Result<(), StoreError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Engine as _;
+    use crate::store::tests::{batch, content, id, put};
+
+    #[test]
+    fn a_copy_that_does_not_open_leaves_the_original_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = SledEngine::open(dir.path(), 1 << 20, 1).unwrap();
+        engine.open_space(id(1, 0)).unwrap().apply(batch([put("a", "1")])).unwrap();
+        let space = engine.slots.enter(id(1, 0)).open().unwrap();
+        let settings = dir.path().join("trash-copy-r1-g0/conf");
+        let damage_copy = || fs::write(&settings, "these are not sled's settings").is_ok();
+        assert!(engine.rewrite(&space, true, damage_copy).unwrap_err().is_damage());
+        space.apply(batch([put("b", "2")])).unwrap();
+        assert!(engine.rewrite(&space, true, || true).unwrap());
+        assert_eq!(content(&*space).unwrap().len(), 2);
+    }
+}

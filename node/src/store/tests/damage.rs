@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Fixture, Kind, batch, content, id, noise, open, put};
 use crate::config::EngineKind;
-use crate::store::{StoreError, salvage};
+use crate::store::{StoreError, open_damaged_sled};
 
 /// Fills a space with small and large values over several flushes and restarts, and returns its contents.
 fn filled(fixture: &mut Fixture) -> BTreeMap<Bytes, Bytes> {
@@ -172,7 +172,7 @@ fn sled_data_older_than_its_checkpoint_is_refused() {
 }
 
 /// Flips a bit wherever a file of the engine holds the start of `value`, except in fjall's journals.
-fn flip(dir: &Path, value: &[u8]) {
+pub(in crate::store) fn flip(dir: &Path, value: &[u8]) {
     use std::os::unix::fs::FileExt as _;
     let mut flips = 0;
     for path in files(dir).iter().filter(|path| path.extension().is_none_or(|extension| extension != "jnl")) {
@@ -242,20 +242,43 @@ fn verification_finds_nothing_during_writes_and_after_restarts() {
 }
 
 #[test]
-fn a_damaged_table_of_fjall_costs_only_its_space() {
-    let mut fixture = damaged_while_open(EngineKind::Fjall);
-    fixture.reopen();
-    let spaces = |fixture: &Fixture| {
-        [1, 3].map(|replica| content(&*fixture.engine().open_space(id(replica, 0)).unwrap()).unwrap())
-    };
-    let expected = spaces(&fixture);
-    assert!(fixture.engine().drop_space(id(2, 0)).unwrap_err().is_damage());
-    fixture.reopen();
-    assert_eq!(fixture.engine().spaces().unwrap(), [id(1, 0), id(3, 0)]);
+fn verification_of_sled_finds_a_zeroed_sector_anywhere_in_a_segment() {
+    use std::os::unix::fs::FileExt as _;
+    const SEGMENT: usize = 512 << 10;
+    let fixture = Fixture::new(Kind::Disk(EngineKind::Sled));
+    let space = fixture.space();
+    for key in 0..3000 {
+        space.apply(batch([put(format!("{key:04}"), noise(key, 300))])).unwrap();
+    }
+    space.flush().unwrap();
+    let path = fixture.dir.path().join(id(1, 0).to_string()).join("db");
+    let (whole, file) = (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
+    let position =
+        |at: &usize| u64::from_le_bytes(whole[at + 4..at + 12].try_into().unwrap()) ^ (u64::MAX >> 1);
+    let oldest = (0..whole.len()).step_by(SEGMENT).min_by_key(position).unwrap();
+    for (from, bytes) in [(0, 4096), (100 << 10, 4096), (SEGMENT / 2, SEGMENT / 2)] {
+        let at = oldest + from;
+        file.write_all_at(&vec![0; bytes], at as u64).unwrap();
+        assert!(
+            fixture.engine().verify().any(|step| step.is_err_and(|(_, error)| error.is_damage())),
+            "{from}"
+        );
+        file.write_all_at(&whole[at..at + bytes], at as u64).unwrap();
+        assert!(fixture.engine().verify().all(|step| step.is_ok()));
+    }
+}
+
+#[test]
+fn a_sled_space_that_is_refused_opens_for_recovery_with_its_earlier_writes() {
+    let mut fixture = Fixture::new(Kind::Disk(EngineKind::Sled));
+    for key in 0..2 {
+        fixture.space().apply(batch([put(format!("{key}"), noise(key, 100))])).unwrap();
+        fixture.space().flush().unwrap();
+    }
     fixture.engine = None;
-    salvage(fixture.dir.path()).unwrap();
+    flip(fixture.dir.path(), &noise(1, 100));
     fixture.open();
-    assert!(spaces(&fixture) == expected);
-    assert!(fixture.engine().verify().all(|step| step.is_ok()));
-    assert!(fixture.dir.path().join("damaged-db-1").exists());
+    assert!(fixture.engine().open_space(id(1, 0)).unwrap_err().is_damage());
+    let space = open_damaged_sled(fixture.engine(), fixture.dir.path(), id(1, 0)).unwrap();
+    assert_eq!(Vec::from_iter(content(&*space).unwrap().into_values()), [noise(0, 100)]);
 }
