@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Op.action.update")
         .boxed(".borough.v1.Op.action.delete_all")
         .boxed(".borough.v1.Op.options")
+        .boxed(".borough.v1.IndexScan.select")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.UnitReply.step")
         .boxed(".borough.v1.UnitReply.leases")

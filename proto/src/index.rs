@@ -5,11 +5,14 @@ mod expression;
 pub mod filter;
 pub mod path;
 pub mod plan;
+mod projection;
 pub mod row;
+pub mod search;
 mod shape;
 pub mod value;
 
 pub use expression::Expression;
+pub use projection::Projection;
 
 /// A member of a request that is not acceptable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

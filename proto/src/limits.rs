@@ -102,3 +102,15 @@ pub const EXPRESSION_COMPARISONS_MAX: usize = 64;
 pub const EXPRESSION_DEPTH_MAX: usize = 16;
 /// Most values of an `IN`.
 pub const IN_VALUES_MAX: usize = 1000;
+/// Most `fields` of a read.
+pub const PROJECTION_FIELDS_MAX: usize = 64;
+/// Rows after which a `:query` ends its page, or refuses its `skip` or `totalSize`.
+pub const QUERY_ROWS_MAX: u32 = 100_000;
+/// Likewise, the bytes of documents. A document counts once for each field of a filter that is tested on it.
+pub const QUERY_BYTES_MAX: u32 = 256 << 20;
+/// Most indexes of a collection that have an array field.
+pub const ARRAY_INDEXES_MAX: usize = 4;
+/// Most distinct elements of an indexed array.
+pub const ARRAY_ELEMENTS_MAX: usize = 100;
+/// Likewise in a unique index, where each element needs a claim.
+pub const UNIQUE_ARRAY_ELEMENTS_MAX: usize = 20;

@@ -36,6 +36,7 @@ macro_rules! added {
 
 added! {
     NO_INDEX = "no-index", 400, "No index serves the query";
+    QUERY_TOO_COSTLY = "query-too-costly", 400, "The query reads too much";
     TOO_MANY_SHARDS = "too-many-shards", 400, "The watch covers too many shards";
     CHANGES_NOT_RECORDED = "changes-not-recorded", 409, "Changes are not recorded";
     UNIQUE_VIOLATION = "unique-violation", 409, "The value is taken";
@@ -176,6 +177,12 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
     let rule = if taken {
         let paths: Vec<_> = index.fields.iter().map(|field| format!("{:?}", field.path)).collect();
         format!("{} must be unique; another document has this value", paths.join(" together with "))
+    } else if field.array {
+        let (path, expected, elements) = (&field.path, FieldType::from(field.kind()), index.elements_max());
+        format!(
+            "{path:?} must be null or an array of at most {elements} distinct {expected}s{size}, \
+             and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes for each"
+        )
     } else {
         let (path, expected) = (&field.path, FieldType::from(field.kind()));
         format!(
@@ -185,7 +192,7 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
     let mut problem = FullProblem::new(kind, format!("index {}: {rule}", index.name));
     problem.index = Some(index.name.clone());
     problem.field = Some(field.path.clone());
-    problem.limit = (!taken).then_some(limit as u64);
+    problem.limit = (!taken).then_some(if field.array { index.elements_max() } else { limit } as u64);
     problem
 }
 

@@ -31,6 +31,7 @@ mod headers;
 mod indexes;
 mod parameters;
 mod problems;
+mod queries;
 mod subscriptions;
 mod tokens;
 mod updates;
@@ -61,6 +62,7 @@ fn description() -> serde_json::Value {
         collections::Routes::openapi(),
         documents::Routes::openapi(),
         updates::Routes::openapi(),
+        queries::Routes::openapi(),
         watch::Routes::openapi(),
         indexes::Routes::openapi(),
         subscriptions::Routes::openapi(),

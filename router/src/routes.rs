@@ -119,6 +119,11 @@ table! { |method|
         spec(Get, Route::Count, Need::Read).collection(collection);
     Target::Size { collection, id: Some(id) } => "/v1/{collection}/{id}:size",
         spec(Get, Route::Count, Need::Read).collection(collection).id(id);
+    Target::Query { collection, id: None } => "/v1/{collection}:query",
+        spec(Post, Route::List, Need::Read).collection(collection);
+    Target::Query { collection, id: Some(id) } => "/v1/{collection}/{id}:query",
+        spec(Post, Route::List, Need::Read).collection(collection).id(id);
+    Target::BatchGetKeys => "/v1:batchGet", spec(Post, Route::BatchGet, Need::ReadInBody);
     Target::BatchGet { collection } => "/v1/{collection}:batchGet",
         spec(Post, Route::BatchGet, Need::ReadInBody).collection(collection);
     Target::BatchWrite { collection } => "/v1/{collection}:batchWrite",

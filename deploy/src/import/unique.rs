@@ -14,7 +14,7 @@ use anyhow::Result;
 use borough_client::Error;
 use borough_proto::document::{flags, inspect};
 use borough_proto::http_api::Index;
-use borough_proto::index::row::{Source, claim_of};
+use borough_proto::index::row::{Source, claims_of};
 use borough_proto::wire::IndexInfo;
 use futures::{StreamExt as _, stream};
 
@@ -114,10 +114,10 @@ impl Order {
         let (id, sort, body) = (item.id.as_str(), item.sort.as_deref(), text.as_bytes());
         let flags = inspect(body).and_then(|inspected| flags(&inspected, id, sort)).unwrap_or_default();
         let value = |(position, index): (usize, &IndexInfo)| {
-            let claim = claim_of(index, Source { id, sort, flags, body })?;
-            Some(self.hasher.hash_one((position, claim.id, claim.sort)))
+            let claims = claims_of(index, Source { id, sort, flags, body }).into_iter();
+            claims.map(move |claim| self.hasher.hash_one((position, claim.id, claim.sort)))
         };
-        self.unique.iter().enumerate().filter_map(value).collect()
+        self.unique.iter().enumerate().flat_map(value).collect()
     }
 
     /// The rows to send now that none is in flight.

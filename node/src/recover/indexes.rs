@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use anyhow::Result;
-use borough_proto::index::row::{Source, claim_key, row};
+use borough_proto::index::row::{Source, claim_key, rows};
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message as _;
@@ -37,14 +37,17 @@ impl IndexCheck {
             }
             let (id, sort) = (record.id.as_str(), record.sort.as_deref());
             for index in self.ready.iter().filter(|index| index.collection == record.collection) {
-                let claim = match row(index, Source { id, sort, flags: record.flags, body: &record.body }) {
-                    Ok(Some(row)) if index.unique && row.complete => claim_key(index, id, &row.values),
-                    Ok(_) => continue,
-                    Err(_) => wire::DocumentKey { collection: index.id, ..Default::default() },
+                let claims = match rows(index, Source { id, sort, flags: record.flags, body: &record.body }) {
+                    Ok(rows) => (rows.iter().filter(|placed| index.unique && placed.row.complete))
+                        .map(|placed| claim_key(index, id, &placed.row.values))
+                        .collect(),
+                    Err(_) => vec![wire::DocumentKey { collection: index.id, ..Default::default() }],
                 };
-                let mut key = claim.encode_length_delimited_to_vec();
-                key.extend_from_slice(&state::document_key(record.collection, id, sort));
-                changes.push((key.into(), Some(Bytes::new())));
+                for claim in claims {
+                    let mut key = claim.encode_length_delimited_to_vec();
+                    key.extend_from_slice(&state::document_key(record.collection, id, sort));
+                    changes.push((key.into(), Some(Bytes::new())));
+                }
             }
         }
         if !changes.is_empty() {

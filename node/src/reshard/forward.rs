@@ -12,6 +12,7 @@ use borough_proto::wire::data_request::Op;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome};
 use borough_proto::{ShardId, format};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -77,6 +78,7 @@ impl<'a> Forward<'a> {
             Op::Read(read) => Answer::Read(self.read(read).await?),
             Op::Write(write) => Answer::Write(self.write(write.command.unwrap_or_default()).await?),
             Op::Scan(scan) => Answer::Scan(self.scan(scan).await?),
+            Op::IndexScan(scan) if scan.select.is_some() => Answer::IndexScan(self.select(scan).await?),
             Op::IndexScan(scan) if scan.count || scan.index == 0 => {
                 Answer::IndexScan(self.count(scan).await?)
             }
@@ -272,6 +274,31 @@ impl<'a> Forward<'a> {
             page.more = true;
         }
         Ok(page)
+    }
+
+    /// Successors stop at different ranks, and only what lies before all of those can be reported, or counted.
+    async fn select(&self, mut scan: wire::IndexScan) -> Result<wire::IndexScanReply, Fault> {
+        let (counts, reverse) = (std::mem::take(&mut scan.count), scan.reverse);
+        if let Some(select) = scan.select.as_mut().filter(|_| counts) {
+            (select.ranks_only, scan.limit) = (true, u32::MAX);
+        }
+        let order = |one: &Bytes, other: &Bytes| if reverse { other.cmp(one) } else { one.cmp(other) };
+        let mut all = wire::IndexScanReply { selected: true, ..Default::default() };
+        for (shard, hashes) in self.within(scan.hashes) {
+            let part = self.rows(shard, wire::IndexScan { hashes, ..scan.clone() }).await?;
+            all.selected &= part.selected;
+            all.rows_read += part.rows_read;
+            all.bytes_read += part.bytes_read;
+            all.resume = all.resume.into_iter().chain(part.resume).min_by(order);
+            all.items.extend(part.items);
+        }
+        all.items
+            .retain(|item| all.resume.as_ref().is_none_or(|resume| order(&item.position, resume).is_le()));
+        all.items.sort_by(|one, other| order(&one.position, &other.position));
+        if counts {
+            all.count = std::mem::take(&mut all.items).len() as u64;
+        }
+        Ok(all)
     }
 
     async fn subscription(&self, mut call: wire::SubscriptionCall) -> Result<wire::SubscriptionReply, Fault> {

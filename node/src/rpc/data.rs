@@ -29,6 +29,7 @@ use crate::fault::reorder;
 use crate::node::Node;
 use crate::raft::ReadError;
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
+use crate::state::index::Selector;
 use crate::transactions::unreadable;
 
 mod read_batch;
@@ -570,10 +571,25 @@ async fn serve_scan(
 async fn serve_index_scan(
     map: &ClusterMap,
     shard: &Shard,
-    scan: wire::IndexScan,
+    mut scan: wire::IndexScan,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     let wait = barrier(map, shard, scan.freshness, deadline).await?;
+    if let Some(select) = scan.select.take() {
+        let selector = Selector::new(scan, *select).map(Arc::new);
+        let selector = selector.map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?;
+        let selecting = shard.select_with(&selector, read_time(shard), wait);
+        let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
+        return Ok((Answer::IndexScan(reply), index));
+    }
+    // The caller does not see these options in its map, and has planned the wrong range.
+    if let Some(index) = map.index(scan.index).filter(|index| !index.is_plain()) {
+        let detail = format!(
+            "index {} has an array or descending field; upgrade this router or client to query it",
+            index.name
+        );
+        return Err(Fault::new(FaultCode::OutdatedNode, detail));
+    }
     let scanning = shard.index_scan_with(&scan, read_time(shard), wait);
     let (reply, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))

@@ -3,6 +3,7 @@
 pub mod audit;
 mod query;
 mod rows;
+mod select;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use query::Cursor;
+pub(crate) use select::{Merge, Selector};
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
 use super::{View, damaged, keys, load_all};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::ShardId;
-use borough_proto::index::row::{claim_of, claim_owner};
+use borough_proto::index::row::{claim_owner, claims_of};
 use borough_proto::wire::{self, Claim, Fault, FaultCode, index_task::Task};
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ pub(super) async fn holder_version(
     let index = map.index(key.collection).ok_or_else(unknown)?;
     let document = host.read(owner.clone(), deadline).await?;
     Ok(document
-        .filter(|document| claim_of(index, document.into()) == claim.key)
+        .filter(|document| claims_of(index, document.into()).contains(key))
         .map(|document| document.version))
 }
 

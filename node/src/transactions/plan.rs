@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::index::row::{Source, claim_of};
+use borough_proto::index::row::{Source, claims_of};
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::value_change::Kind as Change;
 use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange, op::Action, step::Kind};
@@ -92,7 +92,7 @@ fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
     let claims = map
         .indexes_of(op.collection)
         .filter(|index| index.unique)
-        .filter_map(|index| claim_of(index, document));
+        .flat_map(|index| claims_of(index, document));
     claims
         .map(|claim| ValueChange { claim: Some(claim), owner: Some(key_of(op)), kind: Change::Gained.into() })
         .collect()

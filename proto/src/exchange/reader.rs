@@ -11,10 +11,12 @@ use crate::error::Outcome;
 use crate::{ClusterMap, ShardId, wire};
 
 mod query;
+mod select;
 mod snapshot;
 mod unique;
 
 pub use query::Found;
+pub use select::Selected;
 
 /// What a read needs from the request that it serves.
 pub trait ReadContext: Send + Sync {

@@ -50,11 +50,23 @@ pub struct IndexField {
     /// Treats A-Z as a-z.
     #[serde(default)]
     pub ignore_case: bool,
+    /// The field is an array, and each element has the `type`. One field of an index can be.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub array: bool,
+    /// For orders whose fields differ in direction.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub descending: bool,
 }
 
 impl IndexField {
     pub fn string(path: impl Into<String>) -> Self {
-        Self { field: path.into(), kind: FieldType::String, ignore_case: false }
+        Self {
+            field: path.into(),
+            kind: FieldType::String,
+            ignore_case: false,
+            array: false,
+            descending: false,
+        }
     }
 
     pub fn number(path: impl Into<String>) -> Self {
@@ -68,6 +80,17 @@ impl IndexField {
     #[must_use]
     pub fn ignore_case(self) -> Self {
         Self { ignore_case: true, ..self }
+    }
+
+    /// Indexes each element of an array.
+    #[must_use]
+    pub fn array(self) -> Self {
+        Self { array: true, ..self }
+    }
+
+    #[must_use]
+    pub fn descending(self) -> Self {
+        Self { descending: true, ..self }
     }
 }
 
@@ -166,14 +189,16 @@ impl From<FieldKind> for FieldType {
 
 impl From<IndexDefinition> for wire::IndexInfo {
     fn from(definition: IndexDefinition) -> Self {
-        let fields = definition.fields.into_iter().map(|IndexField { field, kind, ignore_case }| {
-            let kind = match kind {
-                FieldType::String => FieldKind::String,
-                FieldType::Number => FieldKind::Number,
-                FieldType::Boolean => FieldKind::Boolean,
-            };
-            wire::IndexField { path: field, kind: kind.into(), ignore_case }
-        });
+        let fields = definition.fields.into_iter().map(
+            |IndexField { field, kind, ignore_case, array, descending }| {
+                let kind = match kind {
+                    FieldType::String => FieldKind::String,
+                    FieldType::Number => FieldKind::Number,
+                    FieldType::Boolean => FieldKind::Boolean,
+                };
+                wire::IndexField { path: field, kind: kind.into(), ignore_case, array, descending }
+            },
+        );
         let partition_scope = definition.scope == IndexScope::Partition;
         Self { fields: fields.collect(), unique: definition.unique, partition_scope, ..Self::default() }
     }
@@ -185,6 +210,8 @@ impl From<&wire::IndexInfo> for Index {
             field: field.path.clone(),
             kind: field.kind().into(),
             ignore_case: field.ignore_case,
+            array: field.array,
+            descending: field.descending,
         };
         Self {
             name: info.name.clone(),

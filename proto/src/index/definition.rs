@@ -1,7 +1,9 @@
 //! Validation of index definitions, shared by routers and the catalog.
 
 use super::{Invalid, path};
-use crate::limits::{INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX, UNIQUE_INDEXES_MAX};
+use crate::limits::{
+    ARRAY_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX, UNIQUE_INDEXES_MAX,
+};
 use crate::wire::{self, FieldKind};
 
 /// Checks that `index` may be added to `map`. An existing index of the same name is not compared.
@@ -22,6 +24,11 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     if others.clone().count() >= INDEXES_MAX {
         let detail = format!("a collection can have at most {INDEXES_MAX} indexes");
         return Err(Invalid::new("index", detail).limit(INDEXES_MAX));
+    }
+    let has_array = |index: &wire::IndexInfo| index.fields.iter().any(|field| field.array);
+    if has_array(index) && others.clone().filter(|other| has_array(other)).count() >= ARRAY_INDEXES_MAX {
+        let detail = format!("a collection can have at most {ARRAY_INDEXES_MAX} indexes with an array field");
+        return Err(Invalid::new("fields", detail).limit(ARRAY_INDEXES_MAX));
     }
     if index.unique && others.filter(|other| other.unique).count() >= UNIQUE_INDEXES_MAX {
         let detail = format!("a collection can have at most {UNIQUE_INDEXES_MAX} unique indexes");
@@ -52,6 +59,9 @@ fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
         path::validate(&field.path, &member("field"))?;
         if fields.iter().take(position).any(|earlier| earlier.path == field.path) {
             return Err(Invalid::new(member("field"), format!("{:?} is listed twice", field.path)));
+        }
+        if field.array && fields.iter().take(position).any(|earlier| earlier.array) {
+            return Err(Invalid::new(member("array"), "an index can have only one array field").limit(1));
         }
         if field.ignore_case && field.kind() != FieldKind::String {
             return Err(Invalid::new(member("ignoreCase"), "applies only to strings"));

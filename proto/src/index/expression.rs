@@ -67,6 +67,15 @@ impl Expression {
         self.root.holds(&found)
     }
 
+    /// `earlier AND path TEST`.
+    pub(super) fn and(earlier: Option<Self>, path: &str, test: Test) -> Self {
+        let Self { root, mut fields } =
+            earlier.unwrap_or(Self { root: Node::All(Vec::new()), fields: Vec::new() });
+        let test = Node::Test(fields.len(), test);
+        fields.push(Field { path: path.to_owned(), ignore_case: false });
+        Self { root: Node::All(vec![root, test]), fields }
+    }
+
     /// Treats A-Z as a-z in these fields, as their indexes do.
     #[must_use]
     pub fn ignoring_case(mut self, paths: &[String]) -> Self {
@@ -128,14 +137,7 @@ fn contains<'a>(sorted: &[Value<'a>], value: &Value<'a>) -> bool {
 }
 
 fn compares<'a>(own: &Value<'a>, operator: Operator, value: &Value<'a>) -> bool {
-    own.kind() == value.kind()
-        && match operator {
-            Operator::Equal => own == value,
-            Operator::Less => own < value,
-            Operator::AtMost => own <= value,
-            Operator::Greater => own > value,
-            Operator::AtLeast => own >= value,
-        }
+    own.kind() == value.kind() && operator.holds(own.cmp(value))
 }
 
 fn fold(value: &mut Value<'_>) {

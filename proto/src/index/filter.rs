@@ -1,6 +1,7 @@
 //! The query language: comparisons joined by `AND` (a subset of AIP-160), and `orderBy` (AIP-132).
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use serde_json::value::RawValue;
 
@@ -16,6 +17,19 @@ pub enum Operator {
     AtMost,
     Greater,
     AtLeast,
+}
+
+impl Operator {
+    /// Whether it is true of two values of one type that compare like this.
+    pub(super) fn holds(self, order: Ordering) -> bool {
+        match self {
+            Self::Equal => order.is_eq(),
+            Self::Less => order.is_lt(),
+            Self::AtMost => order.is_le(),
+            Self::Greater => order.is_gt(),
+            Self::AtLeast => order.is_ge(),
+        }
+    }
 }
 
 /// Longer symbols come first.

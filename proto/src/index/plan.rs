@@ -44,8 +44,9 @@ impl Plan {
         let bad = |invalid| FullProblem::invalid(ProblemType::BadParameter, invalid);
         let shape = Shape::of(criteria).map_err(bad)?;
         let indexes = map.indexes_of(collection.id);
-        let fitting =
-            indexes.filter(|index| index.partition_scope == partition.is_some() && shape.fits(index));
+        let fitting = indexes.filter(|index| {
+            index.is_plain() && index.partition_scope == partition.is_some() && shape.fits(index)
+        });
         let plans = fitting.map(|index| Self::on(index, partition, criteria, &shape));
         let rank = |plan: &Self| (false, plan.index.state() != IndexState::Ready, plan.claim.is_none());
         let Some(best) = plans.min_by_key(|plan| plan.as_ref().map_or((true, true, true), rank)) else {
@@ -55,9 +56,7 @@ impl Plan {
         if plan.index.state() == IndexState::Ready {
             return Ok(plan);
         }
-        let wire::IndexInfo { name, operation, .. } = plan.index;
-        let detail = format!("index {name} is still being built; see /admin/v1/operations/{operation}");
-        Err(FullProblem { index: Some(name), ..FullProblem::new(ProblemKind::INDEX_BUILDING, detail) })
+        Err(building(&plan.index))
     }
 
     /// Intersects the ranges of all comparisons, each taken under the equal values of the fields before it.
@@ -138,12 +137,23 @@ impl Plan {
         let Some((position, _)) =
             bytes.split_last_chunk::<8>().filter(|(position, _)| self.token(position) == token)
         else {
-            let detail = "does not belong to this query; start again without it, or repeat the first page's parameters";
-            return Err(FullProblem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail)));
+            return Err(bad_token());
         };
         self.skip_past(position);
         Ok(())
     }
+}
+
+pub(super) fn building(index: &wire::IndexInfo) -> FullProblem {
+    let wire::IndexInfo { name, operation, .. } = index;
+    let detail = format!("index {name} is still being built; see /admin/v1/operations/{operation}");
+    FullProblem { index: Some(name.clone()), ..FullProblem::new(ProblemKind::INDEX_BUILDING, detail) }
+}
+
+pub(super) fn bad_token() -> FullProblem {
+    let detail =
+        "does not belong to this query; start again without it, or repeat the first page's parameters";
+    FullProblem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail))
 }
 
 fn extended(prefix: &[u8], value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
@@ -153,7 +163,7 @@ fn extended(prefix: &[u8], value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
 }
 
 /// The first position after all that start with `prefix`.
-fn after(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn after(prefix: &[u8]) -> Vec<u8> {
     let mut position = prefix.to_vec();
     while let Some(last) = position.pop() {
         if let Some(next) = last.checked_add(1) {

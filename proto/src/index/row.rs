@@ -1,7 +1,10 @@
 //! A document's row in an index, and the claim on its unique value.
 //!
 //! Rows sort by **position**: the [`partition_prefix`] if the index has that scope, the encoded values, then the hash,
-//! length and text of the id, and the sort key. Positions are unique across shards.
+//! length and text of the id, and the sort key. Positions are unique across shards. The bytes of a descending field are
+//! inverted there, but not in its claim. An array field gives one row for each distinct element, and null gives none.
+
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +16,7 @@ use super::path::{Found, find};
 use super::value::Value;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
-use crate::limits::INDEX_VALUE_BYTES_MAX;
+use crate::limits::{ARRAY_ELEMENTS_MAX, INDEX_VALUE_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
 use crate::wire;
 
 /// Longer values are hashed, so that a claim's id fits the limit of ids.
@@ -68,23 +71,102 @@ pub struct Row {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadValue(pub u32);
 
-/// The document's row; `None` if all of the fields are missing or null.
+/// A [`Row`] and its place in the index.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Placed {
+    pub row: Row,
+    /// `None` without descending fields.
+    inverted: Option<Vec<u8>>,
+}
+
+impl Placed {
+    /// The values as they appear in the row's position.
+    pub fn values(&self) -> &[u8] {
+        self.inverted.as_deref().unwrap_or(&self.row.values)
+    }
+}
+
+impl wire::IndexInfo {
+    /// Whether it has neither array nor descending fields, so that it needs no more than data format 2.
+    pub fn is_plain(&self) -> bool {
+        !self.fields.iter().any(|field| field.array || field.descending)
+    }
+
+    /// The most distinct elements of its array field.
+    pub fn elements_max(&self) -> usize {
+        if self.unique { UNIQUE_ARRAY_ELEMENTS_MAX } else { ARRAY_ELEMENTS_MAX }
+    }
+}
+
+/// Reverses the order of encodings, none of which is a prefix of another.
+pub fn invert(encoding: &mut [u8]) {
+    encoding.iter_mut().for_each(|byte| *byte = !*byte);
+}
+
+/// The document's row in an index without an array field; `None` if all of the fields are missing or null.
 ///
 /// # Errors
 /// [`BadValue`].
 pub fn row(index: &wire::IndexInfo, document: Source<'_>) -> Result<Option<Row>, BadValue> {
-    let (mut values, mut nulls) = (Vec::with_capacity(48), 0);
+    Ok(rows(index, document)?.pop().map(|placed| placed.row))
+}
+
+/// The document's rows in any index.
+///
+/// # Errors
+/// [`BadValue`].
+pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>, BadValue> {
+    let inverted = index.fields.iter().any(|field| field.descending).then(Vec::new);
+    let mut rows = vec![Placed { row: Row { values: Vec::with_capacity(48), complete: true }, inverted }];
+    // Tags and terminators do not count.
+    let (bytes_max, mut nulls) = (INDEX_VALUE_BYTES_MAX + 2 * index.fields.len(), 0);
     for (position, field) in (0..).zip(&index.fields) {
         let fits = |value: &Value<'_>| value.kind().is_none_or(|kind| kind == field.kind());
-        let value = document.value(&field.path).filter(fits).ok_or(BadValue(position))?;
-        nulls += usize::from(value == Value::Null);
-        value.encode(field.ignore_case, &mut values);
-        // Tags and terminators do not count.
-        if values.len() > INDEX_VALUE_BYTES_MAX + 2 * index.fields.len() {
-            return Err(BadValue(position));
+        let extend = |placed: &mut Placed, add: &dyn Fn(&mut Vec<u8>)| {
+            let start = placed.row.values.len();
+            add(&mut placed.row.values);
+            if let Some(inverted) = &mut placed.inverted {
+                inverted.extend(placed.row.values.iter().skip(start));
+                invert(inverted.get_mut(start..).filter(|_| field.descending).unwrap_or_default());
+            }
+            if placed.row.values.len() > bytes_max { Err(BadValue(position)) } else { Ok(()) }
+        };
+        if field.array {
+            let elements = elements(index, field, document).ok_or(BadValue(position))?;
+            rows = rows.pop().map(|earlier| vec![earlier; elements.len()]).unwrap_or_default();
+            for (placed, element) in rows.iter_mut().zip(&elements) {
+                extend(placed, &|values| values.extend_from_slice(element))?;
+            }
+        } else {
+            let value = document.value(&field.path).filter(fits).ok_or(BadValue(position))?;
+            nulls += usize::from(value == Value::Null);
+            for placed in &mut rows {
+                placed.row.complete = nulls == 0;
+                extend(placed, &|values| value.encode(field.ignore_case, values))?;
+            }
         }
     }
-    Ok((nulls < index.fields.len()).then_some(Row { values, complete: nulls == 0 }))
+    Ok(if nulls < index.fields.len() { rows } else { Vec::new() })
+}
+
+/// The encodings of an array's elements other than null; `None` if it does not fit the field.
+fn elements(
+    index: &wire::IndexInfo,
+    field: &wire::IndexField,
+    document: Source<'_>,
+) -> Option<BTreeSet<Vec<u8>>> {
+    let mut elements = BTreeSet::new();
+    for json in document.elements(&field.path)?.into_iter().filter(|&json| json != "null") {
+        let mut encoding = Vec::new();
+        Value::from_json(json)
+            .filter(|value| value.kind() == Some(field.kind()))?
+            .encode(field.ignore_case, &mut encoding);
+        elements.insert(encoding);
+        if elements.len() > index.elements_max() {
+            return None;
+        }
+    }
+    Some(elements)
 }
 
 /// How the positions of partition `id` begin in an index with partition scope.
@@ -104,13 +186,19 @@ pub fn claim_key(index: &wire::IndexInfo, partition: &str, values: &[u8]) -> wir
     wire::DocumentKey { collection: index.id, id, sort }
 }
 
-/// The key of the claim that `document` needs in a unique index, if any.
+/// The key of the claim that `document` needs in a unique index without an array field, if any.
 pub fn claim_of(index: &wire::IndexInfo, document: Source<'_>) -> Option<wire::DocumentKey> {
     let row = row(index, document).ok()?.filter(|row| row.complete)?;
     Some(claim_key(index, document.id, &row.values))
 }
 
-/// The document that a claim's body names. It may have released the value since: compare with [`claim_of`].
+/// The keys of the claims that `document` needs in any unique index.
+pub fn claims_of(index: &wire::IndexInfo, document: Source<'_>) -> Vec<wire::DocumentKey> {
+    let complete = rows(index, document).into_iter().flatten().filter(|placed| placed.row.complete);
+    complete.map(|placed| claim_key(index, document.id, &placed.row.values)).collect()
+}
+
+/// The document that a claim's body names. It may have released the value since: compare with [`claims_of`].
 pub fn claim_owner(body: &[u8]) -> Option<wire::DocumentKey> {
     wire::DocumentKey::decode(body).ok()
 }

@@ -12,6 +12,9 @@ use crate::limits::{INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire;
 
+pub(super) const GUESSED_TYPES: &str =
+    "check the guessed types, because an index rejects writes of any other type, then ";
+
 pub(super) struct Shape<'a> {
     criteria: &'a Criteria<'a>,
     /// The index's first fields, in any order.
@@ -97,14 +100,17 @@ impl<'a> Shape<'a> {
             collection.name,
             suggested_name(&paths)
         );
-        let caution = if paths.iter().all(|path| indexed(path).is_some()) {
-            ""
-        } else {
-            "check the guessed types, because an index rejects writes of any other type, then "
-        };
-        let mut parameters =
+        let caution = if paths.iter().all(|path| indexed(path).is_some()) { "" } else { GUESSED_TYPES };
+        let parameters =
             self.criteria.comparisons.iter().filter(|term| matches!(term.operand, Operand::Parameter(_)));
-        if let Some(unknown) = parameters.find(|term| indexed(&term.field).is_none()) {
+        let mut unknown = parameters.filter(|term| indexed(&term.field).is_none());
+        let mistaken =
+            unknown.clone().find_map(|term| Some((term, meant_by(&term.field, &collection.name)?)));
+        if let Some((term, meant)) = mistaken {
+            let detail = format!("unknown parameter; {meant}");
+            return FullProblem::invalid(ProblemType::BadParameter, Invalid::new(&*term.field, detail));
+        }
+        if let Some(unknown) = unknown.next() {
             let detail = format!(
                 "unknown parameter, and no index has this field; to query by it, {caution}create one with {advice}"
             );
@@ -125,6 +131,17 @@ impl<'a> Shape<'a> {
     }
 }
 
+/// Advice for a parameter that other APIs have.
+fn meant_by(parameter: &str, collection: &str) -> Option<String> {
+    let in_query = |member| format!("set {member:?} in the body of POST /v1/{collection}:query");
+    match parameter {
+        "limit" => Some("use pageSize to limit the number of items".to_owned()),
+        "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
+        "fields" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
+        _ => None,
+    }
+}
+
 fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut seen = Vec::new();
     for field in fields {
@@ -136,7 +153,7 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 }
 
 /// `byAddressCity` for `address.city`.
-fn suggested_name(paths: &[&str]) -> String {
+pub(super) fn suggested_name(paths: &[&str]) -> String {
     let mut name = "by".to_owned();
     for word in paths.iter().flat_map(|path| path.split(|letter: char| !letter.is_ascii_alphanumeric())) {
         let mut letters = word.chars();

@@ -6,7 +6,8 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::put_presented;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{BatchKey, Record};
+use borough_proto::http_api::{BatchKey, ReadKey, Record};
+use borough_proto::index::Projection;
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::{check_item, status::Named};
@@ -17,7 +18,7 @@ use http::StatusCode;
 use super::call::{Call, shard_of};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_etag_json, put_json};
-use crate::http::json::{BatchGetBody, KeyBody, parse};
+use crate::http::json::{BatchGetBody, BatchGetKeysBody, KeyBody, Object, parse};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -40,9 +41,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
     let request: BatchGetBody = parse(&body)?;
     check_count("ids", request.ids.len())?;
-    let map = call.map().await?;
-    let mut keys = Vec::with_capacity(request.ids.len());
-    let mut shards: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+    let mut wanted = Vec::with_capacity(request.ids.len());
     for (position, KeyBody(key)) in request.ids.into_iter().enumerate() {
         let (id, sort) = match key {
             BatchKey::Id(id) => (id, None),
@@ -57,8 +56,51 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
             let refusal = refusal.detail(&place);
             if is_id(&refusal) { refusal.field(&place) } else { refusal.within(&place) }
         })?;
-        shards.entry(shard_of(&map, &id)?).or_default().push(position);
-        keys.push(wire::DocumentKey { collection: info.id, id, sort });
+        let key = wire::DocumentKey { collection: info.id, id, sort };
+        wanted.push(Wanted { collection: &info.name, key, projection: None });
+    }
+    read(call, &wanted, &query).await
+}
+
+/// The same for `/v1:batchGet`, whose keys name their collections.
+///
+/// # Errors
+/// Also 404 if a collection does not exist.
+pub async fn across_collections(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    let query = Query::parse(call.head.uri.query(), &[])?;
+    let request: BatchGetKeysBody = parse(&call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?)?;
+    check_count("keys", request.keys.len())?;
+    let at = |position: usize, refusal: Refusal| {
+        let place = format!("keys[{position}]");
+        refusal.detail(&place).within(&place)
+    };
+    // Rights come first, so that nobody learns which other collections exist.
+    for (position, Object(key)) in request.keys.iter().enumerate() {
+        call.may_access(Right::Read, &key.collection, &key.id).map_err(|refusal| at(position, refusal))?;
+    }
+    let mut wanted = Vec::with_capacity(request.keys.len());
+    for (position, Object(ReadKey { collection, id, sort, fields, .. })) in request.keys.iter().enumerate() {
+        let info = call.collection(collection).await.map_err(|refusal| at(position, refusal))?;
+        check_item(&info, id, sort.as_deref()).map_err(|problem| at(position, problem.into()))?;
+        let projection = fields.as_deref().map(Projection::new).transpose();
+        let projection = projection.map_err(|invalid| at(position, invalid.into()))?;
+        let key = wire::DocumentKey { collection: info.id, id: id.clone(), sort: sort.clone() };
+        wanted.push(Wanted { collection, key, projection });
+    }
+    read(call, &wanted, &query).await
+}
+
+struct Wanted<'a> {
+    collection: &'a str,
+    key: wire::DocumentKey,
+    projection: Option<Projection>,
+}
+
+async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Response, Refusal> {
+    let map = call.map().await?;
+    let mut shards: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+    for (position, wanted) in keys.iter().enumerate() {
+        shards.entry(shard_of(&map, &wanted.key.id)?).or_default().push(position);
     }
     let parts: Vec<(ShardId, &[usize])> = shards
         .iter()
@@ -67,7 +109,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
     let asked: Vec<_> = parts.iter().map(|&(shard, _)| (shard, call.freshness(shard))).collect();
     let of = |part: usize| match parts.get(part) {
         Some((_, positions)) => {
-            positions.iter().filter_map(|&position| keys.get(position).cloned()).collect()
+            positions.iter().filter_map(|&position| Some(keys.get(position)?.key.clone())).collect()
         }
         None => Vec::new(),
     };
@@ -82,7 +124,12 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
             Ok(answer) => {
                 trace.note(&answer);
                 for (&position, item) in positions.iter().zip(answer.body.items) {
-                    if let (Some(slot), Some(document)) = (got.get_mut(position), item.document) {
+                    if let (Some(slot), Some(mut document)) = (got.get_mut(position), item.document) {
+                        if let Some(projection) =
+                            keys.get(position).and_then(|wanted| wanted.projection.as_ref())
+                        {
+                            projection.apply(&mut document);
+                        }
                         *slot = Got::Document(document);
                     }
                 }
@@ -101,8 +148,8 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
     let bytes =
         got.iter().map(|got| if let Got::Document(document) = got { document.body.len() + 128 } else { 64 });
     let mut items = Items::new(bytes.sum());
-    for (key, got) in keys.iter().zip(got) {
-        items.push(|out| put_item(out, &info.name, key, got, &query));
+    for (wanted, got) in keys.iter().zip(got) {
+        items.push(|out| put_item(out, wanted.collection, &wanted.key, got, query));
     }
     let mut response = json(StatusCode::OK, gathered.hold(items.finish(None)));
     trace.write(response.headers_mut());

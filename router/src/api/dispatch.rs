@@ -54,6 +54,15 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             let info = call.collection(collection).await?;
             Box::pin(query::size(call, &info, id.as_deref())).await
         }
+        Target::Query { collection, id } => {
+            let info = call.collection(collection).await?;
+            check_post(headers)?;
+            Box::pin(super::search::query(call, body, &info, id.as_deref())).await
+        }
+        Target::BatchGetKeys => {
+            check_post(headers)?;
+            Box::pin(batch_get::across_collections(call, body)).await
+        }
         Target::BatchGet { collection } => {
             let info = call.collection(collection).await?;
             check_post(headers)?;

@@ -88,7 +88,9 @@ async fn put(
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted.into() };
     let map = call.map().await?;
     definition::validate(&wanted, map.wire())?;
-    format::check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    // An older meta leader would drop the options that it does not know.
+    format::check_nodes_for(map.wire(), if wanted.is_plain() { format::V2 } else { format::V3 })
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     // The rest of the time is for the response, which must not be a timeout.
     let until = call.arrived + (call.deadline - call.arrived) * 3 / 4;
     let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);

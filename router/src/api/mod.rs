@@ -18,6 +18,7 @@ pub mod preconditions;
 pub mod query;
 pub mod refresh;
 mod router_view;
+mod search;
 mod snapshot;
 pub mod subscriptions;
 pub mod tokens;

@@ -5,8 +5,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::reader::{ReadContext, Reader};
 use borough_proto::exchange::{Answer, ForwardError, Why};
 use borough_proto::http_api::Count;
-use borough_proto::index::filter::Criteria;
-use borough_proto::index::plan::Plan;
+use borough_proto::index::search::UrlPlan;
 use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
@@ -54,8 +53,8 @@ pub async fn page(
     partition: Option<&str>,
     query: &Query,
 ) -> Result<Response, Refusal> {
-    let search = Search::new(call, info, partition, query)?;
-    let mut plan = search.plan().await?;
+    let planner = Planner { call, info, plan: || url_plan(call, info, partition, query) };
+    let mut plan = planner.plan().await?;
     let of_sort_keys =
         [("start", query.start.is_some()), ("end", query.end.is_some()), ("reverse", query.reverse)];
     if let Some((name, _)) = of_sort_keys.into_iter().find(|&(_, given)| given) {
@@ -69,7 +68,7 @@ pub async fn page(
     }
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let found = reader.query(plan, query.page_size).await.map_err(|error| search.explain(error))?;
+    let found = reader.page(plan, query.page_size).await.map_err(|error| planner.explain(error))?;
     let mut page = Page::new(reader.context.trace, query);
     for document in found.documents {
         page.push(document);
@@ -83,11 +82,12 @@ pub async fn page(
 /// As for [`page`].
 pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
-    let search = Search::new(call, info, None, &query)?;
-    let plan = if query.needs_index() { Some(search.plan().await?) } else { None };
+    let planner = Planner { call, info, plan: || url_plan(call, info, None, &query) };
+    let plan = if query.needs_index() { Some(planner.plan().await?) } else { None };
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let count = reader.count(info.id, plan.as_ref()).await.map_err(|error| search.explain(error))?;
+    let count = reader.count_matches(info.id, plan.as_ref()).await;
+    let count = count.map_err(|error| if plan.is_some() { planner.explain(error) } else { error.into() })?;
     let mut response = json_value(StatusCode::OK, &Count::from(count));
     reader.context.trace.write(response.headers_mut());
     Ok(response)
@@ -106,54 +106,49 @@ pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> R
     Ok(response)
 }
 
-struct Search<'a> {
-    call: &'a Call<'a>,
-    info: &'a CollectionInfo,
-    partition: Option<&'a str>,
-    criteria: Criteria<'a>,
-    supported: &'a [&'static str],
+fn url_plan(
+    call: &Call<'_>,
+    info: &CollectionInfo,
+    partition: Option<&str>,
+    query: &Query,
+) -> Result<UrlPlan, FullProblem> {
+    let map = call.app.forwarder.watch().map();
+    UrlPlan::new(&map, info, partition, (&query.filter, &query.order_by, &query.equal)).map_err(
+        |mut problem| {
+            if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into())
+                && !query.supported.is_empty()
+            {
+                problem.detail +=
+                    &format!(" (supported here besides indexed fields: {})", query.supported.join(", "));
+            }
+            problem
+        },
+    )
 }
 
-impl<'a> Search<'a> {
-    fn new(
-        call: &'a Call<'a>,
-        info: &'a CollectionInfo,
-        partition: Option<&'a str>,
-        query: &'a Query,
-    ) -> Result<Self, FullProblem> {
-        let criteria = Criteria::parse(&query.filter, &query.order_by, &query.equal);
-        let criteria =
-            criteria.map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
-        Ok(Self { call, info, partition, criteria, supported: &query.supported })
-    }
+/// Plans a query with the router's latest map.
+pub struct Planner<'a, F> {
+    pub call: &'a Call<'a>,
+    pub info: &'a CollectionInfo,
+    pub plan: F,
+}
 
-    fn plan_now(&self) -> Result<Plan, FullProblem> {
-        Plan::new(&self.call.app.forwarder.watch().map(), self.info, self.partition, &self.criteria)
-    }
-
+impl<P, F: Fn() -> Result<P, FullProblem>> Planner<'_, F> {
     /// Refreshes the map before it refuses: the index may have become ready just now.
-    async fn plan(&self) -> Result<Plan, Refusal> {
-        if let Ok(plan) = self.plan_now() {
+    pub async fn plan(&self) -> Result<P, Refusal> {
+        if let Ok(plan) = (self.plan)() {
             return Ok(plan);
         }
         // If the catalog is unreachable, the cached map still gives the most useful error.
         let _ = Box::pin(self.call.app.catalog.catch_up(self.call.arrived, self.call.deadline)).await;
-        self.plan_now().map_err(|mut problem| {
-            if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into())
-                && !self.supported.is_empty()
-            {
-                problem.detail +=
-                    &format!(" (supported here besides indexed fields: {})", self.supported.join(", "));
-            }
-            problem.into()
-        })
+        Ok((self.plan)()?)
     }
 
     /// Nodes report an index that was deleted during the query as an unknown collection.
-    fn explain(&self, error: ForwardError) -> Refusal {
+    pub fn explain(&self, error: ForwardError) -> Refusal {
         let exists = self.call.app.forwarder.watch().map().collection(&self.info.name).is_some();
-        match self.plan_now() {
-            _ if !exists || self.criteria.is_empty() => error.into(),
+        match (self.plan)() {
+            _ if !exists => error.into(),
             Err(problem) => problem.into(),
             Ok(_) if error.why == Why::UnknownCollection => {
                 Refusal::new(ProblemKind::INDEX_BUILDING, "the collection's indexes changed during the query")

@@ -256,12 +256,18 @@ impl Items {
     }
 
     /// The whole object; `next` becomes `nextPageToken`.
-    pub fn finish(mut self, next: Option<&str>) -> Bytes {
+    pub fn finish(self, next: Option<&str>) -> Bytes {
+        self.finish_with(next, |_| {})
+    }
+
+    /// Likewise, with further members that `more` appends, each after a comma.
+    pub fn finish_with(mut self, next: Option<&str>, more: impl FnOnce(&mut BytesMut)) -> Bytes {
         self.json.put_u8(b']');
         if let Some(token) = next {
             self.json.put_slice(b",\"nextPageToken\":");
             put_json(&mut self.json, token);
         }
+        more(&mut self.json);
         self.json.put_u8(b'}');
         self.json.freeze()
     }

@@ -57,6 +57,13 @@ pub struct BatchGetBody {
     pub ids: Vec<KeyBody>,
 }
 
+/// Body of `/v1:batchGet`.
+#[derive(Debug, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BatchGetKeysBody {
+    pub keys: Vec<Object<borough_proto::http_api::ReadKey>>,
+}
+
 /// One key of a `:batchGet`: an id, or in a sorted collection an object with `id` and `sort`.
 #[derive(Debug)]
 pub struct KeyBody(pub BatchKey);

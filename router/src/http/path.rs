@@ -65,6 +65,13 @@ pub enum Target<'a> {
         collection: Cow<'a, str>,
         id: Cow<'a, str>,
     },
+    /// `/v1:batchGet`
+    BatchGetKeys,
+    /// `/v1/{collection}:query` and `/v1/{collection}/{id}:query`
+    Query {
+        collection: Cow<'a, str>,
+        id: Option<Cow<'a, str>>,
+    },
     /// `/v1/{collection}:count`
     Count {
         collection: Cow<'a, str>,
@@ -215,6 +222,7 @@ impl<'a> Target<'a> {
     pub fn parse(path: &'a str) -> Result<Self, Refusal> {
         match path {
             "/v1:transact" => return Ok(Self::Transaction),
+            "/v1:batchGet" => return Ok(Self::BatchGetKeys),
             "/livez" => return Ok(Self::Livez),
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
@@ -280,6 +288,11 @@ impl<'a> Target<'a> {
                 })
             }
             (Some(collection), Some(id), None, None) => {
+                if let Some(id) = id.strip_suffix(":query") {
+                    no_colon(id)?;
+                    let id = Some(key(id, "id", ID_BYTES_MAX)?);
+                    return Ok(Self::Query { collection: decode(collection, "collection")?, id });
+                }
                 let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
                 let (collection, id) = (decode(collection, "collection")?, key(id, "id", ID_BYTES_MAX)?);
@@ -370,12 +383,13 @@ impl<'a> Target<'a> {
             Some((name, "batchGet")) => Ok(Self::BatchGet { collection: decode(name, "collection")? }),
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
+            Some((name, "query")) => Ok(Self::Query { collection: decode(name, "collection")?, id: None }),
             Some((name, "size")) => Ok(Self::Size { collection: decode(name, "collection")?, id: None }),
             Some((name, "pull")) => worker(name, WorkerMethod::Pull),
             Some((name, "acknowledge")) => worker(name, WorkerMethod::Acknowledge),
             Some((name, "extendLease")) => worker(name, WorkerMethod::ExtendLease),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :size, :watch, \
+                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :query, :size, :watch, \
                  :pull, :acknowledge and :extendLease"
             ))),
         }
@@ -413,7 +427,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :add, :update and :deleteAll, and GET :list, :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :add, :update and :deleteAll, and GET :list, :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

@@ -176,7 +176,7 @@ pub struct OfIndex {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Filter {
-    /// Comparisons (`=`, `<`, `<=`, `>`, `>=`) with JSON literals, joined by `AND`: `tenant="acme" AND price<20`.
+    /// Comparisons (`=`, `<`, `<=`, `>`, `>=`, `IN`, `:`) with JSON literals, joined by `AND`: `tenant="acme" AND price<20`.
     /// Needs an index. Any other parameter `FIELD=VALUE` is short for an equality.
     #[param(max_length = 4096, required = false)]
     filter: String,
@@ -185,7 +185,7 @@ pub struct Filter {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 pub struct OrderBy {
-    /// Indexed fields separated by commas, all ascending or all with `desc`: `price desc`.
+    /// Indexed fields separated by commas, each optionally with `desc`: `price desc`.
     #[param(max_length = 4096, required = false)]
     order_by: String,
 }

@@ -4,10 +4,9 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::Answer;
 use borough_proto::exchange::reader::{ReadContext, Reader};
 use borough_proto::http_api::{Page, Size};
-use borough_proto::index::filter::Criteria;
-use borough_proto::index::plan::Plan;
+use borough_proto::index::search::UrlPlan;
 use borough_proto::problem::FullProblem;
-use borough_proto::{ShardId, wire};
+use borough_proto::{ClusterMap, ShardId, wire};
 use tokio::time::Instant;
 
 use super::{Direct, NEW_COLLECTION, Way};
@@ -20,29 +19,28 @@ impl Direct {
             let detail = "a range or direction of sort keys cannot be combined with a query";
             return Err(Error::refused(&call.operation, ProblemType::BadParameter, detail));
         }
-        let criteria = parse(
-            call,
-            query.filter.as_deref().unwrap_or_default(),
-            query.order_by.as_deref().unwrap_or_default(),
-        )?;
+        let [filter, order_by] =
+            [&query.filter, &query.order_by].map(|text| text.as_deref().unwrap_or_default());
         let mut way = self.way(call).await?;
         let info = way.any_collection(&query.collection).await?;
-        let mut plan = way.plan(&info, query.partition.as_deref(), &criteria).await?;
+        let mut plan = way
+            .plan(|map| UrlPlan::new(map, &info, query.partition.as_deref(), (filter, order_by, &[])))
+            .await?;
         if let Some(token) = &query.page_token {
             plan.resume(token).map_err(|problem| call.refused(problem))?;
         }
-        let found = way.reader().query(plan, page_size).await.map_err(|error| way.failed(error))?;
+        let found = way.reader().page(plan, page_size).await.map_err(|error| way.failed(error))?;
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
         Ok(Page { items, next_page_token: found.next_page_token })
     }
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
-        let criteria = parse(call, filter, "")?;
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
-        let plan = if criteria.is_empty() { None } else { Some(way.plan(&info, None, &criteria).await?) };
-        way.reader().count(info.id, plan.as_ref()).await.map_err(|error| way.failed(error))
+        let plan = |map: &ClusterMap| UrlPlan::new(map, &info, None, (filter, "", &[]));
+        let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
+        way.reader().count_matches(info.id, plan.as_ref()).await.map_err(|error| way.failed(error))
     }
 
     pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<Size> {
@@ -50,11 +48,6 @@ impl Direct {
         let info = way.any_collection(collection).await?;
         way.reader().size(&info, id).await.map_err(|error| way.failed(error))
     }
-}
-
-fn parse<'a>(call: &Call, filter: &'a str, order_by: &'a str) -> Result<Criteria<'a>> {
-    Criteria::parse(filter, order_by, &[])
-        .map_err(|invalid| call.refused(FullProblem::invalid(ProblemType::BadParameter, invalid)))
 }
 
 pub(super) struct Reading<'a>(&'a Way<'a>);
@@ -77,15 +70,10 @@ impl Way<'_> {
     }
 
     /// Waits briefly for an index that may be new, and until the deadline for one that is being built.
-    async fn plan(
-        &mut self,
-        info: &wire::CollectionInfo,
-        partition: Option<&str>,
-        criteria: &Criteria<'_>,
-    ) -> Result<Plan> {
+    async fn plan<P>(&mut self, plan: impl Fn(&ClusterMap) -> Result<P, FullProblem>) -> Result<P> {
         let (watch, briefly) = (self.forwarder.watch(), self.until.min(Instant::now() + NEW_COLLECTION));
         loop {
-            let problem = match Plan::new(&self.map, info, partition, criteria) {
+            let problem = match plan(&self.map) {
                 Ok(plan) => return Ok(plan),
                 Err(problem) => problem,
             };

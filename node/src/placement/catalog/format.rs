@@ -21,6 +21,11 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
             ..
         })) if !begin.subscriptions.is_empty() || begin.collections.iter().any(sets_quota) => format::V3,
         Some(Change::PutCollection(put)) if put.collection.as_ref().is_some_and(sets_quota) => format::V3,
+        Some(Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }))
+            if !index.is_plain() =>
+        {
+            format::V3
+        }
         Some(Change::SetReplicas(_)) => format::V3,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
         Some(Change::Index(change)) if !change.delete => format::V2,

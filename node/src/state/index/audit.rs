@@ -72,7 +72,9 @@ impl Audit {
             let expected = self.expected.entry(index.info.id).or_default();
             if index.is_counter() {
                 expected.count += 1;
-            } else if let Ok(Some(row)) = subject.row(&index.info, &record) {
+                continue;
+            }
+            for row in subject.rows(&index.info, &record).unwrap_or_default() {
                 expected.add(&subject.entry(&index.info, &row, record.expires_ms));
                 self.claims
                     .extend(subject.change(&index.info, &row, Kind::Kept).filter(|_| index.violations == 0));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::index::path::find;
-use borough_proto::index::row::{BadValue, Row, Source, claim_key, partition_prefix, row};
+use borough_proto::index::row::{BadValue, Placed, Source, claim_key, partition_prefix, rows};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;
@@ -41,21 +41,26 @@ impl<'a> ParsedKey<'a> {
         Ok(Self { key, collection, id, sort })
     }
 
-    pub fn row(&self, index: &IndexInfo, record: &Record) -> Result<Option<Row>, BadValue> {
-        row(index, Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body })
+    pub fn rows(&self, index: &IndexInfo, record: &Record) -> Result<Vec<Placed>, BadValue> {
+        rows(index, Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body })
     }
 
     /// The key and value under which `row` is stored.
-    pub fn entry(&self, index: &IndexInfo, row: &Row, expires_ms: Option<u64>) -> (Bytes, Bytes) {
+    pub fn entry(&self, index: &IndexInfo, row: &Placed, expires_ms: Option<u64>) -> (Bytes, Bytes) {
         let partition = if index.partition_scope { partition_prefix(self.id) } else { Vec::new() };
         let document = keys::unscoped(self.key);
-        let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, &row.values, document].concat();
+        let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, row.values(), document].concat();
         let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
         (key.into(), RowRecord { document_at, expires_ms }.encode_to_vec().into())
     }
 
     /// The change of the claim that `row` needs, if it needs one.
-    pub fn change(&self, index: &IndexInfo, row: &Row, kind: Kind) -> Option<wire::ValueChange> {
+    pub fn change(
+        &self,
+        index: &IndexInfo,
+        Placed { row, .. }: &Placed,
+        kind: Kind,
+    ) -> Option<wire::ValueChange> {
         (index.unique && row.complete).then(|| wire::ValueChange {
             claim: Some(claim_key(index, self.id, &row.values)),
             owner: keys::parse_key(self.key),
@@ -99,21 +104,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // An expired document has released its values, although its row stays until it is swept.
         let live =
             old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
-        let before = old.and_then(|old| subject.row(index, old).ok().flatten());
-        let computed = new.map_or(Ok(None), |new| subject.row(index, new));
-        let after = computed.as_ref().ok().and_then(Option::as_ref);
-        let same = before.as_ref() == after;
-        if let Some(before) = before.filter(|_| !same) {
-            self.remove_row(index, subject, &before);
+        let before = old.and_then(|old| subject.rows(index, old).ok()).unwrap_or_default();
+        let computed = new.map_or(Ok(Vec::new()), |new| subject.rows(index, new));
+        let after = computed.as_deref().unwrap_or_default();
+        for row in before.iter().filter(|row| !after.contains(row)) {
+            self.remove_row(index, subject, row);
         }
         let new = new?;
-        if let Some(after) = after {
+        for row in after {
+            let same = before.contains(row);
             if !same || old.is_some_and(|old| old.expires_ms != new.expires_ms) {
-                let (key, value) = subject.entry(index, after, new.expires_ms);
+                let (key, value) = subject.entry(index, row, new.expires_ms);
                 self.overlay.put(key, value);
             }
             let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
-            self.changes.extend(subject.change(index, after, kind));
+            self.changes.extend(subject.change(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
         let untouched = |old: &Record| {
@@ -122,7 +127,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         computed.err().filter(|_| !live.is_some_and(untouched)).map(|bad| bad_value(index, bad))
     }
 
-    fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Row) {
+    fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Placed) {
         if !defect::has(Defect::RowLeftBehind) {
             self.overlay.remove(subject.entry(index, row, None).0);
         }
@@ -149,9 +154,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<wire::OpReply, StoreError> {
         let subject = ParsedKey::parse(key)?;
         if let Some(index) = self.indexes.get(subject.collection, id) {
-            match subject.row(&index.info, record) {
-                Ok(row) => {
-                    self.changes.extend(row.and_then(|row| subject.change(&index.info, &row, Kind::Gained)))
+            match subject.rows(&index.info, record) {
+                Ok(rows) => {
+                    self.changes
+                        .extend(rows.iter().filter_map(|row| subject.change(&index.info, row, Kind::Gained)));
                 }
                 Err(bad) => return Ok(bad_value(&index.info, bad)),
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use borough_proto::index::row::Placed;
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, index_task::Task};
 use bytes::Bytes;
@@ -45,6 +46,8 @@ pub fn next_backfill<V: View + ?Sized>(
 ) -> Result<(wire::Backfill, Vec<Bytes>), StoreError> {
     let mut step = wire::Backfill { index: index.info.id, after: index.cursor.clone(), ..Default::default() };
     let (mut documents, mut bytes) = (Vec::new(), 0);
+    // Each document has many rows.
+    let limit = if index.info.fields.iter().any(|field| field.array) { limit.div_ceil(5) } else { limit };
     for entry in view.scan(index.remaining(), false) {
         if documents.len() >= limit || bytes >= STEP_BYTES_MAX {
             step.through = documents.last().cloned();
@@ -162,8 +165,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let rows = self.overlay.first(range, usize::MAX, |key, record| {
             let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
             index.bytes += bytes_u64(record.body.len());
-            let row = subject.row(&index.info, &record);
-            let entry = row.map(|row| row.map(|row| subject.entry(&index.info, &row, record.expires_ms)));
+            let entries = |rows: Vec<Placed>| {
+                rows.iter().map(|row| subject.entry(&index.info, row, record.expires_ms)).collect::<Vec<_>>()
+            };
+            let entry = subject.rows(&index.info, &record).map(entries);
             Ok((key, entry))
         })?;
         if index.is_counter() {
@@ -176,7 +181,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.overlay.put(keys::scoped(keys::VIOLATION, index.info.id, &document), why);
                 index.violations += 1;
             }
-            if let Ok(Some((key, value))) = entry {
+            for (key, value) in entry.unwrap_or_default() {
                 self.overlay.put(key, value);
             }
         }

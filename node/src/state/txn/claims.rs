@@ -1,5 +1,7 @@
 //! Claims on unique values. A document gains a value only in a transaction that also writes its claim (I13).
 
+use std::collections::BTreeSet;
+
 use borough_proto::index::row::claim_owner;
 use borough_proto::wire::{self, ValueChange, value_change::Kind};
 use bytes::Bytes;
@@ -12,24 +14,29 @@ use crate::store::StoreError;
 
 /// Whether the claims that were taken for the `expected` changes are right for the `actual` ones.
 pub fn covers(expected: &[ValueChange], actual: &[ValueChange]) -> bool {
-    let releases = |change: &ValueChange| change.kind() == Kind::Released;
-    let is_in = |list: &[ValueChange], one: &ValueChange| {
-        list.iter().any(|other| {
-            (&one.claim, &one.owner, releases(one)) == (&other.claim, &other.owner, releases(other))
-        })
-    };
-    actual.iter().all(|change| change.kind() != Kind::Gained || is_in(expected, change))
-        && expected.iter().all(|change| is_in(actual, change))
+    let [in_expected, in_actual] =
+        [expected, actual].map(|list| list.iter().map(identity).collect::<BTreeSet<_>>());
+    actual.iter().all(|change| change.kind() != Kind::Gained || in_expected.contains(&identity(change)))
+        && in_expected.is_subset(&in_actual)
+}
+
+/// The value, its owner, and whether it is released.
+fn identity(change: &ValueChange) -> (&Option<wire::DocumentKey>, &Option<wire::DocumentKey>, bool) {
+    (&change.claim, &change.owner, change.kind() == Kind::Released)
 }
 
 /// A value that a document releases later in the same transaction needs no claim.
 pub fn drop_superseded(changes: &mut Vec<ValueChange>) {
-    for change in std::mem::take(changes) {
-        if change.kind() == Kind::Released {
-            changes.retain(|earlier| (&earlier.claim, &earlier.owner) != (&change.claim, &change.owner));
+    let mut released = BTreeSet::new();
+    changes.reverse();
+    changes.retain(|change| {
+        if released.is_empty() && change.kind() != Kind::Released {
+            return true;
         }
-        changes.push(change);
-    }
+        let value = (change.claim.clone(), change.owner.clone());
+        if change.kind() == Kind::Released { released.insert(value) } else { !released.contains(&value) }
+    });
+    changes.reverse();
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {

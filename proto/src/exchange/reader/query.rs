@@ -142,7 +142,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(total)
     }
 
-    async fn scatter(
+    pub(super) async fn scatter(
         &mut self,
         scans: &[(ShardId, wire::IndexScan)],
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
@@ -164,7 +164,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(replies)
     }
 
-    fn shards(&self, partition: Option<&str>) -> Result<Vec<ShardId>, ForwardError> {
+    pub(super) fn shards(&self, partition: Option<&str>) -> Result<Vec<ShardId>, ForwardError> {
         Ok(match partition {
             Some(id) => vec![self.shard_of(id)?],
             None => self.map.shards().iter().map(|shard| ShardId(shard.id)).collect(),

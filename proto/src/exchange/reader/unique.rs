@@ -4,7 +4,7 @@
 //! afterwards, no document had the value when the owner was read.
 
 use super::{ForwardError, ReadContext, Reader, Why, failure};
-use crate::index::row::{claim_of, claim_owner};
+use crate::index::row::{claim_owner, claims_of};
 use crate::wire;
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -23,7 +23,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let owner = claim_owner(&claim.body)
                 .ok_or_else(|| failure(shard, Why::Internal, "a unique claim is damaged"))?;
             if let Some(document) = self.read(owner, relaxed).await?
-                && claim_of(index, (&document).into()).as_ref() == Some(key)
+                && claims_of(index, (&document).into()).contains(key)
             {
                 self.reserve(&document)?;
                 return Ok(Some(document));

@@ -1,0 +1,344 @@
+//! Runs a [`Selection`]: skips, merges a page from the shards' rows by rank, and counts.
+//!
+//! Each of the three takes rounds of one message to each shard that is needed, and ends at the bound on its work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
+use crate::http_api::QueryPlan;
+use crate::index::Invalid;
+use crate::index::search::{Refinement, Selection, UrlPlan};
+use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::{ShardId, format, wire};
+
+/// A round may take this part of the bound.
+const ROUNDS: u32 = 8;
+
+/// One page of a `:query`.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Selected {
+    pub found: Found,
+    pub total_size: Option<u64>,
+    pub plan: QueryPlan,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Work {
+    rows: u64,
+    bytes: u64,
+}
+
+impl Work {
+    fn is_spent(self) -> bool {
+        self.rows >= u64::from(QUERY_ROWS_MAX) || self.bytes >= u64::from(QUERY_BYTES_MAX)
+    }
+}
+
+/// A selection in progress.
+struct Run<'a> {
+    selection: &'a Selection,
+    asked: BTreeSet<ShardId>,
+    rows_read: u64,
+    /// Of the current step.
+    work: Work,
+}
+
+impl<'a> Run<'a> {
+    fn new(selection: &'a Selection) -> Self {
+        Self { selection, asked: BTreeSet::new(), rows_read: 0, work: Work::default() }
+    }
+
+    /// Whether rank `one` comes after `other`.
+    fn follows(&self, one: &Bytes, other: &Bytes) -> bool {
+        if self.selection.scan.reverse { one < other } else { one > other }
+    }
+
+    /// The rank through which all of these shards have reported.
+    fn frontier(&self, pending: &[Pending]) -> Option<Bytes> {
+        let ranks = pending.iter().filter_map(|shard| shard.through.as_ref());
+        if self.selection.scan.reverse { ranks.max().cloned() } else { ranks.min().cloned() }
+    }
+}
+
+/// A shard that may have more rows.
+struct Pending {
+    shard: ShardId,
+    /// It has reported all of its rows through this rank.
+    through: Option<Bytes>,
+    /// The rank of its last match.
+    last: Option<Bytes>,
+}
+
+/// Consecutive matches.
+#[derive(Default)]
+struct Merged {
+    count: u32,
+    documents: Vec<wire::Document>,
+    /// Where the next ones start. `None` at the end.
+    after: Option<Bytes>,
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// A page of a query that was given as URL parameters.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    pub async fn page(&mut self, plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
+        match plan {
+            UrlPlan::Range(plan) => self.query(*plan, page_size).await,
+            UrlPlan::Selection(mut selection) => {
+                selection.page_size = page_size;
+                self.page_after(&mut Run::new(&selection), selection.after.clone()).await
+            }
+        }
+    }
+
+    /// Counts the matches of such a query. Only the deadline bounds it.
+    ///
+    /// # Errors
+    /// Those of [`Self::count`].
+    pub async fn count_matches(
+        &mut self,
+        collection: u32,
+        plan: Option<&UrlPlan>,
+    ) -> Result<u64, ForwardError> {
+        match plan {
+            None => self.count(collection, None).await,
+            Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
+            Some(UrlPlan::Selection(selection)) => {
+                Ok(self.total(&mut Run::new(selection), false).await?.unwrap_or_default())
+            }
+        }
+    }
+
+    /// A page of a `:query`, or the problem if its `skip` or `totalSize` is past the bound.
+    ///
+    /// # Errors
+    /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
+    pub async fn select(
+        &mut self,
+        selection: &Selection,
+    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+        let (mut run, mut selected) = (Run::new(selection), Selected::default());
+        let (mut after, mut skipped) = (selection.after.clone(), 0);
+        if selection.skip > 0 {
+            let merged = self.merge(&mut run, None, selection.skip, true).await?;
+            if merged.count < selection.skip && merged.after.is_some() {
+                return Ok(Err(too_much("skip", "use pageToken, or a filter that an index narrows further")));
+            }
+            (after, skipped) = (merged.after, merged.count);
+        }
+        if selection.skip == 0 || after.is_some() {
+            selected.found = self.page_after(&mut run, after).await?;
+        }
+        if selection.total_size {
+            selected.total_size = if selection.after.is_none() && selected.found.next_page_token.is_none() {
+                Some(u64::from(skipped) + selected.found.documents.len() as u64)
+            } else {
+                self.total(&mut run, true).await?
+            };
+            if selected.total_size.is_none() {
+                return Ok(Err(too_much(
+                    "totalSize",
+                    "use :count, or a filter that an index narrows further",
+                )));
+            }
+        }
+        selected.plan = QueryPlan {
+            index: selection.index.as_ref().map(|index| index.name.clone()),
+            shards: u32::try_from(run.asked.len()).unwrap_or(u32::MAX),
+            rows_read: run.rows_read,
+        };
+        Ok(Ok(selected))
+    }
+
+    async fn page_after(&mut self, run: &mut Run<'_>, after: Option<Bytes>) -> Result<Found, ForwardError> {
+        let selection = run.selection;
+        let merged = self.merge(run, after, selection.page_size, false).await?;
+        Ok(Found {
+            documents: merged.documents,
+            next_page_token: merged.after.map(|rank| selection.token(&rank)),
+        })
+    }
+
+    /// Up to `wanted` matches after a rank. It asks each shard for about twice its share, and again where that runs out.
+    async fn merge(
+        &mut self,
+        run: &mut Run<'_>,
+        after: Option<Bytes>,
+        wanted: u32,
+        ranks_only: bool,
+    ) -> Result<Merged, ForwardError> {
+        let selection = run.selection;
+        if selection.claim.is_some() {
+            let documents: Vec<_> = self.look_up(run).await?.into_iter().collect();
+            return Ok(Merged { count: u32::from(!documents.is_empty()), documents, after: None });
+        }
+        // Without an index, ranks start with the hash, so one shard follows another.
+        let in_turn = selection.index.is_none() && selection.partition.is_none();
+        let mut pending =
+            if in_turn { self.in_hash_order(after.as_ref()) } else { self.pending(run, after)? };
+        let mut rows: BTreeMap<Bytes, Option<wire::Document>> = BTreeMap::new();
+        let (mut merged, mut bytes) = (Merged::default(), 0);
+        // A short page is better than a timeout.
+        let half_time = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / 2;
+        run.work = Work::default();
+        while !pending.is_empty() {
+            let reached = run.frontier(&pending);
+            let is_due = |shard: &Pending| match (&shard.last, &reached) {
+                _ if in_turn => shard.through == reached,
+                (Some(last), Some(reached)) => !run.follows(last, reached),
+                _ => true,
+            };
+            let (due, waiting): (Vec<_>, Vec<_>) = pending.into_iter().partition(is_due);
+            let left = wanted - merged.count;
+            let request = wire::IndexScan {
+                limit: share(left, due.len()),
+                limit_bytes: share(PAGE_BYTES_MAX, if in_turn { 1 } else { due.len() + waiting.len() }),
+                ..selection.scan.clone()
+            };
+            pending = waiting;
+            for reply in self.round(run, due, request, ranks_only, &mut pending).await? {
+                rows.extend(reply.items.into_iter().map(|item| (item.position, item.document)));
+            }
+            let frontier = run.frontier(&pending);
+            while let Some(row) = if selection.scan.reverse { rows.last_entry() } else { rows.first_entry() }
+            {
+                if frontier.as_ref().is_some_and(|frontier| run.follows(row.key(), frontier)) {
+                    break;
+                }
+                let (rank, document) = row.remove_entry();
+                merged.count += 1;
+                bytes += document.as_ref().map_or(0, |document| document.body.len());
+                merged.documents.extend(document);
+                if merged.count == wanted || bytes >= PAGE_BYTES_MAX as usize {
+                    merged.after = (!rows.is_empty() || !pending.is_empty()).then_some(rank);
+                    return Ok(merged);
+                }
+            }
+            if run.work.is_spent() || (!ranks_only && Instant::now() > half_time) {
+                merged.after = frontier;
+                break;
+            }
+        }
+        Ok(merged)
+    }
+
+    /// The number of all matches. `None` if it is `bounded` and past the bound.
+    async fn total(&mut self, run: &mut Run<'_>, bounded: bool) -> Result<Option<u64>, ForwardError> {
+        let selection = run.selection;
+        if selection.claim.is_some() {
+            return Ok(Some(self.look_up(run).await?.is_some().into()));
+        }
+        if selection.index.is_none() && selection.partition.is_none() && selection.select.filter.is_empty() {
+            run.asked.extend(self.shards(None)?);
+            return self.count(selection.scan.collection, None).await.map(Some);
+        }
+        let (mut pending, mut total) = (self.pending(run, None)?, 0);
+        run.work = Work::default();
+        while !pending.is_empty() {
+            if bounded && run.work.is_spent() {
+                return Ok(None);
+            }
+            let (due, request) =
+                (std::mem::take(&mut pending), wire::IndexScan { count: true, ..selection.scan.clone() });
+            let replies = self.round(run, due, request, true, &mut pending).await?;
+            total += replies.iter().map(|reply| reply.count).sum::<u64>();
+        }
+        Ok(Some(total))
+    }
+
+    /// Asks each of `due` once, and adds those that have more to `pending`.
+    async fn round(
+        &mut self,
+        run: &mut Run<'_>,
+        due: Vec<Pending>,
+        request: wire::IndexScan,
+        ranks_only: bool,
+        pending: &mut Vec<Pending>,
+    ) -> Result<Vec<wire::IndexScanReply>, ForwardError> {
+        format::check_nodes_for(self.map.wire(), format::V3)
+            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
+        let part = |bound: u32| bound / ROUNDS / u32::try_from(due.len().max(1)).unwrap_or(u32::MAX);
+        let (rows_max, bytes_max) = (part(QUERY_ROWS_MAX), part(QUERY_BYTES_MAX));
+        let scan = |shard: &Pending| {
+            let after = shard.through.clone();
+            let select =
+                wire::Select { after, ranks_only, rows_max, bytes_max, ..run.selection.select.clone() };
+            (shard.shard, wire::IndexScan { select: Some(Box::new(select)), ..request.clone() })
+        };
+        let scans: Vec<_> = due.iter().map(scan).collect();
+        let mut replies = Vec::with_capacity(scans.len());
+        for (Pending { shard, .. }, (_, reply)) in due.into_iter().zip(self.scatter(&scans).await?) {
+            // A node may have been rolled back since this map.
+            if !reply.selected {
+                let detail = format!("a node of shard {shard} runs a version that is too old for this query");
+                return Err(failure(shard, Why::OutdatedNode, &detail));
+            }
+            run.asked.insert(shard);
+            run.rows_read += reply.rows_read;
+            run.work =
+                Work { rows: run.work.rows + reply.rows_read, bytes: run.work.bytes + reply.bytes_read };
+            if reply.resume.is_some() {
+                let last = reply.items.last().map(|item| item.position.clone());
+                pending.push(Pending { shard, through: reply.resume.clone(), last });
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    /// The document with the selection's unique value, if it matches the rest of the filter.
+    async fn look_up(&mut self, run: &mut Run<'_>) -> Result<Option<wire::Document>, ForwardError> {
+        let Selection { index: Some(index), claim: Some(claim), select, .. } = run.selection else {
+            return Ok(None);
+        };
+        let shard = self.shard_of(&claim.id)?;
+        let refinement =
+            Refinement::new(select).map_err(|invalid| failure(shard, Why::Internal, &invalid.to_string()))?;
+        run.asked.insert(shard);
+        let Some(document) = self.owner(index, claim).await? else { return Ok(None) };
+        run.asked.insert(self.shard_of(&document.id)?);
+        run.rows_read += 1;
+        Ok(refinement.matches(&document).then(|| refinement.project(document)))
+    }
+
+    fn pending(&self, run: &Run<'_>, after: Option<Bytes>) -> Result<Vec<Pending>, ForwardError> {
+        let shards = self.shards(run.selection.partition.as_deref())?;
+        Ok(shards.into_iter().map(|shard| Pending { shard, through: after.clone(), last: None }).collect())
+    }
+
+    /// The shards with keys after a rank. None of them has a key before its first hash.
+    fn in_hash_order(&self, after: Option<&Bytes>) -> Vec<Pending> {
+        let reached =
+            after.and_then(|rank| rank.first_chunk::<8>()).map_or(0, |hash| u64::from_be_bytes(*hash));
+        let shards = self.map.shards().iter().filter(|shard| shard.last >= reached);
+        let pending = shards.map(|shard| {
+            let first = Bytes::copy_from_slice(&shard.first.to_be_bytes());
+            Pending { shard: ShardId(shard.id), through: Some(first).max(after.cloned()), last: None }
+        });
+        pending.collect()
+    }
+}
+
+/// About twice a shard's share of `total`.
+fn share(total: u32, shards: usize) -> u32 {
+    let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
+    total.min((total.saturating_mul(2) / shards).saturating_add(4))
+}
+
+fn too_much(member: &str, advice: &str) -> FullProblem {
+    let detail = format!(
+        "needs more than the {QUERY_ROWS_MAX} rows or {} MiB of documents that a query may read; {advice}",
+        QUERY_BYTES_MAX >> 20
+    );
+    FullProblem::invalid(
+        ProblemKind::QUERY_TOO_COSTLY,
+        Invalid::new(member, detail).limit(QUERY_ROWS_MAX as usize),
+    )
+}

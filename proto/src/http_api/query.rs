@@ -1,0 +1,149 @@
+//! JSON types of `:query` and `/v1:batchGet`.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// The body of `POST /v1/{collection}:query`. All members are optional.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct QueryRequest {
+    /// Comparisons, `IN` and `:`, joined by `AND`, `OR` and `NOT`: `author IN ("a", "b") AND draft != true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
+    pub filter: Option<String>,
+    /// Indexed fields separated by commas, each optionally with `desc`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub order_by: Option<String>,
+    /// The most items of the page: 100 unless given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 1, maximum = 1000))]
+    pub page_size: Option<u32>,
+    /// The `nextPageToken` of the same query.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub page_token: Option<String>,
+    /// Matches to leave out before the first page. It has no effect with `pageToken`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub skip: Option<u32>,
+    /// Returns only these fields of each document, such as `author.name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_items = 64))]
+    pub fields: Option<Vec<String>>,
+    /// Also counts the matches of all pages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub total_size: Option<bool>,
+    /// Reads the whole collection instead of an index. It cannot be combined with `orderBy`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub scan: Option<bool>,
+    /// Also says how the query was run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub explain: Option<bool>,
+}
+
+/// One page of a `:query`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QueryPage {
+    pub items: Vec<QueryItem>,
+    /// Absent on the last page. A page that has one may be short, or even empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub next_page_token: Option<String>,
+    /// The number of matches of all pages, if it was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub total_size: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub plan: Option<QueryPlan>,
+}
+
+/// A document that matches a query.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct QueryItem {
+    pub id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub sort: Option<String>,
+    /// That of the whole document, also with `fields`.
+    pub etag: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
+    pub document: Box<RawValue>,
+}
+
+/// How a query was run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QueryPlan {
+    /// Absent if the documents were read without an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub index: Option<String>,
+    /// The number of shards that were asked.
+    pub shards: u32,
+    /// Index rows or documents that the request read, including those for `skip` and `totalSize`.
+    pub rows_read: u64,
+}
+
+/// The body of `POST /v1:batchGet`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BatchGetKeysRequest {
+    #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 100))]
+    pub keys: Vec<ReadKey>,
+}
+
+impl From<Vec<ReadKey>> for BatchGetKeysRequest {
+    fn from(keys: Vec<ReadKey>) -> Self {
+        Self { keys }
+    }
+}
+
+/// A document to read, in any collection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReadKey {
+    pub collection: String,
+    pub id: String,
+    /// Required in a sorted collection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub sort: Option<String>,
+    /// Returns only these fields of the document.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_items = 64))]
+    pub fields: Option<Vec<String>>,
+}
+
+impl ReadKey {
+    pub fn new(collection: impl Into<String>, id: impl Into<String>) -> Self {
+        Self { collection: collection.into(), id: id.into(), sort: None, fields: None }
+    }
+
+    #[must_use]
+    pub fn sort(self, sort: impl Into<String>) -> Self {
+        Self { sort: Some(sort.into()), ..self }
+    }
+
+    #[must_use]
+    pub fn fields(self, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { fields: Some(fields.into_iter().map(Into::into).collect()), ..self }
+    }
+}

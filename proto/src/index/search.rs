@@ -1,0 +1,245 @@
+//! Plans `:query`: chooses the index that narrows the filter most, and leaves the rest of the filter to the nodes.
+//!
+//! Rows are ordered by **rank** (see `Select` in `data.proto`). A page token holds a rank and no shard, so it survives
+//! splits and merges.
+
+mod advice;
+mod fit;
+mod terms;
+mod url;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use self::url::UrlPlan;
+
+use self::fit::Fit;
+use self::terms::{Key, Terms};
+use super::filter::Criteria;
+use super::{Expression, Invalid, Projection, plan, row};
+use crate::ClusterMap;
+use crate::error::ProblemType;
+use crate::http_api::QueryRequest;
+use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use crate::problem::FullProblem;
+use crate::wire::{self, IndexState};
+
+/// A query that was checked, but not planned yet.
+#[derive(Debug, Clone)]
+pub struct Search {
+    request: QueryRequest,
+    filter: Option<Expression>,
+    order: Vec<Key>,
+    /// The index must serve the whole filter.
+    exact: bool,
+}
+
+/// How to run a [`Search`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Selection {
+    /// `None` reads the documents in the order of their keys.
+    pub index: Option<wire::IndexInfo>,
+    pub partition: Option<String>,
+    /// What every shard is asked, apart from where to continue and how much to send.
+    pub scan: wire::IndexScan,
+    pub select: wire::Select,
+    /// Set when the filter names one unique value, whose claim leads to the document.
+    pub claim: Option<wire::DocumentKey>,
+    /// The rank of the previous page's last row.
+    pub after: Option<Bytes>,
+    pub page_size: u32,
+    pub skip: u32,
+    pub total_size: bool,
+    /// Ties page tokens to the query.
+    fingerprint: u64,
+}
+
+fn bad(invalid: Invalid) -> FullProblem {
+    FullProblem::invalid(ProblemType::BadParameter, invalid)
+}
+
+impl Search {
+    /// # Errors
+    /// `bad-parameter`, naming the member.
+    pub fn new(mut request: QueryRequest) -> Result<Self, FullProblem> {
+        request.filter.take_if(|filter| filter.trim().is_empty());
+        request.page_token.take_if(|token| token.is_empty());
+        let filter = request.filter.as_deref().map(Expression::parse).transpose().map_err(bad)?;
+        let order =
+            Criteria::parse("", request.order_by.as_deref().unwrap_or_default(), &[]).map_err(bad)?.order;
+        let order: Vec<_> = order
+            .into_iter()
+            .map(|key| Key { path: key.field.into_owned(), descending: key.descending })
+            .collect();
+        request.fields.as_deref().map(Projection::new).transpose().map_err(bad)?;
+        if request.page_size.is_some_and(|size| !(1..=PAGE_SIZE_MAX).contains(&size)) {
+            let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
+            return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
+        }
+        if request.scan == Some(true) && !order.is_empty() {
+            return Err(bad(Invalid::new("orderBy", "a scan cannot be ordered; remove orderBy or scan")));
+        }
+        Ok(Self { request, filter, order, exact: false })
+    }
+
+    /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first.
+    ///
+    /// # Errors
+    /// `no-index` with the definition that is needed, `index-building`, `bad-page-token` or `bad-parameter`.
+    pub fn plan(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+    ) -> Result<Selection, FullProblem> {
+        let terms = Terms::new(self.filter.as_ref(), &self.order);
+        let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
+        // Reading a whole index for its order is the last resort, where no index could do better.
+        let must_narrow =
+            Fit::new(&ideal, &terms).is_some_and(|fit| fit.narrows) || (self.exact && self.filter.is_some());
+        let (scan, token) = (self.request.scan == Some(true), self.request.page_token.as_deref());
+        let indexes =
+            map.indexes_of(collection.id).filter(|index| index.partition_scope == partition.is_some());
+        let fits = indexes.filter(|_| !scan).filter_map(|index| Fit::new(index, &terms));
+        let fits = fits.filter(|fit| (fit.narrows || !must_narrow) && (fit.is_whole || !self.exact));
+        let continued = token.and_then(decode).map(|(index, _)| index);
+        let best = fits.filter(|_| continued != Some(0)).min_by_key(|fit| {
+            let is_ready = fit.index.state() == IndexState::Ready;
+            std::cmp::Reverse((is_ready, continued == Some(fit.index.id), fit.merit()))
+        });
+        let by_key = match (self.order.as_slice(), partition) {
+            _ if self.exact => None,
+            ([], _) => (scan || partition.is_some() || self.filter.is_none()).then_some(false),
+            ([key], Some(_)) => (key.path == "sort").then_some(key.descending),
+            _ => None,
+        };
+        let mut selection = match (best, by_key) {
+            (Some(fit), _) if fit.index.state() == IndexState::Ready => {
+                if self.exact {
+                    terms.check_types(fit.index).map_err(bad)?;
+                }
+                self.selection(map, collection, partition, Some(fit), false)
+            }
+            (_, Some(reverse)) => self.selection(map, collection, partition, None, reverse),
+            (Some(fit), None) => return Err(plan::building(fit.index)),
+            (None, None) if continued == Some(0) => return Err(plan::bad_token()),
+            (None, None) => return Err(advice::no_index(map, collection, &ideal, &terms, self.exact)),
+        };
+        if let Some(token) = token {
+            selection.resume(token)?;
+        }
+        Ok(selection)
+    }
+
+    fn selection(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+        fit: Option<Fit<'_>>,
+        reverse: bool,
+    ) -> Selection {
+        let (index, claim) = (fit.as_ref().map(|fit| fit.index), fit.as_ref().and_then(Fit::claim));
+        let mut scan = wire::IndexScan { collection: collection.id, reverse, ..Default::default() };
+        let mut select = wire::Select::default();
+        if let Some(id) = partition {
+            select
+                .choices
+                .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
+        }
+        if let Some(filter) = self.filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_whole)) {
+            select.filter = self.request.filter.clone().unwrap_or_default();
+            // A field's index decides on case even where it is not used, so that results do not depend on the plan.
+            let ready = || map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
+            let ignores_case = |path: &String| {
+                let mut fields = index.into_iter().chain(ready()).flat_map(|index| &index.fields);
+                fields.find(|field| field.path == *path).is_some_and(|field| field.ignore_case)
+            };
+            select.ignore_case =
+                filter.fields.iter().map(|field| field.path.clone()).filter(ignores_case).collect();
+        }
+        if let Some(fit) = fit {
+            (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
+            (scan.start, scan.end) = (fit.start.into(), fit.end.into());
+            select.choices.extend(fit.choices);
+        }
+        let fingerprint =
+            xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
+        select.projects = self.request.fields.is_some();
+        select.fields = self.request.fields.clone().unwrap_or_default();
+        Selection {
+            index: index.cloned(),
+            partition: partition.map(str::to_owned),
+            scan,
+            select,
+            claim,
+            after: None,
+            page_size: self.request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
+            skip: self.request.skip.unwrap_or(0),
+            total_size: self.request.total_size == Some(true),
+            fingerprint,
+        }
+    }
+}
+
+impl Selection {
+    /// The token of the page after `rank`.
+    pub fn token(&self, rank: &[u8]) -> String {
+        let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();
+        URL_SAFE_NO_PAD.encode([&self.scan.index.to_be_bytes()[..], rank, &checksum].concat())
+    }
+
+    /// Nodes only narrow their ranges by a rank, so a forged token reveals nothing.
+    fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
+        let (_, rank) =
+            decode(token).filter(|(_, rank)| self.token(rank) == token).ok_or_else(plan::bad_token)?;
+        (self.after, self.skip) = (Some(rank), 0);
+        Ok(())
+    }
+}
+
+/// The index and the rank of a token.
+fn decode(token: &str) -> Option<(u32, Bytes)> {
+    let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+    let (index, rest) = bytes.split_first_chunk::<4>()?;
+    Some((u32::from_be_bytes(*index), Bytes::copy_from_slice(rest.split_last_chunk::<8>()?.0)))
+}
+
+/// What a [`wire::Select`] does to each document.
+#[derive(Debug, Clone)]
+pub struct Refinement {
+    filter: Option<Expression>,
+    projection: Option<Projection>,
+}
+
+impl Refinement {
+    /// # Errors
+    /// When its filter or its fields are malformed.
+    pub fn new(select: &wire::Select) -> Result<Self, Invalid> {
+        let filter = (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        Ok(Self {
+            filter: filter.map(|filter| filter.ignoring_case(&select.ignore_case)),
+            projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
+        })
+    }
+
+    /// The number of fields that a document is searched for. 0 if every document matches.
+    pub fn tested_fields(&self) -> usize {
+        self.filter.as_ref().map_or(0, |filter| filter.fields.len())
+    }
+
+    pub fn matches(&self, document: &wire::Document) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches_stored(document.into()))
+    }
+
+    pub fn project(&self, mut document: wire::Document) -> wire::Document {
+        if let Some(projection) = &self.projection {
+            projection.apply(&mut document);
+        }
+        document
+    }
+}

@@ -1,0 +1,123 @@
+//! The index that would serve a query best, and the error that names it.
+
+use serde_json::json;
+
+use super::fit::Fit;
+use super::terms::{Relation, Terms};
+use crate::ClusterMap;
+use crate::http_api::FieldType;
+use crate::index::Invalid;
+use crate::index::shape::{GUESSED_TYPES, suggested_name};
+use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::wire::{self, IndexField};
+
+fn indexed<'a>(map: &'a ClusterMap, collection: &wire::CollectionInfo, path: &str) -> Option<&'a IndexField> {
+    map.indexes_of(collection.id).flat_map(|index| &index.fields).find(|field| field.path == path)
+}
+
+/// Fields with listed values come first, then those of the order, or else one with a range.
+pub(super) fn ideal(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    partition_scope: bool,
+    terms: &Terms<'_>,
+) -> wire::IndexInfo {
+    let field = |path: &str| {
+        let compared = || terms.on(path).flat_map(|term| &term.values).find_map(|value| value.kind());
+        let kind = indexed(map, collection, path).map(IndexField::kind).or_else(compared);
+        IndexField { path: path.to_owned(), kind: kind.unwrap_or_default().into(), ..Default::default() }
+    };
+    let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
+    let sorting: Vec<_> = terms.order.iter().skip_while(|key| is_listed(&key.path)).collect();
+    let reverse = sorting.first().is_some_and(|key| key.descending);
+    let mut last: Vec<_> = sorting
+        .iter()
+        .map(|key| IndexField { descending: key.descending != reverse, ..field(&key.path) })
+        .collect();
+    if last.is_empty() {
+        let range = terms.list.iter().find(|term| term.is_range() && !is_listed(term.path));
+        last.extend(range.filter(|_| terms.order.len() < INDEX_FIELDS_MAX).map(|term| field(term.path)));
+    }
+    let mut listed: Vec<_> = terms.list.iter().filter(|term| !term.is_range()).collect();
+    // If not all fit, those that the order needs count most, then those that exclude null.
+    listed.sort_by_key(|term| {
+        let has_null = term.values.iter().any(|value| value.kind().is_none());
+        (terms.order.iter().all(|key| key.path != term.path), has_null)
+    });
+    let (mut fields, mut runs) = (Vec::<IndexField>::new(), 1);
+    for term in listed {
+        let (array, count) = (term.relation == Relation::Has, term.values.len().max(1));
+        let clashes =
+            fields.iter().chain(&last).any(|field| field.path == term.path || (array && field.array));
+        if !clashes && fields.len() + last.len() < INDEX_FIELDS_MAX && runs * count <= IN_VALUES_MAX {
+            runs *= count;
+            fields.push(IndexField { array, ..field(term.path) });
+        }
+    }
+    fields.extend(last);
+    wire::IndexInfo { fields, partition_scope, ..Default::default() }
+}
+
+/// Spells out the request that creates `ideal`, if that would serve the query.
+pub(super) fn no_index(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    ideal: &wire::IndexInfo,
+    terms: &Terms<'_>,
+    exact: bool,
+) -> FullProblem {
+    let serves = Fit::new(ideal, terms)
+        .is_some_and(|fit| !exact || (fit.is_whole && (fit.narrows || terms.list.is_empty())));
+    let detail = if let Some(hint) = array_hint(map, collection, terms) {
+        hint
+    } else if serves {
+        let scan = if exact || !terms.order.is_empty() { "" } else { ", or set \"scan\": true" };
+        format!("{}{scan}", creation(map, collection, ideal))
+    } else if exact {
+        format!("no single index can serve all of it; use POST /v1/{}:query", collection.name)
+    } else {
+        "no index can narrow it; add a condition that one serves (=, IN, : or a range), \
+         or set \"scan\": true without orderBy to read the whole collection"
+            .to_owned()
+    };
+    let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
+    FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail))
+}
+
+/// For a query that treats an indexed array as a single value.
+pub(super) fn array_hint(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    terms: &Terms<'_>,
+) -> Option<String> {
+    let compared = terms.list.iter().filter(|term| term.relation != Relation::Has).map(|term| term.path);
+    let mut paths = compared.chain(terms.order.iter().map(|key| key.path.as_str()));
+    let path = paths.find(|path| indexed(map, collection, path).is_some_and(|field| field.array))?;
+    Some(format!(
+        "{path:?} is an array, which has no order and equals no value; to find an element, write {path}:VALUE"
+    ))
+}
+
+fn creation(map: &ClusterMap, collection: &wire::CollectionInfo, ideal: &wire::IndexInfo) -> String {
+    let paths: Vec<_> = ideal.fields.iter().map(|field| field.path.as_str()).collect();
+    let fields = ideal.fields.iter().map(|field| {
+        let array = if field.array { r#","array":true"# } else { "" };
+        let descending = if field.descending { r#","descending":true"# } else { "" };
+        format!(
+            r#"{{"field":{},"type":"{}"{array}{descending}}}"#,
+            json!(field.path),
+            FieldType::from(field.kind())
+        )
+    });
+    let fields = fields.collect::<Vec<_>>().join(",");
+    let scope = if ideal.partition_scope { r#","scope":"partition""# } else { "" };
+    let caution =
+        if paths.iter().all(|path| indexed(map, collection, path).is_some()) { "" } else { GUESSED_TYPES };
+    format!(
+        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{scope}}}"#,
+        paths.join(", "),
+        collection.name,
+        suggested_name(&paths)
+    )
+}

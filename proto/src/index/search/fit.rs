@@ -1,0 +1,185 @@
+//! How one index serves a query: a set of values for each of its first fields, then a range and an order.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::terms::{Key, Relation, Term, Terms};
+use crate::index::filter::Operator;
+use crate::index::plan::after;
+use crate::index::row::{claim_key, invert};
+use crate::index::value::Value;
+use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX, INDEX_VALUE_BYTES_MAX};
+use crate::wire::{self, IndexField};
+
+/// The encodings of the values that a field may have, in ascending order.
+type Values = BTreeSet<Vec<u8>>;
+
+pub(super) struct Fit<'a> {
+    pub index: &'a wire::IndexInfo,
+    pub choices: Vec<wire::Choice>,
+    /// The range of what follows the choices. An empty `end` is unbounded.
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
+    pub reverse: bool,
+    /// The filter excludes null in some field, so that every match has a row.
+    pub narrows: bool,
+    /// Every row in the ranges matches.
+    pub is_whole: bool,
+    has_range: bool,
+    /// The values of a lookup in a unique index.
+    unique: Option<Vec<u8>>,
+}
+
+impl<'a> Fit<'a> {
+    pub fn new(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
+        let (mut fixed, mut runs) = (Vec::new(), 1);
+        for field in &index.fields {
+            let Some(values) = values_of(field, terms) else { break };
+            runs *= values.len().max(1);
+            if runs > IN_VALUES_MAX {
+                break;
+            }
+            fixed.push((field, values));
+        }
+        (0..=fixed.len()).rev().find_map(|count| Self::with(index, terms, fixed.get(..count)?))
+    }
+
+    fn with(index: &'a wire::IndexInfo, terms: &Terms<'_>, fixed: &[(&IndexField, Values)]) -> Option<Self> {
+        let free = index.fields.get(fixed.len()..)?;
+        // Without an element to look for, a document has many rows or none.
+        if free.iter().any(|field| field.array) {
+            return None;
+        }
+        let null = encoded(&Value::Null, false);
+        let is_one_value = |(_, values): &(&IndexField, Values)| values.len() == 1 && !values.contains(&null);
+        let is_lookup =
+            index.unique && !index.partition_scope && free.is_empty() && fixed.iter().all(is_one_value);
+        let order: &[&Key] = if is_lookup { &[] } else { &terms.order };
+        let is_fixed = |key: &Key| fixed.iter().any(|(field, _)| field.path == key.path && !field.array);
+        let (leading, rest) = order.split_at_checked(order.iter().take_while(|key| is_fixed(key)).count())?;
+        let against = |(key, field): (&&Key, &IndexField)| key.descending != field.descending;
+        let reverse = rest.iter().zip(free).next().map_or(terms.descending, against);
+        let follows = |pair: (&&Key, &IndexField)| pair.0.path == pair.1.path && against(pair) == reverse;
+        if rest.len() > free.len() || !rest.iter().zip(free).all(follows) {
+            return None;
+        }
+        let ranges: Vec<_> = free
+            .first()
+            .into_iter()
+            .flat_map(|field| terms.on(&field.path))
+            .filter(|term| term.is_range())
+            .collect();
+        let narrows = !ranges.is_empty() || fixed.iter().any(|(_, values)| !values.contains(&null));
+        if !narrows && (rest.is_empty() || !leading.is_empty()) {
+            return None;
+        }
+        let bounded = free.first().filter(|_| !narrows || !ranges.is_empty());
+        let (start, end) = bounded.map(|field| range(field, &ranges)).unwrap_or_default();
+        let served = |(field, _): &(&IndexField, Values)| {
+            if field.array {
+                1
+            } else {
+                terms.on(&field.path).filter(|term| term.relation != Relation::Has).count()
+            }
+        };
+        let choice = |(position, (field, values)): (usize, &(&IndexField, Values))| {
+            // Without an order, that of the index. Never by element: a document's rows must rank alike to count once.
+            let (rank, descending) = match leading.iter().enumerate().find(|(_, key)| key.path == field.path)
+            {
+                Some((rank, key)) => (Some(rank), key.descending != reverse),
+                None => (
+                    (order.is_empty() && !field.array && values.len() > 1).then_some(position),
+                    field.descending,
+                ),
+            };
+            wire::Choice {
+                values: values.iter().map(|value| Bytes::from(stored(field, value.clone()))).collect(),
+                rank: rank.and_then(|rank| u32::try_from(rank).ok()),
+                inverted: descending != field.descending,
+            }
+        };
+        Some(Self {
+            index,
+            choices: fixed.iter().enumerate().map(choice).collect(),
+            start,
+            end,
+            reverse,
+            narrows,
+            is_whole: !terms.has_others
+                && fixed.iter().map(served).sum::<usize>() + ranges.len() == terms.list.len(),
+            has_range: !ranges.is_empty(),
+            unique: is_lookup
+                .then(|| fixed.iter().flat_map(|(_, values)| values).flatten().copied().collect()),
+        })
+    }
+
+    /// Greater is better.
+    pub fn merit(&self) -> (bool, bool, usize, bool) {
+        (self.unique.is_some(), self.narrows, self.choices.len() + usize::from(self.has_range), self.is_whole)
+    }
+
+    pub fn claim(&self) -> Option<wire::DocumentKey> {
+        self.unique.as_ref().map(|values| claim_key(self.index, "", values))
+    }
+}
+
+fn encoded(value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    value.encode(ignore_case, &mut bytes);
+    bytes
+}
+
+fn stored(field: &IndexField, mut value: Vec<u8>) -> Vec<u8> {
+    if field.descending {
+        invert(&mut value);
+    }
+    value
+}
+
+/// The values of `term` that are null or have the field's type. Others equal nothing.
+fn fitting(field: &IndexField, term: &Term<'_>) -> Values {
+    let values = term.values.iter().filter(|value| value.kind().is_none_or(|kind| kind == field.kind()));
+    values.map(|value| encoded(value, field.ignore_case)).collect()
+}
+
+/// `None` if the filter lists no values for the field.
+fn values_of(field: &IndexField, terms: &Terms<'_>) -> Option<Values> {
+    let relation = if field.array { Relation::Has } else { Relation::OneOf };
+    let mut values = fitting(field, terms.on(&field.path).find(|term| term.relation == relation)?);
+    values.retain(|value| value.len() <= INDEX_VALUE_BYTES_MAX + 2 * INDEX_FIELDS_MAX);
+    let null = encoded(&Value::Null, false);
+    for term in terms.on(&field.path).filter(|_| !field.array) {
+        let others = fitting(field, term);
+        values.retain(|value| match term.relation {
+            Relation::Has => true,
+            Relation::OneOf => others.contains(value),
+            Relation::Range(operator) => {
+                *value != null && others.iter().any(|bound| operator.holds(value.cmp(bound)))
+            }
+        });
+    }
+    Some(values)
+}
+
+/// The positions of the values other than null that meet all of `ranges`.
+fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
+    let null = stored(field, encoded(&Value::Null, false));
+    // No value starts with 0xff, inverted or not.
+    let (mut start, mut end) =
+        if field.descending { (Vec::new(), null) } else { (after(&null), vec![u8::MAX]) };
+    for term in ranges {
+        let (Relation::Range(operator), Some(bound)) = (term.relation, fitting(field, term).pop_first())
+        else {
+            return (end.clone(), end);
+        };
+        let at = stored(field, bound);
+        let is_inclusive = matches!(operator, Operator::AtMost | Operator::AtLeast);
+        if matches!(operator, Operator::Less | Operator::AtMost) == field.descending {
+            start = start.max(if is_inclusive { at } else { after(&at) });
+        } else {
+            end = end.min(if is_inclusive { after(&at) } else { at });
+        }
+    }
+    (start, end)
+}

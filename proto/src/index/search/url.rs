@@ -1,0 +1,113 @@
+//! Plans the queries of `GET` and `:count`, which one index must serve whole.
+//!
+//! Whatever a single range serves is planned as one. Nodes of every release can read that, and its tokens stay valid.
+
+use super::terms::Terms;
+use super::{Search, Selection, advice, bad};
+use crate::http_api::QueryRequest;
+use crate::index::expression::Test;
+use crate::index::filter::{Criteria, Operator};
+use crate::index::plan::Plan;
+use crate::index::value::Value;
+use crate::index::{Expression, Invalid};
+use crate::limits::FILTER_BYTES_MAX;
+use crate::problem::{FullProblem, ProblemKind};
+use crate::{ClusterMap, wire};
+
+/// How to run a query that is given as URL parameters.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum UrlPlan {
+    Range(Box<Plan>),
+    Selection(Box<Selection>),
+}
+
+impl UrlPlan {
+    /// `equal` has the `FIELD=VALUE` parameters.
+    ///
+    /// # Errors
+    /// Those of [`Plan::new`].
+    pub fn new(
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+        (filter, order_by, equal): (&str, &str, &[(String, String)]),
+    ) -> Result<Self, FullProblem> {
+        let criteria = Criteria::parse(filter, order_by, equal).map_err(bad);
+        let is_plain = criteria.is_ok();
+        let refusal = match criteria.and_then(|criteria| Plan::new(map, collection, partition, &criteria)) {
+            Ok(plan) => return Ok(Self::Range(Box::new(plan))),
+            Err(refusal) => refusal,
+        };
+        let elsewhere = format!("POST /v1/{}:query takes any filter", collection.name);
+        if filter.len() > FILTER_BYTES_MAX {
+            return Err(refusal);
+        }
+        let search = match search(map, collection, filter, order_by, equal) {
+            Ok(search) => search,
+            // A mistake after an IN is the one to report.
+            Err(mistake) if refusal.detail.contains("one of =") => return Err(mistake),
+            Err(_) => return Err(refusal),
+        };
+        let terms = Terms::new(search.filter.as_ref(), &search.order);
+        if terms.has_others || terms.has_or || refusal.limit.is_some() {
+            return Err(refusal.and(&elsewhere));
+        }
+        match search.plan(map, collection, partition) {
+            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(wire::IndexInfo::is_plain) => {
+                Err(refusal)
+            }
+            Ok(selection) => Ok(Self::Selection(Box::new(selection))),
+            Err(problem) if !is_plain || ProblemKind::of(&problem) == Some(ProblemKind::INDEX_BUILDING) => {
+                Err(problem)
+            }
+            Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
+            Err(problem) if refusal.detail.ends_with("same direction") => {
+                Err(refusal.and(&format!("otherwise {}", problem.detail)))
+            }
+            Err(_) => Err(match advice::array_hint(map, collection, &terms) {
+                Some(hint) => refusal.and(&hint),
+                None => refusal,
+            }),
+        }
+    }
+
+    /// Continues from a page token.
+    ///
+    /// # Errors
+    /// `bad-page-token` if it belongs to another query.
+    pub fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
+        match self {
+            Self::Range(plan) => plan.resume(token),
+            Self::Selection(selection) => selection.resume(token),
+        }
+    }
+}
+
+fn is_no_index(problem: &FullProblem) -> bool {
+    ProblemKind::of(problem) == Some(ProblemKind::NO_INDEX)
+}
+
+fn search(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    filter: &str,
+    order_by: &str,
+    equal: &[(String, String)],
+) -> Result<Search, FullProblem> {
+    let (filter, order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
+    let mut search = Search::new(QueryRequest { filter, order_by, ..Default::default() })?;
+    for comparison in Criteria::parse("", "", equal).map_err(bad)?.comparisons {
+        let mut fields = map.indexes_of(collection.id).flat_map(|index| &index.fields);
+        let kind = fields
+            .find(|field| field.path == comparison.field)
+            .map(wire::IndexField::kind)
+            .unwrap_or_default();
+        let value = comparison.operand.as_kind(kind).map(Value::into_owned).ok_or_else(|| {
+            bad(Invalid::new(&*comparison.field, "does not have the type of this field in its index"))
+        })?;
+        let test = Test::Compare(Operator::Equal, value);
+        search.filter = Some(Expression::and(search.filter.take(), &comparison.field, test));
+    }
+    Ok(Search { exact: true, ..search })
+}
