@@ -118,3 +118,14 @@ fn mistakes_and_impossible_changes_are_explained() {
         assert!(said.contains(cause), "{to}: {said}");
     }
 }
+
+#[test]
+fn the_defaults_that_delayed_jobs_imply_are_no_difference() {
+    let file = |options: &str| {
+        let text =
+            format!("[collections.c]\n[subscriptions.s]\ncollection = 'c'\nnotBefore = 'at'\n{options}");
+        read::parse(&text, false).unwrap()
+    };
+    let current = file("types = ['created', 'replaced', 'merged']\nwhenFull = 'refuse'");
+    assert!(plan::make(&file("types = []\nwhenFull = 'drop'"), &current, false).unwrap().steps.is_empty());
+}

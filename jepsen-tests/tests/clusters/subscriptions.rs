@@ -7,6 +7,7 @@ mod definitions;
 mod delivery;
 #[path = "../../../client/examples/job_queue/job_queue.rs"]
 mod job_queue;
+mod jobs;
 mod limits;
 mod worker;
 
@@ -41,6 +42,9 @@ async fn contract() -> Result<()> {
     cases.run("workers", worker::run(http, client)).await;
     cases.run("dead letters", delivery::dead_letters(http)).await;
     cases.run("indexed dead letters", delivery::indexed_dead_letters(http)).await;
+    cases.run("delayed jobs", Box::pin(jobs::delayed(&cluster))).await;
+    cases.run("a worker delays a retry", jobs::worker(http, client)).await;
+    cases.run("redriving", Box::pin(jobs::redrive(http))).await;
     cases.run("a full backlog drops", limits::drops(&cluster)).await;
     cases.run("a full backlog refuses", limits::refuses(http)).await;
     cases.run("idle pulls", delivery::idle(&cluster)).await;

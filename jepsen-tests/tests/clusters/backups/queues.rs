@@ -104,3 +104,22 @@ pub async fn expiry(cluster: &Cluster) -> Result<()> {
     check_eq!(queue.backlog("events").await?, 0);
     Ok(())
 }
+
+pub async fn delayed(cluster: &Cluster) -> Result<()> {
+    let (shell, http) = (Shell::new(cluster, "alarms"), &cluster.http());
+    let queue = Queue::new(http, "alarms", json!({"notBefore": "at"})).await?;
+    let later = json!({"at": "2999-01-01T00:00:00Z"});
+    http.put("/v1/alarms/paged", &later).expect(201).await?;
+    shell.ok("backup run --to @").await?;
+    http.put("/v1/alarms/logged", &later).expect(201).await?;
+    queue.add("due", 1).await?;
+    let due = queue.take(1).await?;
+    shell.says("backup run --to @", "incremental").await?;
+    shell.ok("restore --from @ --collection alarms --replace").await?;
+    check_eq!((kept(&queue.take(1).await?), queue.backlog("waiting").await?), (kept(&due), 2));
+    // Later changes still find the jobs.
+    http.delete("/v1/alarms/paged").expect(204).await?;
+    queue.add("logged", 2).await?;
+    check_eq!((numbers(&queue.take(1).await?), queue.backlog("waiting").await?), (vec![json!(2)], 0));
+    Ok(())
+}

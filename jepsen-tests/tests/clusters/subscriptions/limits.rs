@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{HELD_BYTES_MAX, Queue, numbers};
 
 /// Four of these fill a backlog.
-fn large(n: u8) -> String {
+pub fn large(n: u8) -> String {
     n.to_string().repeat(HELD_BYTES_MAX as usize / 7)
 }
 
@@ -37,7 +37,7 @@ pub async fn drops(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn metric(cluster: &Cluster, name: &str) -> Result<f64> {
+pub async fn metric(cluster: &Cluster, name: &str) -> Result<f64> {
     let mut sum = 0.0;
     for node in &cluster.nodes {
         sum += node.metric(name).await?.context("no such metric")?;

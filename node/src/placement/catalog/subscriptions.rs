@@ -287,6 +287,31 @@ mod tests {
     }
 
     #[test]
+    fn only_delaying_jobs_needs_format_3_and_a_put_without_the_field_keeps_it() {
+        let put = |catalog: &mut wire::Catalog, field: Option<&str>| {
+            let info = SubscriptionInfo {
+                collection: 1,
+                not_before: field.map(str::to_owned),
+                ..Default::default()
+            };
+            let change = wire::SubscriptionChange { name: "s".into(), action: Some(Action::Put(info)) };
+            let reply = apply(catalog, Change::Subscription(change));
+            let map = catalog.map.as_ref().unwrap();
+            (reply.outdated_node, map.format, map.subscriptions[0].not_before.is_some())
+        };
+        let mut old = catalog("0.1.0+f2.run");
+        assert_eq!(
+            [Some(""), Some("at")].map(|field| put(&mut old, field)),
+            [(false, 2, false), (true, 2, false)]
+        );
+        let mut new = catalog("0.3.0+f3.run");
+        assert_eq!(
+            [None, Some("at"), None, Some("")].map(|field| put(&mut new, field)),
+            [(false, 2, false), (false, 3, true), (false, 3, true), (false, 3, false)]
+        );
+    }
+
+    #[test]
     fn a_restore_leaves_no_reference_to_a_replaced_collection() {
         let mut catalog = catalog("0.1.0+f2.run");
         subscribe(&mut catalog, 0);

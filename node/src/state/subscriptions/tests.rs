@@ -1,6 +1,7 @@
 //! Random work on a subscription, compared with a list of its unacknowledged events.
 
 mod backups;
+mod jobs;
 
 use borough_proto::format;
 use borough_proto::key::hash_id;

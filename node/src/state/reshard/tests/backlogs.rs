@@ -92,3 +92,23 @@ fn seeks_and_the_oldest_time_are_exact_after_merges() {
         assert_eq!(oldest(shard), Some(expected));
     }
 }
+
+#[test]
+fn delayed_jobs_can_be_cancelled_and_fall_due_after_merges_and_splits() {
+    let half = |(hashes, first_entry)| {
+        let mut shard = at_format_3(source(first_entry, u64::MAX));
+        let info =
+            wire::SubscriptionInfo { revision: 4, not_before: Some("at".to_owned()), ..queue(&shard).info };
+        shard.apply(queue_task(QueueTask::Define(info)));
+        shard.op(1, put(&id_in(hashes), r#"{"at":"1970-01-01T00:00:05Z"}"#));
+        (hashes, shard)
+    };
+    let mut shards = reshard(merge([(LOW, 0), (HIGH, 5000)].map(half).into()), &[LOW, HIGH]);
+    shards[0].1.op(2, crate::state::tests::delete(&id_in(LOW)));
+    assert_eq!(queue(&shards[0].1).bytes, 0);
+    for (stamp_ms, expected) in [(4999, (0, 1)), (5000, (1, 0))] {
+        let shard = &mut shards[1].1;
+        shard.apply(wire::Command { stamp_ms, ..queue_task(QueueTask::Release(Default::default())) });
+        assert_eq!((queue(shard).events, queue(shard).waiting), expected);
+    }
+}

@@ -16,11 +16,11 @@ impl World {
         self.position()
     }
 
-    fn position(&self) -> u64 {
+    pub(super) fn position(&self) -> u64 {
         self.shard.header().end_of(self.shard.index)
     }
 
-    fn backlog_changes(&self, after: u64, through: u64) -> Vec<wire::BacklogChange> {
+    pub(super) fn backlog_changes(&self, after: u64, through: u64) -> Vec<wire::BacklogChange> {
         let query = Query {
             range: HashRange::ALL,
             filter: wire::ChangeFilter { all: true, ..Default::default() },
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// A shard in which the subscription is being restored, on the collection [`RESTORED`].
-    fn restoring() -> Self {
+    pub(super) fn restoring() -> Self {
         let mut world = Self { format: format::V3, ..Self::new() };
         let settings = wire::ChangeSettings { version: 2, collections: [(1, 1), (RESTORED, 1)].into() };
         world.change(wire::ChangeTask { settings: Some(settings), ..Default::default() });
@@ -49,12 +49,12 @@ impl World {
         world
     }
 
-    fn install(&mut self, records: Vec<wire::CopyRecord>) {
+    pub(super) fn install(&mut self, records: Vec<wire::CopyRecord>) {
         let install = wire::Install { fill: 1, slice: 0, step: self.shard.index, records };
         self.apply(wire::Command { install: Some(Box::new(install)), ..Default::default() });
     }
 
-    fn sweep(&mut self) {
+    pub(super) fn sweep(&mut self) {
         let sweep = wire::Sweep { expire_max: 5000, ..Default::default() };
         self.apply(wire::Command { sweep: Some(sweep), ..Default::default() });
     }
