@@ -12,6 +12,8 @@ mod direct;
 mod feed;
 #[path = "cluster/growth.rs"]
 mod growth;
+#[path = "cluster/jobs.rs"]
+mod jobs;
 #[path = "cluster/large.rs"]
 mod large;
 #[path = "cluster/overload.rs"]
@@ -93,6 +95,8 @@ enum Command {
     Recover(recover::Args),
     /// The change feed: CPU cost of recording, catch-up rate, and time from write to event.
     Feed(feed::Args),
+    /// Time from when a delayed job is due until a worker has it, while many others wait.
+    Jobs(jobs::Args),
     /// Read latency right after a node is paused.
     Pause,
     /// Count elections while a closed-loop load saturates all CPUs. None are expected.
@@ -231,6 +235,7 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
+            Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
             Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {
                 let load = Options {

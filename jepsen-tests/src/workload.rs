@@ -98,6 +98,8 @@ pub struct Site {
     /// Of `feed`. Any caller may continue one.
     watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
     combined: combined::Shared,
+    /// Of `queue`: whether it has delayed jobs too. They need data format 3, which would end a rollback.
+    has_timers: bool,
     callers: u64,
     seed: u64,
     /// Of `append`: the keys that are in use now. Of `indexed`: queries that temporary indexes have served.
@@ -188,6 +190,7 @@ impl Site {
             Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
+        let has_timers = cluster.options().binary.is_none();
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();
         let mut combined = combined::Shared::default();
@@ -204,7 +207,7 @@ impl Site {
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
             Workload::Feed => watchers = feed::prepare(first, &keys).await?,
             Workload::Claims => claims::prepare(first).await?,
-            Workload::Queue => queue::prepare(first).await?,
+            Workload::Queue => queue::prepare(first, has_timers).await?,
             Workload::Indexed => indexed::prepare(first).await?,
             Workload::Register
             | Workload::Ttl
@@ -224,6 +227,7 @@ impl Site {
             keys,
             watchers,
             combined,
+            has_timers,
             callers,
             seed,
             generation,

@@ -2,6 +2,8 @@
 //!
 //! Leases are compared by the times that their shard reported, so no clock is trusted.
 
+pub mod timers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -49,12 +51,13 @@ struct History<'a> {
 /// Checks `enqueue`, `pull`, `acknowledge`, `extend` and `give-back`, and the final listings `dead`.
 pub fn check(calls: &[Call]) -> Report {
     let mut history = History::default();
-    for (number, call) in calls.iter().enumerate() {
+    for (number, call) in calls.iter().enumerate().filter(|(_, call)| !call.f.starts_with("timer-")) {
         if history.add(number, call).is_none() {
             history.findings.not_understood(call);
         }
     }
     history.check_jobs();
+    timers::check(calls, !history.drained.is_empty(), &mut history.findings);
     let mut by_id: BTreeMap<&str, Vec<&Held>> = BTreeMap::new();
     for held in history.leases.values() {
         by_id.entry(&held.lease.id).or_default().push(held);

@@ -1,5 +1,7 @@
 //! Callers add jobs and work on them. Workers acknowledge, extend, give back, stall past their leases or forget them.
 
+mod timers;
+
 use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatusList, parse_time};
 use rand::RngExt as _;
 use serde::de::DeserializeOwned;
@@ -13,7 +15,10 @@ use crate::http::{Answer, Http};
 const NAME: &str = "queue";
 const SUBSCRIPTION: &str = "/admin/v1/subscriptions/queue";
 
-pub async fn prepare(http: &Http) -> anyhow::Result<()> {
+pub async fn prepare(http: &Http, has_timers: bool) -> anyhow::Result<()> {
+    if has_timers {
+        timers::prepare(http).await?;
+    }
     for collection in [NAME, "queue-dead"] {
         http.create_collection(collection, &json!({"sortKey": true})).await?;
     }
@@ -22,6 +27,9 @@ pub async fn prepare(http: &Http) -> anyhow::Result<()> {
 }
 
 pub async fn step(caller: &mut Caller) {
+    if caller.site.has_timers && caller.leases.is_empty() && caller.rng.random_bool(0.25) {
+        return Box::pin(timers::step(caller)).await;
+    }
     if caller.rng.random_bool(0.3) {
         return enqueue(caller).await;
     }
@@ -54,13 +62,11 @@ pub async fn step(caller: &mut Caller) {
 
 /// Works until the backlog is empty, then lists the key's dead letters. Returns whether it got that far.
 pub async fn last_read(caller: &mut Caller, key: &str) -> bool {
-    caller.begin("backlog", NAME, Value::Null);
-    let left = caller.send(None, &[200], |http| http.get(SUBSCRIPTION)).await.and_then(|answer| {
-        let backlog = body(&answer)?.get("backlog").cloned().unwrap_or_default();
-        Ok(number(&backlog, "events")? + number(&backlog, "unavailableShards")?)
-    });
-    caller.finish("backlog", NAME, Value::Null, left.clone().map(Value::from));
-    if left != Ok(0) {
+    if caller.site.has_timers && !is_empty(caller, timers::SUBSCRIPTION).await {
+        Box::pin(timers::work(caller, 200, false)).await;
+        return false;
+    }
+    if !is_empty(caller, SUBSCRIPTION).await {
         let leases = pull(caller, 200).await;
         update(caller, "acknowledge", &leases).await;
         return false;
@@ -68,6 +74,17 @@ pub async fn last_read(caller: &mut Caller, key: &str) -> bool {
     caller.begin("dead", key, Value::Null);
     let jobs = dead_letters(caller, key).await;
     caller.finish("dead", key, Value::Null, jobs)
+}
+
+async fn is_empty(caller: &mut Caller, subscription: &str) -> bool {
+    caller.begin("backlog", NAME, Value::Null);
+    let left = caller.send(None, &[200], |http| http.get(subscription)).await.and_then(|answer| {
+        let backlog = body(&answer)?.get("backlog").cloned().unwrap_or_default();
+        let waiting = number(&backlog, "waiting").unwrap_or(0);
+        Ok(number(&backlog, "events")? + number(&backlog, "unavailableShards")? + waiting)
+    });
+    caller.finish("backlog", NAME, Value::Null, left.clone().map(Value::from));
+    left == Ok(0)
 }
 
 async fn dead_letters(caller: &mut Caller, key: &str) -> Result<Value, End> {

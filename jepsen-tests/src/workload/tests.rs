@@ -28,6 +28,7 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
         clients: None,
         watchers: Vec::new(),
         combined: combined::Shared::default(),
+        has_timers: false,
         keys: vec!["k".to_owned()],
         callers: 1,
         seed: 1,
