@@ -27,10 +27,11 @@ function state({ backlog }) {
 }
 
 /** @param {Subscription} subscription */
-function showOptions({ name, collection, types, maxAttempts, deadLetters, retryDelay, whenFull, consumers }) {
+function showOptions({ name, collection, types, maxAttempts, deadLetters, retryDelay, whenFull, consumers, notBefore }) {
   dialog(`Subscription ${name}`, facts({
     Collection: collection,
     Events: types.join(", ") || "All",
+    "Not before": notBefore ? `The time in the field ${notBefore}` : "No delay",
     Attempts: maxAttempts ?? "Unlimited",
     "Retry delay": retryDelay,
     "Dead letters": deadLetters ?? "None",
@@ -46,6 +47,7 @@ function row(subscription) {
     button(name, () => showOptions(subscription), { class: "link" }), state(subscription), collectionLink(collection),
     backlog ? [number(backlog.events), muted(` · ${bytes(backlog.bytes)}`)] : "–",
     backlog ? number(backlog.leased) : "–",
+    backlog?.waiting === undefined ? "–" : number(backlog.waiting),
     backlog?.oldest ? duration(Date.now() - Date.parse(backlog.oldest)) : "–",
     deadLetters ? collectionLink(deadLetters) : "–",
   ];
@@ -65,7 +67,7 @@ export function subscriptions(root, params, signal) {
     if (signal.aborted) return;
     list.poll();
     const { total = 0, items = [] } = list.value ?? {};
-    const columns = ["Name", "State", "Collection", "Backlog", "Leased", "Oldest", "Dead letters"];
+    const columns = ["Name", "State", "Collection", "Backlog", "Leased", "Not due", "Oldest", "Dead letters"];
     const pages = [
       start > 0 && pageLink("Previous", Math.max(0, start - PAGE_SIZE)), start + PAGE_SIZE < total && pageLink("Next", start + PAGE_SIZE),
     ];

@@ -38,8 +38,8 @@ export interface ClusterEvent { timeMs: number; kind: string; severity?: string;
 
 export interface Subscription {
   name: string; collection: string; types: string[]; maxAttempts: number | null; deadLetters: string | null;
-  retryDelay: string; whenFull: string; consumers?: string[];
-  backlog?: { events: number; bytes: number; leased: number; oldest: string | null; missing: number; unavailableShards: number };
+  retryDelay: string; whenFull: string; consumers?: string[]; notBefore?: string;
+  backlog?: { events: number; bytes: number; leased: number; oldest: string | null; missing: number; unavailableShards: number; waiting?: number };
 }
 
 export interface ClusterNode {

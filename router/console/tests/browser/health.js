@@ -53,6 +53,9 @@ test("subscriptions show their backlogs, one page at a time", async (t) => {
   await user.press("a-mailer");
   await user.sees("7s");
   await user.press("Close");
+  await cluster.call("PUT", "/admin/v1/subscriptions/a-mailer", { collection: "jobs", notBefore: "runAt" });
+  for (const id of [4, 5]) await cluster.call("PUT", `/v1/jobs/${id}`, { runAt: "2999-01-01T00:00:00Z" });
+  await user.seesRow(/a-mailer backlog jobs 3 · \S+ \S+ 1 2/);
   for (let n = 10; n < 30; n++) await cluster.call("PUT", `/admin/v1/subscriptions/idle-${n}`, { collection: n % 2 ? "users" : "jobs" });
   await user.sees("21 subscriptions");
   await user.screenshot("subscriptions");
