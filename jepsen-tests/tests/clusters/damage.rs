@@ -157,6 +157,7 @@ async fn damage_heals_on_fjall() -> Result<()> {
     let mut cluster = Cluster::start(options("fjall", 3)).await?;
     let mut cases = Cases::new();
     cases.run("the scrub finds damage behind the caches", scrubbed(&mut cluster, "engine")).await;
+    cases.run("a compaction meets damage", compacted(&mut cluster)).await;
     cases.run("without a quorum every copy is kept", two_log_headers(&mut cluster)).await;
     if cases.failed() {
         println!("{}", cluster.logs(60));
@@ -173,6 +174,20 @@ async fn scrubbed(cluster: &mut Cluster, part: &str) -> Result<()> {
     heals(cluster, &[1]).await?;
     restart(cluster.node_mut(1)?, "0s").await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
+    marked.is_read(cluster).await
+}
+
+async fn compacted(cluster: &mut Cluster) -> Result<()> {
+    let marked = Marked::write(cluster).await?;
+    age(cluster.node_mut(2)?, &marked, "0s").await?;
+    // A small database with a deletion is compacted at a start.
+    cluster.http().delete("/v1/users/later").expect(204).await?;
+    equal(cluster).await?;
+    let node = cluster.node_mut(2)?;
+    node.terminate().await?;
+    marked.flip(node, "engine")?;
+    node.launch().await?;
+    heals(cluster, &[2]).await?;
     marked.is_read(cluster).await
 }
 
@@ -342,5 +357,44 @@ async fn the_only_copy_is_kept() -> Result<()> {
     break_log(node).await?;
     let refusal = format!("{:#}", node.launch().await.err().context("it started without its log")?);
     ensure!(refusal.contains("borough recover") && !refusal.contains("empty"), "{refusal}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_is_saved_after_its_log_was_purged() -> Result<()> {
+    let mut options = options("sled", 1);
+    let env = [("BOROUGH_LOG__PURGE_AFTER_BYTES", "65536"), ("BOROUGH_SCRUB_PERIOD", "200ms")];
+    options.env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let mut cluster = Cluster::start(options).await?;
+    let (http, engine) = (cluster.http(), cluster.node_mut(1)?.data_dir.join("engine"));
+    let mut written = Vec::new();
+    for _ in 0..3 {
+        let marked = Marked::write(&cluster).await?;
+        // Only a purge flushes the engine.
+        until(HEAL_LIMIT, "a purge", || async {
+            for _ in 0..10 {
+                http.put("/v1/users/later", &json!({"v": "x".repeat(4000)})).expect(200).await?;
+            }
+            holds(&engine, &marked.value)
+        })
+        .await?;
+        written.push(marked);
+    }
+    let [early, _, late] = written.as_slice() else { anyhow::bail!("not three documents") };
+    late.flip(cluster.node_mut(1)?, "engine")?;
+    let operator = Operator::at(http.base());
+    let finding = operator.finds("it has no intact replica").await?;
+    let saved = cluster.dir().join("saved");
+    operator.follow(&finding.fix, "backup run", &[("LOCATION", &saved.display().to_string())]).await?;
+    check_eq!(read_documents(&Storage::directory(&saved)?, Point::Latest).await?.len(), 4);
+
+    recovers(&mut cluster, &finding.fix, early).await?;
+    let report = std::fs::read_to_string(cluster.dir().join("recovered/recovery.json"))?;
+    ensure!(
+        report.contains("the node had found damage") && report.contains("opened only in part"),
+        "{report}"
+    );
+    let report: serde_json::Value = serde_json::from_str(&report)?;
+    check_eq!(report.pointer("/shards/0/complete"), Some(&json!(false)));
     Ok(())
 }

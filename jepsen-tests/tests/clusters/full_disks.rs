@@ -206,5 +206,17 @@ async fn deleting_and_growing_work_on_fjall() -> Result<()> {
     }
 
     drill.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, ROOMY))?;
+    drill.is_writable().await?;
+
+    // The catalog still changes, but nothing is removed.
+    http.create_collection("more", &json!({})).await?;
+    drill.put("/v1/more/1", "stays").await?;
+    drill.fill(80 * MIB, "its reserve is low").await?;
+    good(http, &["collection", "delete", "more", "--yes"]).await?;
+    let operator = Operator::at(http.base());
+    operator.finds("too little room to free the space of deleted data").await?;
+    let remedy = operator.finds("shards refuse writes").await?.fix;
+    ensure!(remedy.starts_with("grow the volumes") && !remedy.contains("collection delete"), "{remedy}");
+    drill.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, ROOMY))?;
     drill.is_writable().await
 }

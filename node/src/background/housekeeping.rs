@@ -164,3 +164,31 @@ pub(super) fn check_disk(node: &Node) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::put;
+    use crate::store::MemoryEngine;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_sled_shard_raises_the_reserve_until_its_copy_uses_it() {
+        let alone = Alone::on(Arc::new(MemoryEngine::new()), Duration::from_millis(1), |config| {
+            config.limits.disk_free_bytes_min = 256 << 20;
+        })
+        .await;
+        let body = format!(r#"{{"v":"{}"}}"#, "x".repeat(500_000));
+        for id in 0..150 {
+            alone.write(1, vec![put(&id.to_string(), &body)]).await;
+        }
+        let reserve = &alone.node.groups.reserve;
+        let mib = [false, true].map(|shrinking| {
+            reserve.shrinking.store(shrinking, Ordering::Relaxed);
+            check_disk(&alone.node);
+            reserve.bytes() >> 20
+        });
+        assert_eq!(mib, [274, 256]);
+        alone.end().await;
+    }
+}

@@ -169,7 +169,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn damage_that_the_flush_before_shrinking_meets_marks_its_replica() {
-        let alone = Alone::on(Arc::new(Damaged(MemoryEngine::new())), Duration::from_millis(1)).await;
+        let alone = Alone::on(Arc::new(Damaged(MemoryEngine::new())), Duration::from_millis(1), |_| {}).await;
         alone.write(1, vec![crate::state::tests::put("id", "{}")]).await;
         alone.node.disk_full.store(true, Ordering::Relaxed);
         alone.node.disk_free_bytes.store(1 << 20, Ordering::Relaxed);

@@ -28,17 +28,22 @@ pub struct Alone {
 impl Alone {
     /// With a log that gathers for so long.
     pub async fn start(pause: Duration) -> Self {
-        Self::on(Arc::new(MemoryEngine::new()), pause).await
+        Self::on(Arc::new(MemoryEngine::new()), pause, |_| {}).await
     }
 
-    pub async fn on(engine: Arc<dyn crate::store::Engine>, pause: Duration) -> Self {
+    pub async fn on(
+        engine: Arc<dyn crate::store::Engine>,
+        pause: Duration,
+        change: fn(&mut crate::config::Config),
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let environment = Environment {
             engine: Some(engine),
             log: Driver::Task(Arc::new(move || pause)),
             ..Environment::default()
         };
-        let config = config(dir.path(), EngineKind::Sled, &[]);
+        let mut config = config(dir.path(), EngineKind::Sled, &[]);
+        change(&mut config);
         let building = lifecycle::build(config, DataDir::open(dir.path()).unwrap(), environment);
         let node = Box::pin(building).await.unwrap();
         node.open(GroupId(1), ReplicaId(1), Some(NodeId(1)), 1).await.unwrap();

@@ -114,6 +114,38 @@ async fn shards_that_end_at_different_moments() -> Result<()> {
     shell.fails(&command(&[&first, &new.nodes[0].data_dir]), "one cluster at a time").await.map(drop)
 }
 
+/// Each shard has one replica, so only one of the two directories may have all its data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_in_progress() -> Result<()> {
+    for point in ["snapshot-chunk-staged", "members-changed"] {
+        let mut options = options(2, 1, 2, "sled");
+        options.env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), "65536".to_owned()));
+        let mut cluster = Cluster::start(options).await?;
+        cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+        let http = cluster.http();
+        // The logs are purged, so the new replica needs a snapshot.
+        for id in 0..100 {
+            http.put(&format!("/v1/users/{id}"), &json!({"v": "x".repeat(20_000)})).expect(201).await?;
+        }
+        let dirs = [0, 1].map(|node| cluster.nodes[node].data_dir.clone());
+        for points in dirs.iter().map(|dir| dir.join("crash-points")) {
+            fs::create_dir_all(&points).and_then(|()| fs::write(points.join(point), ""))?;
+        }
+        // The node may die before it answers.
+        let _ = Shell::new(&cluster, "unused").ok("cluster drain 2").await;
+        let [first, second] = cluster.nodes.as_mut_slice() else { anyhow::bail!("not two nodes") };
+        tokio::select! {
+            ended = first.wait_end(HEAL_LIMIT) => ended?,
+            ended = second.wait_end(HEAL_LIMIT) => ended?,
+        };
+        cluster.nodes.iter_mut().filter(|node| node.running()).try_for_each(|node| node.kill())?;
+        let recovered = recover(&cluster, point, &[&dirs[0], &dirs[1]], "").await?;
+        recovered.says("no acknowledged write is lost")?;
+        check_eq!(recovered.documents.len(), 100, "{point}");
+    }
+    Ok(())
+}
+
 /// Has the only node die at a crash point while `trigger` runs.
 async fn crash(cluster: &mut Cluster, point: &str, trigger: impl Future) -> Result<()> {
     let node = &mut cluster.nodes[0];
@@ -170,6 +202,12 @@ async fn a_cluster_of_one() -> Result<()> {
     http.put("/v1/users/last", &json!({"v": "LASTMARK"})).expect(201).await?;
     cluster.nodes[0].terminate().await?;
     let (engine, log) = (copy(&dir, "engine")?, copy(&dir, "log")?);
+    for kept in ["engine", "log"] {
+        let aside = copy(&dir, &format!("aside-{kept}"))?;
+        fs::rename(aside.join(kept), aside.join(format!("damaged-{kept}-1")))?;
+        fs::remove_dir_all(aside.join(if kept == "log" { "engine" } else { "log" }))?;
+        check_eq!(recover(&cluster, &format!("from-{kept}"), &[&aside], "").await?.documents.len(), 103);
+    }
     damage(&engine.join("engine"), "MARK050X")?;
     let rebuilt = recover(&cluster, "rebuilt", &[&engine], "").await?;
     check_eq!(rebuilt.documents.len(), 103, "the log replaces the engine: {}", rebuilt.printed);
