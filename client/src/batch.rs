@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, Object, Record, format_ttl,
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, Record,
+    UpdateRequest, format_ttl,
 };
 use borough_proto::problem::FullProblem;
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::error::{Error, Refusal, Result};
 use crate::request::{call_options, read_options, write_options};
 use crate::transport::rest::Rest;
 use crate::transport::{BatchItem, BatchOp, Call};
+use crate::update::Edit;
 
 /// Reads up to 100 documents; answers a result for each, in the order asked.
 #[derive(Debug, Clone)]
@@ -133,6 +135,7 @@ enum ItemAction {
     Put(Json),
     Patch(Json),
     Add(Counters),
+    Update(Box<UpdateRequest>),
     Delete,
     Restore { text: String, expires_ms: Option<u64> },
 }
@@ -231,6 +234,12 @@ impl<T> BatchWrite<T> {
         self.push(key.into(), Ok(ItemAction::Add(Counters::new(field, amount))))
     }
 
+    /// Makes several changes to a document, like [`Collection::update`](crate::Collection::update).
+    pub fn update(self, key: impl Into<ItemKey>, edit: Edit) -> Self {
+        let request = edit.request(&self.call);
+        self.push(key.into(), request.map(|request| ItemAction::Update(Box::new(request))))
+    }
+
     counter_options!();
 
     fn counters(mut self, option: &str, change: impl FnOnce(&mut Counters)) -> Self {
@@ -274,12 +283,10 @@ impl<T> BatchWrite<T> {
     /// What the write added last leaves vanishes after this long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         match self.items.last_mut() {
-            Some(item)
-                if matches!(item.action, ItemAction::Put(_) | ItemAction::Patch(_) | ItemAction::Add(_)) =>
-            {
+            Some(item) if !matches!(item.action, ItemAction::Delete | ItemAction::Restore { .. }) => {
                 item.ttl = Some(ttl)
             }
-            Some(_) | None => self.misused("ttl", "a put, patch or add"),
+            Some(_) | None => self.misused("ttl", "a put, patch, add or update"),
         }
         self
     }
@@ -340,7 +347,16 @@ pub(crate) fn written(call: &Call, item: BatchItem, if_absent: bool) -> Result<W
     if (200..300).contains(&item.status) {
         let etag = item.etag.map_or_else(|| Etag::from_version(0), Etag::from);
         let created = item.status == 201;
-        return Ok(Written { id: item.id, sort: item.sort, etag, expires: None, created });
+        let document = item.document.map(Box::<str>::from);
+        return Ok(Written {
+            id: item.id,
+            sort: item.sort,
+            etag,
+            expires: None,
+            created,
+            skipped: false,
+            document,
+        });
     }
     let error = failed(call, item.status, item.etag, item.problem);
     Err(if if_absent { error.of_if_absent() } else { error })
@@ -365,6 +381,11 @@ fn wire(call: &Call, item: Item) -> Result<BatchOp> {
             (write.id, write.sort, write.if_match, write.ttl) = (id, sort, if_match, ttl);
             (write.add, write.at_least, write.at_most) = (request.add, request.at_least, request.at_most);
             BatchOp::Add(Object(write))
+        }
+        ItemAction::Update(request) => {
+            let mut write = BatchUpdate::new(id, sort, *request);
+            (write.if_match, write.ttl) = (if_match, ttl);
+            BatchOp::Update(Object(Box::new(write)))
         }
         ItemAction::Restore { text, expires_ms } => {
             let record = Record::new(id, sort, text, expires_ms);

@@ -9,11 +9,13 @@ use serde::Serialize;
 use crate::batch::{BatchGet, BatchWrite};
 use crate::client::Core;
 use crate::counter::{Add, Counters};
+use crate::delete_all::DeleteAll;
 use crate::error::Result;
 use crate::listing::Listing;
 use crate::query::Query;
 use crate::request::{Create, Delete, Get, Patch, Put};
 use crate::transport::{Key, ListQuery};
+use crate::update::{Edit, Update};
 use crate::watch::{Subject, Watch};
 
 /// A collection of `T`, keyed by id; made by [`Client::collection`](crate::Client::collection).
@@ -91,6 +93,11 @@ macro_rules! handle {
                 self.core.data().size(&call, &self.name, Some(id)).await
             }
 
+            /// Deletes all documents with this id, and returns their number.
+            pub fn delete_all(&self, id: impl Into<String>) -> DeleteAll {
+                DeleteAll::new(self.core.clone(), Some(self.name.clone()), id.into())
+            }
+
             /// Up to 100 writes in one request, each with a status of its own.
             pub fn batch_write(&self) -> BatchWrite<T> {
                 BatchWrite::new(self.core.clone(), self.name.clone())
@@ -137,6 +144,11 @@ impl<T> Collection<T> {
     /// Atomically adds to a number in an existing document. A missing or null field counts as 0.
     pub fn add(&self, id: impl Into<String>, field: &str, amount: impl Serialize) -> Add<T> {
         Add::new(self.core.clone(), self.key(id), Counters::new(field, amount))
+    }
+
+    /// Makes several changes in one write, and returns the new document.
+    pub fn update(&self, id: impl Into<String>, edit: Edit) -> Update<T> {
+        Update::new(self.core.clone(), self.key(id), edit)
     }
 
     /// Removes a document; returns whether it existed.
@@ -193,6 +205,11 @@ impl<T> Sorted<T> {
     /// Finds items of one partition through an index with partition scope.
     pub fn query_partition(&self, id: impl Into<String>) -> Query<T> {
         Query::new(self.core.clone(), self.name.clone(), Some(id.into()))
+    }
+
+    /// Like [`Collection::update`].
+    pub fn update(&self, id: impl Into<String>, sort: impl Into<String>, edit: Edit) -> Update<T> {
+        Update::new(self.core.clone(), self.key(id, sort), edit)
     }
 
     /// Removes an item; returns whether it existed.

@@ -127,6 +127,20 @@ pub struct Written {
     pub expires: Option<SystemTime>,
     /// Whether there was no document before.
     pub created: bool,
+    /// Whether an operation with [`if_exists`](crate::Transact::if_exists) found no document, and did nothing.
+    pub skipped: bool,
+    pub(crate) document: Option<Box<str>>,
+}
+
+impl Written {
+    /// The document of an operation with [`returning`](crate::Transact::returning). `None` if it has none.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if it is not a `T`.
+    pub fn document<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        let document = self.document.as_deref().map(serde_json::from_str).transpose();
+        document.map_err(|source| Error::decode::<T>("transact", Outcome::Applied, source))
+    }
 }
 
 /// A document as a transport hands it over.

@@ -26,6 +26,7 @@
 //! # Features
 //!
 //! - **Queries and counts** ([`Query`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
+//! - **Updates** of fields, counters and arrays in one write, with a condition or an upsert ([`Edit`]).
 //! - **Change feeds** as a stream ([`Watch`]).
 //! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
 //! - **Safe retries.** Every attempt of a write carries the same idempotency key, so it applies at most once.
@@ -45,6 +46,7 @@ mod change;
 mod client;
 mod collection;
 mod counter;
+mod delete_all;
 mod document;
 mod error;
 mod indexes;
@@ -56,6 +58,7 @@ mod session;
 mod subscription;
 mod transaction;
 mod transport;
+mod update;
 mod watch;
 
 pub use admin::Admin;
@@ -72,6 +75,7 @@ pub use change::{Change, ChangeKind};
 pub use client::{Client, Session};
 pub use collection::{Collection, Sorted};
 pub use counter::Add;
+pub use delete_all::DeleteAll;
 pub use document::{Doc, Etag, Json, Written};
 pub use error::{Cause, Error, Refusal, Result};
 pub use listing::{Keyed, Listing, Page};
@@ -80,6 +84,7 @@ pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
 pub use subscription::{Job, Subscription};
 pub use transaction::{DocumentKey, Snapshot, Transact};
+pub use update::{Edit, Update};
 pub use watch::Watch;
 // For `borough bench`, which opens its own connections. Not part of the stable API.
 #[doc(hidden)]

@@ -1,6 +1,7 @@
 //! The documents of one id in all collections: their transactions and their changes.
 
 use crate::client::Core;
+use crate::delete_all::DeleteAll;
 use crate::document::Json;
 use crate::transaction::{Transact, operation_on};
 use crate::watch::{Subject, Watch};
@@ -20,6 +21,11 @@ impl Partition {
     /// Follows this id's changes in all readable collections that record them. This needs a router.
     pub fn watch(&self) -> Watch<Json> {
         Watch::new(self.core.clone(), Subject::Partition(self.id.clone()))
+    }
+
+    /// Deletes this id's documents in every collection, and returns their number.
+    pub fn delete_all(&self) -> DeleteAll {
+        DeleteAll::new(self.core.clone(), None, self.id.clone())
     }
 
     /// Changes several documents of this id at once:

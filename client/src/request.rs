@@ -306,7 +306,8 @@ impl IntoFuture for Delete {
 }
 
 fn receipt(raw: RawWritten, key: Key) -> Written {
-    Written { id: key.id, sort: key.sort, etag: raw.etag, expires: raw.expires, created: raw.created }
+    let RawWritten { etag, expires, created, .. } = raw;
+    Written { id: key.id, sort: key.sort, etag, expires, created, skipped: false, document: None }
 }
 
 /// `get users/1`, for errors and logs.

@@ -18,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::partition::Target;
 use crate::request::{call_options, write_options};
 use crate::transport::{Call, check_collection};
+use crate::update::Edit;
 
 /// Names any document: `(collection, id)` or `(collection, id, sort)`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -52,7 +53,7 @@ pub(crate) fn operation_on(collection: String, id: Option<String>, sort: Option<
     op
 }
 
-/// Operations that are applied all or not at all. `if_match`, `if_absent` and `ttl` belong to the
+/// Operations that are applied all or not at all. Options such as `if_match` and `ttl` belong to the
 /// operation added last. `K` names a document: a [`Target`] within a partition, or a [`DocumentKey`].
 #[derive(Debug)]
 #[must_use = "nothing happens until it is committed"]
@@ -94,7 +95,7 @@ impl<K> Transact<K> {
         self.push(target.into(), Ok(()), |op, ()| op.delete = true)
     }
 
-    /// Changes nothing, and stops the transaction unless its `if_match` or `if_absent` holds.
+    /// Changes nothing, and stops the transaction unless its `if_match`, `if_absent` or `only_if` holds.
     pub fn check(self, target: impl Into<K>) -> Self {
         self.push(target.into(), Ok(()), |op, ()| op.check = true)
     }
@@ -106,6 +107,12 @@ impl<K> Transact<K> {
             *counters = Some(Counters::new(field, amount));
         }
         this
+    }
+
+    /// Makes several changes to a document, like [`Collection::update`](crate::Collection::update).
+    pub fn update(self, target: impl Into<K>, edit: Edit) -> Self {
+        let request = edit.request(&self.call);
+        self.push(target.into(), request, |op, request| op.update = Some(request))
     }
 
     counter_options!();
@@ -148,6 +155,21 @@ impl<K> Transact<K> {
         self.last("if_absent", |op| op.if_absent = true)
     }
 
+    /// The document must match an expression, as in [`Edit::only_if`].
+    pub fn only_if(self, expression: impl Into<String>) -> Self {
+        self.last("only_if", |op| op.condition = Some(expression.into()))
+    }
+
+    /// A missing document skips the operation instead of stopping the transaction: see [`Written::skipped`].
+    pub fn if_exists(self) -> Self {
+        self.last("if_exists", |op| op.if_exists = true)
+    }
+
+    /// The result has the new document, or the deleted one: see [`Written::document`].
+    pub fn returning(self) -> Self {
+        self.last("returning", |op| op.returns = true)
+    }
+
     /// Sets the document's time to live.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.last("ttl", |op| op.ttl = Some(ttl_text(ttl)))
@@ -174,10 +196,24 @@ impl<K> Transact<K> {
             }
             complete.push(op);
         }
+        let options: Vec<_> = complete.iter().map(|op| (op.if_exists, op.returns, op.delete)).collect();
         let reply = core.data().transact(&call, partition.as_deref(), complete).await?;
-        let receipts: Result<Vec<_>> =
-            reply.items.into_iter().map(|item| written(&call, item, false)).collect();
-        receipts.map_err(|error| contradiction(&call, &error))
+        let mut receipts = Vec::with_capacity(options.len());
+        for (mut item, (if_exists, returns, deletes)) in reply.items.into_iter().zip(options) {
+            let skipped = if_exists && item.status == 404;
+            // A check of a missing document has neither a version nor a document.
+            let is_dropped =
+                returns && !skipped && item.document.is_none() && (deletes || item.etag.is_some());
+            if skipped {
+                item.status = 200;
+            }
+            let receipt = written(&call, item, false).map_err(|error| contradiction(&call, &error))?;
+            if is_dropped {
+                return Err(Error::BodyDropped { operation: call.operation, etag: receipt.etag });
+            }
+            receipts.push(Written { skipped, ..receipt });
+        }
+        Ok(receipts)
     }
 }
 

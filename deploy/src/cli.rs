@@ -25,8 +25,8 @@ pub use backup::{
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
 pub use data::{
-    CollectionCommand, CreateArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, QuotaArgs,
-    WriteArgs,
+    CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs,
+    QuotaArgs, UpdateArgs, WriteArgs,
 };
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
@@ -141,8 +141,12 @@ pub enum Command {
     Put(PutArgs),
     /// Update a document with a JSON merge patch
     Patch(PatchArgs),
+    /// Change a document's fields, counters and arrays in one write, or create it
+    Update(UpdateArgs),
     /// Delete a document
     Delete(DeleteArgs),
+    /// Delete all documents of one id; asks first on a terminal
+    DeleteAll(DeleteAllArgs),
     /// List or query documents, one per line
     List(ListArgs),
     /// Print changes as they happen, one CloudEvent per line
@@ -407,7 +411,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 78, "a command was added or lost");
+        assert_eq!(count, 80, "a command was added or lost");
     }
 
     #[test]

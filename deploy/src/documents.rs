@@ -1,4 +1,4 @@
-//! `borough get`, `put`, `patch`, `delete`, `list`, `count`: documents, one at a time or listed.
+//! `borough get`, `put`, `patch`, `update`, `delete`, `delete-all`, `list`, `count`: documents, one at a time or listed.
 //! Results go to stdout as JSON, exactly as the cluster gives them.
 
 use std::ops::Bound;
@@ -8,13 +8,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_client::{Client, ClientBuilder, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
+use borough_proto::http_api::{Object, UpdateRequest};
 use borough_proto::index::filter::Criteria;
 use futures::TryStreamExt;
 
-use crate::cli::{CountArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target};
+use crate::cli::{
+    CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target, UpdateArgs,
+};
 use crate::exit::print;
 use crate::export::one_line;
-use crate::text;
+use crate::{terminal, text};
 
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -123,6 +126,64 @@ pub async fn patch(args: PatchArgs) -> Result<()> {
         patch = patch.idempotency_key(key);
     }
     print_line(patch.await?.value.get())
+}
+
+/// Applies an update and prints the new document.
+///
+/// # Errors
+/// When the changes are malformed, or the cluster refuses them.
+pub(crate) async fn update(args: UpdateArgs) -> Result<()> {
+    let client = client(&args.target)?;
+    let Object::<UpdateRequest>(request) =
+        serde_json::from_str(json(&args.changes)?.get()).context("invalid update")?;
+    let Key { collection, id, sort } = &args.key;
+    let mut update = match sort {
+        None => client.raw(collection).update(id, request.into()),
+        Some(sort) => client.sorted::<Json>(collection).update(id, sort, request.into()),
+    };
+    if let Some(etag) = args.write.if_match {
+        update = update.if_match(etag);
+    }
+    if let Some(ttl) = ttl(args.ttl.as_deref())? {
+        update = update.ttl(ttl);
+    }
+    if let Some(key) = args.write.idempotency_key {
+        update = update.idempotency_key(key);
+    }
+    print_line(update.await?.value.get())
+}
+
+/// Deletes the documents of an id and prints their number.
+///
+/// # Errors
+/// When the user declines, or a step fails.
+pub(crate) async fn delete_all(args: DeleteAllArgs) -> Result<()> {
+    let DeleteAllArgs { id, collection, yes, target, .. } = args;
+    let client = client(&target)?;
+    if !yes && terminal::is_interactive() {
+        let place = collection.as_deref().unwrap_or("every collection");
+        let question = format!("Permanently delete all documents of id {id:?} in {place}?");
+        ensure!(terminal::confirm(&question)?, "cancelled; nothing was deleted");
+    }
+    let mut deleted = 0;
+    loop {
+        let request = match &collection {
+            Some(name) => client.raw(name).delete_all(&id),
+            None => client.partition(&id).delete_all(),
+        };
+        let step = match request.step().await {
+            Err(error) if deleted > 0 => {
+                return Err(
+                    anyhow!(error).context(format!("stopped after {deleted} documents; run it again"))
+                );
+            }
+            step => step?,
+        };
+        deleted += step.deleted;
+        if step.done {
+            return print_line(&serde_json::json!({"deleted": deleted}).to_string());
+        }
+    }
 }
 
 /// Deletes a document.

@@ -177,6 +177,8 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Get(args) => failing(documents::get(args)),
         Command::Put(args) => failing(documents::put(args)),
         Command::Patch(args) => failing(documents::patch(args)),
+        Command::Update(args) => failing(documents::update(args)),
+        Command::DeleteAll(args) => failing(documents::delete_all(args)),
         Command::Delete(args) => failing(documents::delete(args)),
         Command::List(args) => failing(documents::list(args)),
         Command::Import(args) => failing(import::run(args)),

@@ -94,6 +94,8 @@ pub struct Site {
     impatient: Vec<Http>,
     /// Absent when calls go over REST.
     clients: Option<Clients>,
+    /// Whether callers may use writes of data format 3. They would prevent the rollback of an upgrade.
+    updates: bool,
     keys: Vec<String>,
     /// Of `feed`. Any caller may continue one.
     watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
@@ -145,7 +147,7 @@ pub struct Caller {
 #[derive(Debug, Clone)]
 struct Sent {
     key: String,
-    /// What it was to replace.
+    /// What it was to replace. Empty if `document` is the body of an update or a transaction.
     etag: String,
     document: Value,
     idempotency_key: String,
@@ -224,6 +226,7 @@ impl Site {
             routers,
             impatient,
             clients,
+            updates: cluster.options().binary.is_none(),
             keys,
             watchers,
             combined,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp};
+use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp, UpdateRequest};
 use borough_proto::limits;
 use bytes::Bytes;
 
@@ -83,6 +83,7 @@ pub(crate) enum Action {
     Put(Bytes),
     Patch(Bytes),
     Add(AddRequest),
+    Update(Box<UpdateRequest>),
     Delete,
 }
 
@@ -110,7 +111,7 @@ pub(crate) struct RawWritten {
     pub created: bool,
     pub etag: Etag,
     pub expires: Option<std::time::SystemTime>,
-    /// Patches and adds only: the whole document, unless a repeat found it dropped.
+    /// Patches, adds and updates only: the whole document, unless a repeat found it dropped.
     pub document: Option<Bytes>,
 }
 
@@ -211,6 +212,18 @@ impl Transport {
             check_id(&call.operation, id)?;
         }
         either!(self.size(call, collection, id))
+    }
+
+    /// One step. Without a collection, in all of them.
+    pub async fn delete_all(
+        &self,
+        call: &Call,
+        collection: Option<&str>,
+        id: &str,
+    ) -> Result<http_api::Deletion> {
+        collection.map_or(Ok(()), |name| check_collection(&call.operation, name))?;
+        check_id(&call.operation, id)?;
+        either!(self.delete_all(call, collection, id))
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {

@@ -198,6 +198,43 @@ pub struct PatchArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough update users 1 '{\"add\":{\"logins\":1},\"orCreate\":{}}'")]
+#[non_exhaustive]
+pub struct UpdateArgs {
+    #[command(flatten)]
+    pub key: Key,
+    /// A JSON object with merge, add, atLeast, atMost, append, addToSet, remove, if or orCreate; `@FILE`; or `-` for stdin
+    pub changes: String,
+    #[command(flatten)]
+    pub write: WriteArgs,
+    /// New time to live: 60 (seconds), 10m, 1h, 7d (default: keep the current expiry)
+    #[arg(long, value_parser = ttl)]
+    pub ttl: Option<String>,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough delete-all 1 --collection posts")]
+#[non_exhaustive]
+pub struct DeleteAllArgs {
+    /// The id whose documents are deleted
+    #[arg(allow_hyphen_values = true)]
+    pub id: String,
+    /// Delete them in this collection
+    #[arg(long, value_name = "NAME", required_unless_present = "all_collections")]
+    pub collection: Option<String>,
+    /// Delete them in every collection
+    #[arg(long, conflicts_with = "collection")]
+    pub all_collections: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+#[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough delete users 1")]
 pub struct DeleteArgs {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Counters: read, then compare-and-set under a key that is resent until its outcome is known, until one is acknowledged.
+//! Counters: an `:update`, or a read and a compare-and-set. Each is resent under its key until its outcome is known.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,11 @@ pub async fn step(caller: &mut Caller) {
         return;
     }
     caller.begin("add", &key, json!(1));
-    let end = change(caller, &key, |document| Ok(json!({"count": number(document, "count")? + 1}))).await;
+    let end = if caller.picks_update() {
+        update(caller, &key, json!({"add": {"count": 1}})).await.map(drop)
+    } else {
+        change(caller, &key, |document| Ok(json!({"count": number(document, "count")? + 1}))).await
+    };
     let end = end.map_or_else(|end| end, |()| End::Ok(json!(1)));
     caller.end("add", &key, json!(1), end);
 }
@@ -35,6 +39,31 @@ pub async fn read(caller: &mut Caller, key: &str) -> bool {
         Err(end) => end,
     };
     caller.end("read", key, Value::Null, end)
+}
+
+/// Sends an update until it is answered, and returns the new document.
+pub async fn update(caller: &mut Caller, key: &str, changes: Value) -> Result<Value, End> {
+    let (started, idempotency_key) = (Instant::now(), caller.unique());
+    let mut unknown = None;
+    loop {
+        let end = match caller.update(key, &changes, Some(&idempotency_key)).await {
+            Ok((document, answered)) => {
+                let (key, etag) = (key.to_owned(), String::new());
+                caller.remember(Sent { key, etag, document: changes, idempotency_key, answered });
+                return Ok(document);
+            }
+            Err(End::Fail(error)) if error == "precondition" => {
+                return Err(End::Fail(format!("{key} is gone")));
+            }
+            Err(end @ End::Breach(_)) => return Err(end),
+            Err(end @ End::Info(_)) => unknown.insert(end).clone(),
+            Err(end) => end,
+        };
+        if started.elapsed() > GIVE_UP {
+            return Err(unknown.unwrap_or(end));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Applies `next` to the document once: an attempt whose outcome is not known is resent under its key, one that lost the

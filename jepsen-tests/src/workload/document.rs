@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use borough_client::{Client, Collection, Error, Listing, Partition, Session, Sorted};
 use borough_proto::error::Outcome;
-use borough_proto::http_api::headers;
+use borough_proto::http_api::{UpdateRequest, headers};
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use super::{ANSWER_LIMIT, Caller, End, IMPATIENT_LIMIT, PAGE_ATTEMPTS};
 use crate::cluster::Cluster;
-use crate::http::{Answer, segment};
+use crate::http::{Answer, Call, segment};
 
 const COLLECTION: &str = "users";
 
@@ -273,6 +274,53 @@ impl Caller {
         }
         // It was applied; that it names no entity tag is told as a breach of the contract.
         Ok(Stored { etag: answer.etag().unwrap_or_default(), created: answer.status == 201 })
+    }
+
+    /// Whether the next write is an `:update` or another write of data format 3.
+    pub(super) fn picks_update(&mut self) -> bool {
+        self.site.updates && self.rng.random_bool(0.5)
+    }
+
+    /// Updates a user, and returns the new document with its entity tag. A missing one fails like a precondition.
+    pub(super) async fn update(
+        &mut self,
+        id: &str,
+        changes: &Value,
+        key: Option<&str>,
+    ) -> Result<(Value, String), End> {
+        let missing = || End::Fail("precondition".to_owned());
+        let Some(door) = self.door(false) else {
+            let http = self.http();
+            let call = http.post(&format!("{}:update", Place::user(id).path()), changes);
+            let answer = key.into_iter().fold(call, Call::key).send().await;
+            let answer = self.judge(answer, &[200, 201, 404])?;
+            if answer.status == 404 {
+                return Err(missing());
+            }
+            let told = |error: anyhow::Error| End::Breach(format!("{error:#}"));
+            return Ok((answer.json().map_err(told)?, answer.etag().map_err(told)?));
+        };
+        let request: UpdateRequest =
+            serde_json::from_str(&changes.to_string()).map_err(|error| End::Breach(error.to_string()))?;
+        let mut update = door.collection(COLLECTION).update(id, request.into());
+        if let Some(key) = key {
+            update = update.idempotency_key(key);
+        }
+        match update.await {
+            Ok(document) => Ok((document.value, document.etag.as_str().to_owned())),
+            Err(Error::NotFound(_)) => Err(missing()),
+            Err(error) => Err(end(&error)),
+        }
+    }
+
+    /// Deletes a user with `:deleteAll`.
+    pub(super) async fn erase_all(&mut self, id: &str) -> Result<(), End> {
+        let Some(door) = self.door(false) else {
+            let answer =
+                self.http().post(&format!("{}:deleteAll", Place::user(id).path()), &json!({})).send().await;
+            return self.judge(answer, &[200]).map(drop);
+        };
+        door.collection(COLLECTION).delete_all(id).await.map(drop).map_err(|error| end(&error))
     }
 
     /// Deletes a document; whether there was one.

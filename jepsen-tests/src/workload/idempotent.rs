@@ -1,11 +1,11 @@
-//! Lists that grow by compare-and-set under an `Idempotency-Key`, resent on every cut. Were the first outcome not kept,
+//! Lists that grow by `:update` or compare-and-set under an `Idempotency-Key`, resent on every cut. Were the first outcome not kept,
 //! a resent append would be told that it lost the race against itself, and would be made again. Some that were
 //! acknowledged are sent again later, when their shard may have other leaders and other replicas.
 
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
-use super::counter::change;
+use super::counter::{change, update};
 use super::document::{Only, Place, Read, Write};
 use super::{Caller, End, Sent};
 use crate::checker::idempotent::RESEND;
@@ -31,7 +31,14 @@ pub async fn step(caller: &mut Caller) {
         list.push(json!(value));
         Ok(json!({"list": list}))
     };
-    let end = change(caller, &key, longer).await;
+    let end = if caller.picks_update() {
+        update(caller, &key, json!({"append": {"list": [value]}})).await.and_then(|document| {
+            let is_last = list(&document)?.last() == Some(&json!(value));
+            is_last.then_some(()).ok_or_else(|| End::Breach(format!("appending {value} returned {document}")))
+        })
+    } else {
+        change(caller, &key, longer).await
+    };
     let end = end.map_or_else(|end| end, |()| End::Ok(json!(value)));
     caller.end("append", &key, json!(value), end);
 }
@@ -43,10 +50,12 @@ async fn resend(caller: &mut Caller, sent: Sent) {
     caller.begin(RESEND, &key, answered.clone());
     let how =
         Write { only: Only::IfMatch(&etag), idempotency_key: Some(&idempotency_key), ..Write::default() };
-    let end = match caller.store(Place::user(&key), &document, how).await {
-        Ok(stored) => End::Ok(json!(stored.etag)),
-        Err(end) => end,
+    let repeated = if etag.is_empty() {
+        caller.update(&key, &document, Some(&idempotency_key)).await.map(|(_, etag)| etag)
+    } else {
+        caller.store(Place::user(&key), &document, how).await.map(|stored| stored.etag)
     };
+    let end = repeated.map_or_else(|end| end, |etag| End::Ok(json!(etag)));
     caller.end(RESEND, &key, answered, end);
 }
 

@@ -47,9 +47,21 @@ async fn read_again(caller: &mut Caller) {
 async fn write(caller: &mut Caller, (f, input): (&str, Value), key: &str, value: u64, only: Only<'_>) {
     caller.begin(f, key, input.clone());
     let how = Write { only, ..Write::default() };
-    let end = match caller.store(Place::user(key), &json!({"value": value}), how).await {
-        Ok(stored) => {
-            caller.seen.insert(key.to_owned(), (json!(value), stored.etag));
+    let document = json!({"value": value});
+    let changes = match only {
+        Only::Always => Some(json!({"merge": document, "orCreate": {}})),
+        Only::IfMatch(_) => {
+            input.get(0).map(|old| json!({"merge": document, "if": format!("value = {old}")}))
+        }
+        Only::IfAbsent => None,
+    };
+    let written = match changes.filter(|_| caller.picks_update()) {
+        Some(changes) => caller.update(key, &changes, None).await.map(|(_, etag)| etag),
+        None => caller.store(Place::user(key), &document, how).await.map(|stored| stored.etag),
+    };
+    let end = match written {
+        Ok(etag) => {
+            caller.seen.insert(key.to_owned(), (json!(value), etag));
             End::Ok(input.clone())
         }
         Err(end) => {
@@ -62,7 +74,12 @@ async fn write(caller: &mut Caller, (f, input): (&str, Value), key: &str, value:
 
 async fn delete(caller: &mut Caller, key: &str) {
     caller.begin("delete", key, Value::Null);
-    let end = caller.erase(Place::user(key)).await.map_or_else(|end| end, |_| End::Ok(Value::Null));
+    let erased = if caller.picks_update() {
+        caller.erase_all(key).await
+    } else {
+        caller.erase(Place::user(key)).await.map(drop)
+    };
+    let end = erased.map_or_else(|end| end, |()| End::Ok(Value::Null));
     caller.seen.remove(key);
     caller.end("delete", key, Value::Null, end);
 }

@@ -26,6 +26,7 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
         routers: vec![http.clone()],
         impatient: vec![http],
         clients: None,
+        updates: false,
         watchers: Vec::new(),
         combined: combined::Shared::default(),
         has_timers: false,

@@ -39,9 +39,15 @@ async fn transfer(caller: &mut Caller) {
     let amount = caller.rng.random_range(1..=OPENING_BALANCE);
     let key = caller.rng.random_bool(0.7).then(|| caller.unique());
     let counter = if key.is_some() { "keyed" } else { "plain" };
+    let updates = caller.picks_update();
     let add = |id: &str, amount: i64| {
         let add = json!({"balance": amount, counter: 1});
-        json!({"collection": "users", "id": id, "add": add, "atLeast": {"balance": 0}})
+        if updates {
+            let update = json!({"add": add, "atLeast": {"balance": 0}});
+            json!({"collection": "users", "id": id, "update": update, "if": "balance >= 0", "return": true})
+        } else {
+            json!({"collection": "users", "id": id, "add": add, "atLeast": {"balance": 0}})
+        }
     };
     // The first operation's shard coordinates, so either it or the participant may reject an overdraft.
     let (first, second, amount) =
@@ -95,7 +101,10 @@ fn etags(answer: &Answer) -> Vec<String> {
 }
 
 fn outcome(answer: &Answer) -> String {
-    format!("{} {}", answer.status, etags(answer).join(" "))
+    let items = items(answer).unwrap_or_default();
+    let returned = items.iter().filter_map(|item| item.get("document")).map(Value::to_string);
+    let parts: Vec<_> = etags(answer).into_iter().chain(returned).collect();
+    format!("{} {}", answer.status, parts.join(" "))
 }
 
 async fn resend(caller: &mut Caller) {

@@ -12,6 +12,7 @@ mod queries;
 mod servers;
 mod transactions;
 mod unique;
+mod updates;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all};
@@ -32,6 +33,7 @@ async fn contract() -> Result<()> {
         Box::pin(unique::run(http)),
         Box::pin(builds::run(http)),
         Box::pin(transactions::run(http)),
+        Box::pin(updates::run(&cluster)),
         Box::pin(bad_input::run(http)),
         Box::pin(client::run(&cluster)),
     ];

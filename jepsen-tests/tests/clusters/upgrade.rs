@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::problem::ProblemKind;
 use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED, Router};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::load::{Load, Shape};
@@ -110,6 +111,42 @@ async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Res
     ensure!(failures.is_empty(), "{failures:?}");
     load.stop(50).await?;
     expect_count(new, "", ACCOUNTS).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+async fn updates_wait_for_the_last_node_and_raise_the_format() -> Result<()> {
+    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let mut cluster =
+        Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
+    let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
+    let (old, new) = (&cluster.http(), &router.http);
+    let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
+    let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
+    old.put("/v1/users/a", &json!({"n": 1})).expect(201).await?;
+    let ops = json!({"ops": [{"collection": "users", "put": {}, "if": "n = 0"}]});
+    let requests = || {
+        [
+            new.post("/v1/partitions/a:transact", &ops),
+            new.post("/v1/users/a:update", &json!({"add": {"n": 1}})),
+            new.post("/v1/partitions/a:deleteAll", &json!({})),
+        ]
+    };
+    let nodes = cluster.members(LIMIT).await?;
+    for &node in &nodes {
+        for request in requests() {
+            request.refused(ProblemKind::OUTDATED_NODE).await?;
+        }
+        switch(&mut cluster, &load, node, None).await?;
+    }
+    check_eq!(old.document("/v1/users/a").await?, Some(json!({"id": "a", "n": 1})));
+    until(LIMIT, "the first condition", || new.post("/v1/partitions/a:transact", &ops).expect(412)).await?;
+    for (request, status) in requests().into_iter().zip([412, 200, 200]) {
+        request.expect(status).await?;
+    }
+    check_eq!(old.document("/v1/users/a").await?, None::<Value>);
+    rollback_is_refused(&mut cluster, *nodes.first().context("no nodes")?, released).await?;
+    load.stop(50).await.map(drop)
 }
 
 async fn rollback_is_refused(cluster: &mut Cluster, node: u64, released: Option<PathBuf>) -> Result<()> {

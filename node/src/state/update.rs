@@ -1,5 +1,8 @@
 //! Updates and conditions. Counters and arrays become one merge patch, so the rest of the document keeps its bytes.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use borough_proto::index::Expression;

@@ -5,7 +5,7 @@ import {
   collectionPicker, createCollection, deleteCollection, editQuotas, listCollections, showIndexes, sizeBadges,
 } from "./collections.js";
 import { div, replace } from "./dom.js";
-import { createDocument } from "./editor.js";
+import { createDocument, deleteItems } from "./editor.js";
 import { results } from "./results.js";
 import { badge, button, card, checkbox, field, form, heading, submit } from "./ui.js";
 
@@ -35,12 +35,15 @@ function browser(collection, params) {
   const { name, sortKey, defaultTtl } = collection;
   const output = div("", div("empty", "This token cannot read documents."));
   const sizes = div("row");
+  const ofId = div("row");
   let reload = () => {};
 
   /** @param {Record<string, string>} search */
   function run(search) {
     history.replaceState(null, "", `#documents?${query({ collection: name, ...search })}`);
     if (!may("read")) return;
+    const canDelete = may("write") && sortKey !== false && Boolean(search.id);
+    replace(ofId, canDelete && button("Delete all items…", () => deleteItems(name, search.id, () => reload())));
     const found = results(collection, search);
     replace(output, found.element);
     const measure = async () => {
@@ -65,6 +68,7 @@ function browser(collection, params) {
       button("Quotas", () => editQuotas(collection, () => reload())),
       button("Delete collection…", () => deleteCollection(name)),
     ],
+    ofId,
     may("write") && button("New document", () => createDocument(collection, () => reload()), { class: "primary" }),
   ], may("read") && div("pad", form(run, searchFields(collection, search))), output);
 }

@@ -4,7 +4,7 @@ import { hasStatus, may } from "./api.js";
 import { div, h, replace } from "./dom.js";
 import { time } from "./format.js";
 import { checkObject, compact, pretty } from "./json.js";
-import { load, remove, save } from "./store.js";
+import { load, remove, removeAll, save } from "./store.js";
 import { ask, button, code, dialog, field, form, labelled, muted, submit, toast } from "./ui.js";
 
 /** @param {string} text @param {string} label */
@@ -87,4 +87,12 @@ export async function editDocument(key, changed) {
     status,
     panes,
     may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), confirm)));
+}
+
+/** @param {string} collection @param {string} id @param {() => unknown} changed */
+export function deleteItems(collection, id, changed) {
+  ask("Delete all items of this id?", code(`${collection} / ${id}`), submit("Delete items", "danger"), async () => {
+    const total = await removeAll(collection, id).finally(changed);
+    toast(`Deleted ${total} ${total === 1 ? "item" : "items"}`);
+  });
 }

@@ -38,3 +38,13 @@ export function save({ collection, id, sort }, text, ttl, base) {
 /** @param {Key} key @param {Stored} base */
 export const remove = ({ collection, id, sort }, base) =>
   batch(collection, "batchWrite", JSON.stringify({ writes: [{ delete: { id, sort, ifMatch: base.etag } }] }));
+
+/** Deletes the documents of an id in a collection, and returns their number. @param {string} collection @param {string} id */
+export async function removeAll(collection, id) {
+  const path = `${collectionPath(collection)}/${encodeURIComponent(id)}:deleteAll`;
+  for (let total = 0; ;) {
+    const { deleted, done } = JSON.parse(await fetchText({ method: "POST", path }));
+    total += deleted;
+    if (done) return total;
+  }
+}

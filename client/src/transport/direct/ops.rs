@@ -53,6 +53,7 @@ pub(super) fn write(key: &Key, action: &Action, rule: &WriteRule) -> Result<Writ
         Action::Put(document) => Change::Put(document.clone()),
         Action::Patch(patch) => Change::Patch(patch.clone()),
         Action::Add(request) => Change::add(request.clone()),
+        Action::Update(request) => Change::update((**request).clone()),
         Action::Delete => Change::Delete,
     };
     let mut write = Write::new(key.id.clone(), key.sort.clone(), change)?;
@@ -98,6 +99,7 @@ impl From<Item> for BatchItem {
             Err(refused) => (refused.problem.status, refused.version, Some(refused.problem)),
         };
         let etag = tag(version).map(|etag| etag.as_str().to_owned());
-        Self { id: item.id, sort: item.sort, status, etag, document: None, problem }
+        let document = item.document.and_then(|document| serde_json::from_slice(&document).ok());
+        Self { id: item.id, sort: item.sort, status, etag, document, problem }
     }
 }

@@ -1,10 +1,11 @@
-//! Transactions and snapshots.
+//! Transactions, snapshots and the deletion of partitions.
 
-use borough_proto::http_api::TransactionOp;
+use borough_proto::http_api::{Deletion, TransactionOp};
 use borough_proto::problem::FullProblem;
 use borough_proto::wire;
 use borough_proto::write::check_item;
-use borough_proto::write::transaction::{Transaction, resolve_ids};
+use borough_proto::write::delete_all::{self, Scope};
+use borough_proto::write::transaction::{Transaction, resolve_ids, test_reads};
 
 use super::batch::{blank, found};
 use super::{Direct, Way};
@@ -38,17 +39,32 @@ impl Direct {
         let items = items.map_err(|refused| call.refused(refused))?;
         Ok(BatchReply { items: items.into_iter().map(BatchItem::from).collect() })
     }
+
+    pub async fn delete_all(&self, call: &Call, collection: Option<&str>, id: &str) -> Result<Deletion> {
+        let mut way = self.way_to(call, Some(id)).await?;
+        let info = match collection {
+            Some(name) => Some(way.any_collection(name).await?),
+            None => None,
+        };
+        let scope = info.as_deref().map_or(Scope::All, Scope::Collection);
+        let planned = delete_all::unit(&way.map, scope, id, call.key().as_ref());
+        let (_, unit) = planned.map_err(|problem| call.refused(problem))?;
+        let reply = way.write_one(unit).await?.ops.pop().unwrap_or_default();
+        delete_all::conclude(&way.forwarder.watch().map(), id, &reply)
+            .map_err(|refused| call.refused(refused))
+    }
 }
 
 impl Way<'_> {
     async fn snapshot(&mut self, ops: Vec<TransactionOp>) -> Result<BatchReply> {
         let mut keys = Vec::with_capacity(ops.len());
-        for op in ops {
-            let (info, id) = (self.any_collection(&op.collection).await?, op.id.unwrap_or_default());
+        for op in &ops {
+            let (info, id) = (self.any_collection(&op.collection).await?, op.id.clone().unwrap_or_default());
             check_item(&info, &id, op.sort.as_deref()).map_err(|problem| self.call.refused(problem))?;
-            keys.push(wire::DocumentKey { collection: info.id, id, sort: op.sort });
+            keys.push(wire::DocumentKey { collection: info.id, id, sort: op.sort.clone() });
         }
         let documents = self.reader().snapshot(&keys).await.map_err(|error| self.failed(error))?;
+        test_reads(&self.map, &ops, &documents).map_err(|refused| self.call.refused(refused))?;
         let mut items = Vec::with_capacity(keys.len());
         for (key, document) in keys.into_iter().zip(documents) {
             let mut item = BatchItem { status: 404, ..blank(key.id, key.sort) };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    BatchGetRequest, BatchKey, Count, Page, Size, TransactionOp, format_ttl, headers,
+    BatchGetRequest, BatchKey, Count, Deletion, Page, Size, TransactionOp, format_ttl, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -90,12 +90,19 @@ impl Rest {
         action: &Action,
         rule: &WriteRule,
     ) -> Result<RawWritten> {
-        let verb = if matches!(action, Action::Add(_)) { ":add" } else { "" };
+        let verb = match action {
+            Action::Add(_) => ":add",
+            Action::Update(_) => ":update",
+            Action::Put(_) | Action::Patch(_) | Action::Delete => "",
+        };
         let target = format!("{}{verb}{}", target(&call.operation, key)?, ttl_query(rule.ttl));
         let mut out = match action {
             Action::Put(document) => Outgoing::write(Method::PUT, target).body(JSON, document.clone()),
             Action::Patch(merge) => Outgoing::write(Method::PATCH, target).body(MERGE_PATCH, merge.clone()),
             Action::Add(request) => {
+                Outgoing::write(Method::POST, target).json(body(&call.operation, request)?)
+            }
+            Action::Update(request) => {
                 Outgoing::write(Method::POST, target).json(body(&call.operation, request)?)
             }
             Action::Delete => Outgoing::write(Method::DELETE, target),
@@ -110,11 +117,13 @@ impl Rest {
         let etag = match action {
             // What was deleted has no version any more; the answer may say which one it was.
             Action::Delete => answer.header("etag").map_or_else(|| Etag::from_version(0), Etag::from),
-            Action::Put(_) | Action::Patch(_) | Action::Add(_) => etag_of(call, &answer, Outcome::Applied)?,
+            Action::Put(_) | Action::Patch(_) | Action::Add(_) | Action::Update(_) => {
+                etag_of(call, &answer, Outcome::Applied)?
+            }
         };
         let (created, expires) = (answer.status == 201, expires_of(&answer));
         let has_document =
-            matches!(action, Action::Patch(_) | Action::Add(_)) && answer.header(headers::BODY).is_none();
+            !matches!(action, Action::Put(_) | Action::Delete) && answer.header(headers::BODY).is_none();
         let document = has_document.then_some(answer.body);
         Ok(RawWritten { id: None, created, etag, expires, document })
     }
@@ -161,6 +170,13 @@ impl Rest {
         }
         let answer = self.exchange(call, &read(call, Method::GET, target)).await?;
         decoded(call, &answer, Outcome::NotApplied)
+    }
+
+    pub async fn delete_all(&self, call: &Call, collection: Option<&str>, id: &str) -> Result<Deletion> {
+        // With the suffix, even `.` and `..` are ordinary path segments.
+        let target = format!("/v1/{}/{}:deleteAll", collection.unwrap_or("partitions"), encoded(id));
+        let out = Outgoing::write(Method::POST, target).json(Bytes::from_static(b"{}"));
+        decoded(call, &self.exchange(call, &out).await?, Outcome::Applied)
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {

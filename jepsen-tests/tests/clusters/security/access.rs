@@ -35,10 +35,14 @@ enum Need {
     /// Like `ReadAll`, but anonymous grants do not give it.
     Consume,
     Write,
+    /// `Read` and `Write`.
+    Both,
+    /// `Write` in every collection.
+    WriteAll,
     Admin,
 }
 
-use Need::{Admin, AnyToken, Consume, Credentials, Nothing, Read, ReadAll, Write};
+use Need::{Admin, AnyToken, Both, Consume, Credentials, Nothing, Read, ReadAll, Write, WriteAll};
 
 /// The requests that exercise an operation, as what each needs and its body. A new operation must be added here.
 fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
@@ -50,6 +54,11 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("get", "/{id}" | "/{id}:list" | "/{id}:size" | "/{id}/{sort}") => (Read, Value::Null),
         ("put" | "patch" | "delete", "/{id}" | "/{id}/{sort}") => (Write, json!({})),
         ("post", "/{id}:add" | "/{id}/{sort}:add") => (Write, json!({"add": {"n": 1}})),
+        ("post", "/{id}:update" | "/{id}/{sort}:update") => {
+            return Ok(vec![(Write, json!({})), (Both, json!({"if": "n != 0"}))]);
+        }
+        ("post", "/{id}:deleteAll") => (Write, json!({})),
+        ("post", "/v1/partitions/{id}:deleteAll") => (WriteAll, json!({})),
         ("get", "/v1/partitions/{id}:watch") => (Credentials, Value::Null),
         ("post", "") => (Write, json!({"id": 42})),
         ("post", ":pull") => (Consume, json!({"subscription": "{collection}"})),
@@ -58,14 +67,28 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
             (Consume, json!({"subscription": "{collection}", "ackIds": [], "lease": "0s"}))
         }
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
-        ("post", ":batchWrite") => (Write, json!({"writes": [{"put": {"id": "42", "document": {}}}]})),
+        ("post", ":batchWrite") => {
+            let put = json!({"writes": [{"put": {"id": "42", "document": {}}}]});
+            return Ok(vec![
+                (Write, put),
+                (Both, json!({"writes": [{"update": {"id": "42", "if": "n != 0"}}]})),
+            ]);
+        }
         ("post", "/v1/partitions/{id}:transact") => {
             (Write, json!({"ops": [{"collection": "{collection}", "put": {}}]}))
         }
         ("post", "/v1:transact") => {
             let op =
                 |kind: &str, value| json!({"ops": [{"collection": "{collection}", "id": "42", kind: value}]});
-            return Ok(vec![(Write, op("put", json!({}))), (Read, op("get", json!(true)))]);
+            let put_with = |option: &str, value| json!({"ops": [{"collection": "{collection}", "id": "42", "put": {}, option: value}]});
+            return Ok(vec![
+                (Write, op("put", json!({}))),
+                (Read, op("get", json!(true))),
+                (Both, op("update", json!({"if": "n != 0"}))),
+                (Write, put_with("ifExists", json!(true))),
+                (Both, put_with("if", json!("n != 0"))),
+                (Both, put_with("return", json!(true))),
+            ]);
         }
         _ => bail!("{method} {path} has no rule in the access matrix"),
     }])
@@ -98,9 +121,13 @@ async fn callers(admin: &Shell) -> Result<Vec<Caller>> {
         ("other", user(json!({"role": "member", "sub": "4"})), &[AnyToken]),
         ("other editor", user(json!({"role": ["member", "editor"], "sub": "420"})), &[AnyToken, Write]),
         ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll, Consume]),
-        ("writer", token("b --right write").await?, &[AnyToken, Write]),
+        ("writer", token("b --right write").await?, &[AnyToken, Write, WriteAll]),
         ("other collection", token("c --right read,write --collection orders").await?, &[AnyToken]),
-        ("own partition", token("d --right read,write --partition 42").await?, &[AnyToken, Read, Write]),
+        (
+            "own partition",
+            token("d --right read,write --partition 42").await?,
+            &[AnyToken, Read, Write, WriteAll],
+        ),
         ("other partition", token("e --right read,write --partition 43").await?, &[AnyToken]),
         ("admin", token("f --right admin").await?, &[AnyToken, Admin]),
     ])
@@ -149,6 +176,7 @@ async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> 
             let is_valid = token.is_none() || allowed.contains(&AnyToken);
             let expected = match need == Nothing
                 || (need == Credentials && is_valid)
+                || (need == Both && allowed.contains(&Read) && allowed.contains(&Write))
                 || allowed.contains(&need)
             {
                 // Admin requests have no body here, so some are invalid.
@@ -229,6 +257,19 @@ async fn a_replayed_idempotency_key_gives_no_more_than_the_callers_rights() -> R
 
     let add = http.post("/v1/users/42:add", &json!({"add": {"n": 1}}));
     assert!(by("43", &["member", "editor"], add).expect(200).await?.body.is_empty());
+
+    let update = || http.post("/v1/users/42:update", &json!({"orCreate": {}})).key("update");
+    assert_eq!(by("42", &["member"], update()).expect(200).await?.json()?["private"], 1);
+    assert!(by("42", &["editor"], update()).expect(200).await?.body.is_empty());
+    let ops = json!({"ops": [{"collection": "users", "id": "42", "update": {}, "return": true}]});
+    by("42", &["member"], http.post("/v1:transact", &ops).key("return")).expect(200).await?;
+    by("42", &["editor"], http.post("/v1:transact", &ops).key("return")).expect(403).await?;
+    let erase = || http.post("/v1/partitions/7:deleteAll", &json!({}));
+    let refused = by("42", &["editor"], erase()).send().await?.problem(403)?;
+    assert!(!refused.detail.contains("products"), "{refused:?}");
+    let all = "--collection users --collection posts --collection products --collection reviews";
+    let token = bearer(&admin.ok(&format!("token create eraser --right write {all}")).await?);
+    erase().header("authorization", &token).expect(200).await?;
 
     // Users do not share keys, and a stored id is checked like a given one.
     let create = || http.post("/v1/users", &json!({})).key("k");

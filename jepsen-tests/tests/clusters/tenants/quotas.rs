@@ -61,6 +61,7 @@ pub async fn writes(cluster: &Cluster) -> Result<()> {
     http.put("/v1/notes/u/b", &document(8)).expect(201).await?;
     http.patch("/v1/notes/u/b", &json!({"n": 1})).refused(PARTITION).await?;
     http.post("/v1/notes/u/b:add", &json!({"add": {"n": 1}})).refused(PARTITION).await?;
+    http.post("/v1/notes/u/c:update", &json!({"orCreate": {}})).refused(PARTITION).await?;
     let put = |id| json!({"put": {"id": id, "sort": "c", "document": {}}});
     let batch = http
         .post("/v1/notes:batchWrite", &json!({"writes": [put("u"), put("v")]}))

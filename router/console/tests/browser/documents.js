@@ -88,6 +88,9 @@ test("pages and ranges of a sorted collection", async (t) => {
   await user.page.reload();
   await user.sees("7 / 21");
   assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["7 / 21", "7 / 20"]);
+  for (const button of ["Delete all items…", "Delete items"]) await user.press(button);
+  await user.sees("Deleted 60 items");
+  assert.equal(await cluster.call("GET", "/v1/posts/7"), '{"items":[]}');
 });
 
 test("queries and counts use an index created in the console", async (t) => {
