@@ -219,9 +219,6 @@ impl Plan {
         if wanted.get("deadLetters").is_some_and(Value::is_null) {
             wanted.entry("maxAttempts").or_insert(Value::Null);
         }
-        if wanted.get("notBefore").or(current.get("notBefore")).is_some_and(Value::is_string) {
-            imply_delayed_jobs(&mut wanted);
-        }
         let changed = self.compare(&subject, &wanted, current);
         if changed.contains_key("collection") {
             self.obstacles.push(format!(
@@ -235,16 +232,6 @@ impl Plan {
             self.add(put(&all), format!("change {subject}"), transitions(&changed, current));
         }
         all
-    }
-}
-
-/// Writes the defaults of a subscription with `notBefore` as the cluster shows them.
-fn imply_delayed_jobs(options: &mut Members) {
-    if options.contains_key("types") && set(options, "types").is_none() {
-        options.insert("types".to_owned(), serde_json::json!(["created", "replaced", "merged"]));
-    }
-    if let Some(when_full) = options.get_mut("whenFull") {
-        *when_full = "refuse".into();
     }
 }
 
