@@ -4,6 +4,8 @@ use serde_json::{Map, Value, json};
 
 /// The members of which a transaction's operation has exactly one.
 const ACTIONS: [&str; 7] = ["put", "patch", "add", "update", "delete", "check", "get"];
+/// The members that go only with `add`.
+const BOUNDS: [&str; 2] = ["atLeast", "atMost"];
 
 pub fn adapt(api: &mut Value) {
     remove_defaults(api);
@@ -47,7 +49,8 @@ fn split_by_action(schemas: &mut Map<String, Value>, name: &str, prefix: &str, r
             };
             (member.clone(), schema)
         };
-        let properties: Map<_, _> = all.iter().map(member).collect();
+        let applies = |(member, _): &(&String, &Value)| action == "add" || !BOUNDS.contains(&member.as_str());
+        let properties: Map<_, _> = all.iter().filter(applies).map(member).collect();
         let variant = format!("{prefix}{}", capitalized(action));
         choices.push(json!({"$ref": format!("#/components/schemas/{variant}")}));
         let schema = json!({"type": "object", "required": required, "properties": properties, "additionalProperties": false});
