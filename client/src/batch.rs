@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, Record,
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, ReadKey, Record,
     UpdateRequest, format_ttl,
 };
 use borough_proto::problem::FullProblem;
@@ -76,6 +76,43 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for BatchGet<T> {
         let Self { core, call, collection, keys, .. } = self;
         Box::pin(async move {
             let reply = core.data().batch_get(&call, &collection, keys).await?;
+            Ok(reply.items.into_iter().map(|item| read_item(&call, item)).collect())
+        })
+    }
+}
+
+/// Like a [`BatchGet`], in any collections and optionally of some fields only.
+#[derive(Debug, Clone)]
+#[must_use = "nothing happens until it is awaited"]
+pub struct BatchGetKeys<T> {
+    core: Core,
+    call: Call,
+    keys: Vec<ReadKey>,
+    kind: PhantomData<fn() -> T>,
+}
+
+impl<T> BatchGetKeys<T> {
+    pub(crate) fn new(core: Core, keys: Vec<ReadKey>) -> Self {
+        let call = core.read("batch get".to_owned());
+        Self { core, call, keys, kind: PhantomData }
+    }
+
+    call_options!();
+    read_options!();
+}
+
+impl<T: DeserializeOwned + Send + 'static> IntoFuture for BatchGetKeys<T> {
+    /// `Ok(None)`: there is no such document.
+    type Output = Result<Vec<Result<Option<Doc<T>>>>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { core, call, keys, .. } = self;
+        Box::pin(async move {
+            if keys.is_empty() {
+                return Ok(Vec::new());
+            }
+            let reply = core.data().batch_get_keys(&call, &keys).await?;
             Ok(reply.items.into_iter().map(|item| read_item(&call, item)).collect())
         })
     }

@@ -127,6 +127,14 @@ impl Client {
         Transact::new(self.core.clone(), None, DocumentKey::operation)
     }
 
+    /// Reads up to 100 documents of any collections, each with a result of its own.
+    pub fn batch_get<T>(
+        &self,
+        keys: impl IntoIterator<Item = crate::http_api::ReadKey>,
+    ) -> crate::BatchGetKeys<T> {
+        crate::BatchGetKeys::new(self.core.clone(), keys.into_iter().collect())
+    }
+
     /// Reads up to 100 documents as they were at one moment.
     pub fn snapshot<T>(&self, keys: impl IntoIterator<Item = impl Into<DocumentKey>>) -> Snapshot<T> {
         Snapshot::new(self.core.clone(), keys.into_iter().map(Into::into).collect())
@@ -199,6 +207,14 @@ impl Session {
     /// Like [`Client::transact`].
     pub fn transact(&self) -> Transact<DocumentKey> {
         self.client.transact()
+    }
+
+    /// Like [`Client::batch_get`].
+    pub fn batch_get<T>(
+        &self,
+        keys: impl IntoIterator<Item = crate::http_api::ReadKey>,
+    ) -> crate::BatchGetKeys<T> {
+        self.client.batch_get(keys)
     }
 
     /// Like [`Client::snapshot`].

@@ -14,6 +14,7 @@ use crate::error::Result;
 use crate::listing::Listing;
 use crate::query::Query;
 use crate::request::{Create, Delete, Get, Patch, Put};
+use crate::search::Search;
 use crate::transport::{Key, ListQuery};
 use crate::update::{Edit, Update};
 use crate::watch::{Subject, Watch};
@@ -73,6 +74,11 @@ macro_rules! handle {
             /// Finds or counts documents by indexed fields.
             pub fn query(&self) -> Query<T> {
                 Query::new(self.core.clone(), self.name.clone(), None)
+            }
+
+            /// Finds documents by any filter, with their ETags.
+            pub fn search(&self) -> Search<T> {
+                Search::new(self.core.clone(), self.name.clone(), None)
             }
 
             /// The bytes of all documents, and the collection's `maxBytes`.
@@ -205,6 +211,11 @@ impl<T> Sorted<T> {
     /// Finds items of one partition through an index with partition scope.
     pub fn query_partition(&self, id: impl Into<String>) -> Query<T> {
         Query::new(self.core.clone(), self.name.clone(), Some(id.into()))
+    }
+
+    /// Finds items of one partition by any filter. It needs no index, unless it is ordered by a field other than `sort`.
+    pub fn search_partition(&self, id: impl Into<String>) -> Search<T> {
+        Search::new(self.core.clone(), self.name.clone(), Some(id.into()))
     }
 
     /// Like [`Collection::update`].

@@ -25,7 +25,7 @@
 //!
 //! # Features
 //!
-//! - **Queries and counts** ([`Query`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
+//! - **Queries and counts** ([`Query`], [`Search`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
 //! - **Updates** of fields, counters and arrays in one write, with a condition or an upsert ([`Edit`]).
 //! - **Change feeds** as a stream ([`Watch`]).
 //! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
@@ -54,6 +54,7 @@ mod listing;
 mod partition;
 mod query;
 mod request;
+mod search;
 mod session;
 mod subscription;
 mod transaction;
@@ -62,7 +63,7 @@ mod update;
 mod watch;
 
 pub use admin::Admin;
-pub use batch::{BatchGet, BatchWrite, ItemKey};
+pub use batch::{BatchGet, BatchGetKeys, BatchWrite, ItemKey};
 pub use borough_proto::conditions::{Condition, Severity};
 pub use borough_proto::doctor::{Finding, Level, Report};
 pub use borough_proto::error::{Outcome, Problem, ProblemType};
@@ -82,6 +83,7 @@ pub use listing::{Keyed, Listing, Page};
 pub use partition::{Partition, Target};
 pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
+pub use search::{Search, SearchPage};
 pub use subscription::{Job, Subscription};
 pub use transaction::{DocumentKey, Snapshot, Transact};
 pub use update::{Edit, Update};

@@ -30,7 +30,8 @@ pub struct Query<T> {
     list: ListQuery,
     /// The field of the range, or else of the first equality. It is the default order.
     natural_order: Option<String>,
-    order: Vec<String>,
+    /// Each field, and whether it is descending.
+    order: Vec<(String, bool)>,
     descending: bool,
     kind: PhantomData<fn() -> T>,
 }
@@ -56,26 +57,24 @@ impl<T> Query<T> {
     /// The field has this value.
     pub fn equals(mut self, field: &str, value: impl Into<Value>) -> Self {
         self.natural_order.get_or_insert_with(|| field.to_owned());
-        self.compare(field, "=", value.into())
+        self.filter(&comparison(field, "=", &value.into()))
     }
 
     /// The field lies in this range. Null and missing fields lie in none.
     pub fn range<V: Clone + Into<Value>>(mut self, field: &str, range: impl RangeBounds<V>) -> Self {
         self.natural_order = Some(field.to_owned());
-        for (bound, inclusive, exclusive) in
-            [(range.start_bound(), ">=", ">"), (range.end_bound(), "<=", "<")]
-        {
-            self = match bound.cloned() {
-                Bound::Included(value) => self.compare(field, inclusive, value.into()),
-                Bound::Excluded(value) => self.compare(field, exclusive, value.into()),
-                Bound::Unbounded => self,
-            };
-        }
-        self
+        self.filter(&self::range(field, &range))
     }
 
-    fn compare(self, field: &str, operator: &str, value: Value) -> Self {
-        self.filter(&format!("{}{operator}{value}", Value::from(field)))
+    /// The field has one of these values. The whole filter can have 4 KiB; a [`Search`](crate::Search) takes more.
+    pub fn one_of(mut self, field: &str, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
+        self.natural_order.get_or_insert_with(|| field.to_owned());
+        self.filter(&list(field, values))
+    }
+
+    /// The field is an array with this element.
+    pub fn contains(self, field: &str, element: impl Into<Value>) -> Self {
+        self.filter(&comparison(field, ":", &element.into()))
     }
 
     /// Adds conditions in the syntax of the `filter` parameter. For untrusted values, use [`Self::equals`] and
@@ -90,7 +89,13 @@ impl<T> Query<T> {
 
     /// Sorts by this field, after those given before.
     pub fn order_by(mut self, field: &str) -> Self {
-        self.order.push(field.to_owned());
+        self.order.push((field.to_owned(), false));
+        self
+    }
+
+    /// Likewise, from the greatest value. If the directions differ, so must those of the index.
+    pub fn order_by_descending(mut self, field: &str) -> Self {
+        self.order.push((field.to_owned(), true));
         self
     }
 
@@ -128,14 +133,36 @@ impl<T> Query<T> {
 
     fn finish(mut self) -> (Core, Call, ListQuery) {
         if self.descending && self.order.is_empty() {
-            self.order.push(self.natural_order.unwrap_or_default());
+            self.order.push((self.natural_order.unwrap_or_default(), false));
         }
-        let direction = if self.descending { " desc" } else { "" };
-        let keys: Vec<_> =
-            self.order.into_iter().map(|field| format!("{}{direction}", Value::from(field))).collect();
+        let direction = |descending: bool| if descending == self.descending { "" } else { " desc" };
+        let keys: Vec<_> = self
+            .order
+            .into_iter()
+            .map(|(field, descending)| format!("{}{}", Value::from(field), direction(descending)))
+            .collect();
         self.list.order_by = (!keys.is_empty()).then(|| keys.join(","));
         (self.core, self.call, self.list)
     }
+}
+
+pub(crate) fn comparison(field: &str, operator: &str, value: &Value) -> String {
+    format!("{}{operator}{value}", Value::from(field))
+}
+
+pub(crate) fn list(field: &str, values: impl IntoIterator<Item = impl Into<Value>>) -> String {
+    let values: Vec<_> = values.into_iter().map(|value| Into::<Value>::into(value).to_string()).collect();
+    format!("{} IN ({})", Value::from(field), values.join(","))
+}
+
+pub(crate) fn range<V: Clone + Into<Value>>(field: &str, range: &impl RangeBounds<V>) -> String {
+    let bounds = [(range.start_bound(), ">=", ">"), (range.end_bound(), "<=", "<")];
+    let comparisons = bounds.into_iter().filter_map(|(bound, inclusive, exclusive)| match bound.cloned() {
+        Bound::Included(value) => Some(comparison(field, inclusive, &value.into())),
+        Bound::Excluded(value) => Some(comparison(field, exclusive, &value.into())),
+        Bound::Unbounded => None,
+    });
+    comparisons.collect::<Vec<_>>().join(" AND ")
 }
 
 impl<T: DeserializeOwned + Send + 'static> Query<T> {

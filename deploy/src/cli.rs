@@ -30,7 +30,7 @@ pub use data::{
 };
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
-pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand};
+pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
@@ -157,6 +157,8 @@ pub enum Command {
     /// Deliver changes to webhooks and Kafka
     #[command(subcommand, after_help = "Example:\n  borough sink run --config sinks.toml")]
     Sink(SinkCommand),
+    /// Find documents by any filter, and print them with their ETags
+    Query(QueryArgs),
     /// Count documents exactly
     Count(CountArgs),
     Import(ImportArgs),

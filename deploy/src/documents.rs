@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use borough_client::{Client, ClientBuilder, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
 use borough_proto::http_api::{Object, UpdateRequest};
@@ -22,7 +22,7 @@ use crate::{terminal, text};
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// A count may have to walk many keys.
-const COUNT_DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const COUNT_DEADLINE: Duration = Duration::from_secs(30);
 /// Documents asked for at a time.
 const PAGE: u32 = 1000;
 
@@ -238,20 +238,16 @@ pub async fn list(args: ListArgs) -> Result<()> {
 }
 
 fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
-    let mut query = match &args.partition {
+    let query = match &args.partition {
         None => client.raw(&args.collection).query(),
         Some(id) => client.sorted(&args.collection).query_partition(id),
     };
-    let filter = args.filter.as_deref().unwrap_or_default();
-    let order = Criteria::parse(filter, args.order_by.as_deref().unwrap_or_default(), &[])?.order;
-    if order.iter().any(|key| key.descending) {
-        ensure!(
-            order.iter().all(|key| key.descending),
-            "--order-by: all fields must have the same direction"
-        );
-        query = query.descending();
+    let mut query = query.filter(args.filter.as_deref().unwrap_or_default());
+    for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
+        query =
+            if key.descending { query.order_by_descending(&key.field) } else { query.order_by(&key.field) };
     }
-    Ok(order.iter().fold(query.filter(filter), |query, key| query.order_by(&key.field)).stream())
+    Ok(query.stream())
 }
 
 /// Prints the number of matching documents.

@@ -32,6 +32,7 @@ mod logging;
 mod open_files;
 mod operations;
 mod pid1;
+mod query;
 mod reload;
 mod scheduling;
 mod service;
@@ -172,6 +173,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
         Command::Subscription(command) => failing(subscriptions::run(command)),
+        Command::Query(args) => failing(query::run(args)),
         Command::Count(args) => failing(documents::count(args)),
         Command::Watch(args) => failing(watch::run(args)),
         Command::Get(args) => failing(documents::get(args)),

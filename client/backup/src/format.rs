@@ -17,7 +17,7 @@ pub use collection::{Collection, Index};
 pub use data::DataFile;
 pub use subscription::Subscription;
 
-/// The newest format. It adds subscriptions to format 1.
+/// The newest format. It adds subscriptions, and array and descending index fields, to format 1.
 pub const VERSION: u32 = 2;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 80 << 20;
@@ -120,7 +120,11 @@ impl Content for Head {
 
 impl Content for Cut {
     fn format(&self) -> u32 {
-        if self.subscriptions.is_some() { 2 } else { 1 }
+        if self.subscriptions.is_some() || self.collections.iter().any(Collection::has_newer_indexes) {
+            2
+        } else {
+            1
+        }
     }
 }
 

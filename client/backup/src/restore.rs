@@ -170,6 +170,11 @@ impl Job<'_> {
         let started_ms = unfinished.unwrap_or_else(now_ms);
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
+        // An older meta leader would drop the options that it does not know.
+        if self.collections.iter().any(Collection::has_newer_indexes) {
+            borough_proto::format::check_nodes_for(map.wire(), borough_proto::format::V3)
+                .map_err(anyhow::Error::msg)?;
+        }
         let affected: BTreeSet<_> =
             replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
         let begin = wire::BeginRestore {

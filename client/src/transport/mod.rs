@@ -197,6 +197,26 @@ impl Transport {
         either!(self.list(call, query))
     }
 
+    pub async fn search(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: http_api::QueryRequest,
+    ) -> Result<http_api::QueryPage> {
+        check_collection(&call.operation, collection)?;
+        if let Some(id) = partition {
+            check_id(&call.operation, id)?;
+        }
+        either!(self.search(call, collection, partition, request))
+    }
+
+    pub async fn batch_get_keys(&self, call: &Call, keys: &[http_api::ReadKey]) -> Result<BatchReply> {
+        check_items(call, keys.len())?;
+        let reply = either!(self.batch_get_keys(call, keys))?;
+        check_reply(call, keys.len(), reply)
+    }
+
     pub async fn count(&self, call: &Call, query: &ListQuery) -> Result<u64> {
         check_collection(&call.operation, &query.collection)?;
         if query.partition.is_some() {

@@ -262,7 +262,7 @@ pub struct ListArgs {
     /// List in descending order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
-    /// Comparisons joined by AND, such as 'tenant="acme" AND price<20'. Needs an index
+    /// Comparisons, IN and :, joined by AND, such as 'tenant="acme" AND price<20'. One index must serve it; see also `query`
     #[arg(long, conflicts_with_all = ["start", "end", "reverse"])]
     pub filter: Option<String>,
     /// Sort by indexed fields, such as 'price desc'

@@ -1,4 +1,4 @@
-//! Options of `borough index` and `borough count`.
+//! Options of `borough index`, `borough query` and `borough count`.
 
 use borough_proto::http_api::IndexField;
 use clap::{Args, Subcommand};
@@ -40,7 +40,8 @@ pub struct CreateIndexArgs {
     pub collection: String,
     /// Index name: a letter, then letters, digits, _ or -
     pub name: String,
-    /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean
+    /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean.
+    /// Append :array to index each element, and :desc for an order with mixed directions
     #[arg(long, required = true, value_name = "PATH[:TYPE]", value_parser = field)]
     pub field: Vec<IndexField>,
     /// Treat A-Z as a-z in the string fields
@@ -71,6 +72,44 @@ pub struct CountArgs {
     pub target: Target,
 }
 
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  borough query products --filter 'tenant IN (\"acme\", \"zeta\") AND sold != true' --order-by price"
+)]
+pub struct QueryArgs {
+    /// Collection name
+    pub collection: String,
+    /// Query only the items with this id
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// Comparisons, IN and :, joined by AND, OR and NOT. An index must narrow it
+    #[arg(long)]
+    pub filter: Option<String>,
+    /// Sort by indexed fields, such as 'score desc, time'
+    #[arg(long, value_name = "FIELDS")]
+    pub order_by: Option<String>,
+    /// Print only these fields, separated by commas
+    #[arg(long, value_delimiter = ',')]
+    pub fields: Option<Vec<String>>,
+    /// Leave out the first matches
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    pub skip: u32,
+    /// Maximum number of documents (default: all)
+    #[arg(long)]
+    pub limit: Option<u64>,
+    /// Print the number of all matches to standard error
+    #[arg(long)]
+    pub total_size: bool,
+    /// Read the whole collection instead of an index
+    #[arg(long, conflicts_with = "order_by")]
+    pub scan: bool,
+    /// Print each page's index and the rows that it read to standard error
+    #[arg(long)]
+    pub explain: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
 fn field(text: &str) -> Result<IndexField, String> {
     if text.contains(',') {
         return Err("repeat --field for each field instead of using commas".to_owned());
@@ -79,6 +118,10 @@ fn field(text: &str) -> Result<IndexField, String> {
         (path, "string") => Ok(IndexField::string(path)),
         (path, "number") => Ok(IndexField::number(path)),
         (path, "boolean") => Ok(IndexField::boolean(path)),
-        (_, kind) => Err(format!("unknown type {kind:?}; expected string, number or boolean")),
+        (rest, "array") => field(rest).map(IndexField::array),
+        (rest, "desc") => field(rest).map(IndexField::descending),
+        (_, kind) => {
+            Err(format!("unknown type {kind:?}; expected string, number or boolean, then array or desc"))
+        }
     }
 }

@@ -1,14 +1,16 @@
-//! Filters, orders and the page tokens of queries. The input has four lines: `filter`, `orderBy`, a document and a token.
+//! Conditions, orders and the page tokens of queries. The input has four lines: `filter`, `orderBy`, a document and a token.
 //!
 //! The planned range holds the document's row exactly if its values match the filter, and no token widens that range.
 
 use std::cmp::Ordering;
 
-use borough_proto::http_api::{IndexDefinition, IndexField};
+use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
+use borough_proto::index::Expression;
 use borough_proto::index::filter::{Comparison, Criteria, Operand, Operator};
 use borough_proto::index::path::{Found, find};
 use borough_proto::index::plan::Plan;
-use borough_proto::index::row::{Source, row};
+use borough_proto::index::row::{Source, row, rows};
+use borough_proto::index::search::{Search, Selection};
 use borough_proto::index::value::Value;
 use borough_proto::{ClusterMap, wire};
 
@@ -18,6 +20,7 @@ pub fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut lines = text.splitn(4, '\n');
     let [filter, order_by, document, token] = std::array::from_fn(|_| lines.next().unwrap_or_default());
+    check_expression(filter, order_by, document);
     let Ok(criteria) = Criteria::parse(filter, order_by, &[]) else { return };
     let Ok(plan) = Plan::new(&map(), &wire::CollectionInfo::default(), None, &criteria) else { return };
     let source = Source { id: "a", sort: None, flags: 0, body: document.as_bytes() };
@@ -34,6 +37,41 @@ pub fn run(bytes: &[u8]) {
     }
 }
 
+/// Any condition can be negated, a plain filter means the same as a condition, and a selection finds every match.
+fn check_expression(filter: &str, order_by: &str, document: &str) {
+    let plain = Criteria::parse(filter, "", &[]).ok().filter(|criteria| !criteria.is_empty());
+    let Ok(expression) = Expression::parse(filter) else {
+        assert!(plain.is_none(), "a filter is no condition");
+        return;
+    };
+    let matches = expression.matches(document.as_bytes());
+    if let Ok(negated) = Expression::parse(&format!("NOT ({filter})")) {
+        assert_ne!(negated.matches(document.as_bytes()), matches);
+    }
+    if let Some(criteria) = plain {
+        assert_eq!(criteria.comparisons.iter().all(|comparison| holds(comparison, document)), matches);
+    }
+    let mut request = QueryRequest::default();
+    (request.filter, request.order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
+    let planned =
+        Search::new(request).and_then(|search| search.plan(&map(), &wire::CollectionInfo::default(), None));
+    let Ok(Selection { index: Some(index), scan, select, .. }) = planned else { return };
+    let Ok(rows) = rows(&index, Source { id: "a", sort: None, flags: 0, body: document.as_bytes() }) else {
+        return;
+    };
+    let is_read = rows.iter().any(|row| {
+        let rest = select.choices.iter().try_fold(row.values(), |rest, choice| {
+            choice.values.iter().find_map(|value| rest.strip_prefix(&value[..]))
+        });
+        rest.is_some_and(|rest| rest >= &scan.start[..] && (scan.end.is_empty() || rest < &scan.end[..]))
+    });
+    assert!(!is_read || matches || !select.filter.is_empty(), "a row that does not match is not tested");
+    // An index that is read only for its order leaves out documents that lack the field.
+    let lacks = |field: &wire::IndexField| !matches!(find(document.as_bytes(), &field.path), Found::Value(_));
+    let is_exempt = !order_by.trim().is_empty() && index.fields.get(select.choices.len()).is_some_and(lacks);
+    assert!(is_read || !matches || is_exempt, "a match is not read");
+}
+
 fn map() -> ClusterMap {
     let (text, number, flag) = (IndexField::string("s"), IndexField::number("n"), IndexField::boolean("o.b"));
     let index = |(id, fields)| wire::IndexInfo {
@@ -41,7 +79,13 @@ fn map() -> ClusterMap {
         state: wire::IndexState::Ready.into(),
         ..IndexDefinition::new(fields).into()
     };
-    let indexes = [(1, vec![number.clone()]), (2, vec![text, number, flag])].map(index).to_vec();
+    let indexes = [
+        (1, vec![number.clone()]),
+        (2, vec![text, number.clone(), flag]),
+        (3, vec![IndexField::string("t").array(), number.descending()]),
+    ]
+    .map(index)
+    .to_vec();
     ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() })
         .unwrap_or_else(|error| panic!("{error}"))
 }
@@ -53,6 +97,7 @@ fn contains(plan: &Plan, position: &[u8]) -> bool {
 /// Compares values, not their encodings.
 fn holds(comparison: &Comparison<'_>, document: &str) -> bool {
     let own = match find(document.as_bytes(), &comparison.field) {
+        Found::Value(json) if Value::from_json(json).is_none() => return false,
         Found::Value(json) => Value::from_json(json),
         Found::Nothing | Found::NoObject => None,
     };

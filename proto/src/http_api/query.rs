@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::document::{etag, present};
+use crate::wire;
+
 /// The body of `POST /v1/{collection}:query`. All members are optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -80,6 +83,17 @@ pub struct QueryItem {
     pub etag: String,
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
     pub document: Box<RawValue>,
+}
+
+impl TryFrom<wire::Document> for QueryItem {
+    type Error = serde_json::Error;
+
+    fn try_from(
+        wire::Document { id, sort, version, flags, body, .. }: wire::Document,
+    ) -> serde_json::Result<Self> {
+        let document = serde_json::from_slice(&present(&id, sort.as_deref(), flags, &body))?;
+        Ok(Self { id, sort, etag: etag(version), document })
+    }
 }
 
 /// How a query was run.

@@ -35,7 +35,7 @@ export async function send({ method, path, headers, body }) {
     const response = await fetch(BASE + path, { method, headers: all, body, signal, cache: "no-store" });
     return { response, text: await response.text() };
   } catch {
-    const outcome = method === "GET" || path.includes(":batchGet") ? undefined : "unknown";
+    const outcome = method === "GET" || path.includes(":batchGet") || path.endsWith(":query") ? undefined : "unknown";
     throw new ApiError({ status: 0, detail: "The router did not respond", outcome });
   }
 }

@@ -85,7 +85,7 @@ export async function showIndexes(collection) {
   const list = div("card");
   /** @param {Index} index */
   const row = ({ name, fields, unique, state }) => [
-    name, [code(fields.map((part) => part.field).join(", ")), unique && " (unique)"], badge(state),
+    name, [code(fields.map((part) => `${part.field}${part.array ? ":array" : ""}${part.descending ? ":desc" : ""}`).join(", ")), unique && " (unique)"], badge(state),
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
@@ -98,10 +98,15 @@ export async function showIndexes(collection) {
     list,
     div("fields",
       field("Name", "name", { required: true, placeholder: "byPrice" }),
-      field("Fields", "fields", { required: true, placeholder: "tenant, price:number" })),
+      field("Fields", "fields", { required: true, placeholder: "tags:array, price:number:desc" })),
     checkbox("Unique", "unique"),
   ], submit("Create index"), async ({ name, fields, unique }) => {
-    const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, type]) => ({ field, type }));
+    const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, ...options]) => ({
+      field,
+      type: options.find((option) => option !== "array" && option !== "desc"),
+      array: options.includes("array") || undefined,
+      descending: options.includes("desc") || undefined,
+    }));
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { fields: parts, unique: Boolean(unique) });
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
   });

@@ -10,13 +10,16 @@ import { results } from "./results.js";
 import { badge, button, card, checkbox, field, form, heading, submit } from "./ui.js";
 
 /** @param {Collection} collection @param {Record<string, string>} search */
-function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse }) {
+function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan }) {
   return [
     div("fields",
-      field("Filter", "filter", { id: "search", value: filter, placeholder: 'city="London" AND age>=30' }, "grow"),
+      field("Filter", "filter", { id: "search", value: filter, placeholder: 'city IN ("London", "Paris") AND age>=30' }, "grow"),
       field("Order by", "orderBy", { value: orderBy, placeholder: "age desc" }),
       field("Id", "id", { value: id }),
       submit("Search", "")),
+    div("fields",
+      field("Show only", "fields", { value: fields, placeholder: "name, address.city" }),
+      checkbox("Scan without an index", "scan", Boolean(scan))),
     sortKey !== false && div("fields",
       field("From sort key", "start", { value: start }),
       field("Before sort key", "end", { value: end }),

@@ -42,6 +42,11 @@ enum Images {
 }
 
 impl Collection {
+    /// Whether an index has an array or descending field.
+    pub(crate) fn has_newer_indexes(&self) -> bool {
+        self.indexes.iter().any(|index| !wire::IndexInfo::from(index.definition.clone()).is_plain())
+    }
+
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
         // No `..`: a new option must not be left out of backups.
         let wire::CollectionInfo {

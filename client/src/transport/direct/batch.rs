@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::BatchKey;
+use borough_proto::http_api::{BatchKey, ReadKey};
+use borough_proto::index::Projection;
 use borough_proto::problem::FullProblem;
 use borough_proto::write::batch::Batch;
+use borough_proto::write::check_item;
 use borough_proto::{ShardId, wire};
 use futures::future::join_all;
 use serde_json::value::RawValue;
@@ -24,6 +26,28 @@ impl Direct {
         let collection = way.collection(collection, sorted).await?.id;
         let keys: Vec<wire::DocumentKey> =
             keys.into_iter().map(|key| document_key(collection, key)).collect();
+        Self::read_keys(&way, &keys, &[]).await
+    }
+
+    pub async fn batch_get_keys(&self, call: &Call, wanted: &[ReadKey]) -> Result<BatchReply> {
+        let mut way = self.way(call).await?;
+        let (mut keys, mut projections) = (Vec::new(), Vec::new());
+        for ReadKey { collection, id, sort, fields, .. } in wanted {
+            let info = way.any_collection(collection).await?;
+            check_item(&info, id, sort.as_deref()).map_err(|problem| call.refused(problem))?;
+            let projection = fields.as_deref().map(Projection::new).transpose();
+            projections.push(projection.map_err(|invalid| call.refused(FullProblem::from(invalid)))?);
+            keys.push(wire::DocumentKey { collection: info.id, id: id.clone(), sort: sort.clone() });
+        }
+        Self::read_keys(&way, &keys, &projections).await
+    }
+
+    /// `projections` are those of the keys at the same positions.
+    async fn read_keys(
+        way: &Way<'_>,
+        keys: &[wire::DocumentKey],
+        projections: &[Option<Projection>],
+    ) -> Result<BatchReply> {
         let mut shards: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
             shards.entry(way.shard(&key.id)?).or_default().push(position);
@@ -48,7 +72,12 @@ impl Direct {
                 let Some(item) = items.get_mut(position) else { continue };
                 match &mut answers {
                     Ok(answers) => match answers.next().and_then(|answer| answer.document) {
-                        Some(document) => found(item, document, &way)?,
+                        Some(mut document) => {
+                            if let Some(Some(projection)) = projections.get(position) {
+                                projection.apply(&mut document);
+                            }
+                            found(item, document, way)?;
+                        }
                         None => fail(
                             item,
                             FullProblem::new(ProblemType::DocumentNotFound, "there is no such document"),

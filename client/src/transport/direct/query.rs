@@ -3,8 +3,8 @@
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::Answer;
 use borough_proto::exchange::reader::{ReadContext, Reader};
-use borough_proto::http_api::{Page, Size};
-use borough_proto::index::search::UrlPlan;
+use borough_proto::http_api::{Page, QueryItem, QueryPage, QueryRequest, Size};
+use borough_proto::index::search::{Search, UrlPlan};
 use borough_proto::problem::FullProblem;
 use borough_proto::{ClusterMap, ShardId, wire};
 use tokio::time::Instant;
@@ -33,6 +33,29 @@ impl Direct {
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
         Ok(Page { items, next_page_token: found.next_page_token })
+    }
+
+    pub async fn search(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: QueryRequest,
+    ) -> Result<QueryPage> {
+        let explain = request.explain == Some(true);
+        let search = Search::new(request).map_err(|problem| call.refused(problem))?;
+        let mut way = self.way(call).await?;
+        let info = way.any_collection(collection).await?;
+        let selection = way.plan(|map| search.plan(map, &info, partition)).await?;
+        let selected = way.reader().select(&selection).await.map_err(|error| way.failed(error))?;
+        let selected = selected.map_err(|problem| call.refused(problem))?;
+        let mut page = QueryPage::default();
+        for document in selected.found.documents {
+            page.items.push(QueryItem::try_from(document).map_err(|_| way.misanswered())?);
+        }
+        (page.next_page_token, page.total_size) = (selected.found.next_page_token, selected.total_size);
+        page.plan = explain.then_some(selected.plan);
+        Ok(page)
     }
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    BatchGetRequest, BatchKey, Count, Deletion, Page, Size, TransactionOp, format_ttl, headers,
+    BatchGetRequest, BatchKey, Count, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp, format_ttl, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -213,6 +213,24 @@ impl Rest {
         };
         let out = out.json(envelope(call, "ops", &ops)?);
         decoded(call, &self.exchange(call, &out).await?, outcome)
+    }
+
+    pub async fn search(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: QueryRequest,
+    ) -> Result<QueryPage> {
+        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
+        let out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
+            .json(body(&call.operation, &request)?);
+        decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
+    }
+
+    pub async fn batch_get_keys(&self, call: &Call, keys: &[ReadKey]) -> Result<BatchReply> {
+        let out = read(call, Method::POST, "/v1:batchGet".to_owned()).json(envelope(call, "keys", keys)?);
+        decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {

@@ -110,6 +110,9 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.sees("2 documents");
   await user.sees("p20");
   assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["p20", "20", "p10", "10"]);
+  await user.submit({ Filter: "price IN (5, 10, 20) AND price != 10 AND price != 20" }, "Search");
+  await user.sees("1 document");
+  await user.sees("Read 3 rows of byPrice");
   await user.press("Indexes");
   await user.seesRow(/byPrice price ready/);
   for (const button of ["Delete…", "Delete"]) await user.press(button);

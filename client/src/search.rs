@@ -1,0 +1,220 @@
+//! Queries with any filter, whose results carry their ETags.
+
+use std::marker::PhantomData;
+use std::ops::RangeBounds;
+
+use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::http_api::{QueryItem, QueryPlan, QueryRequest};
+use borough_proto::index::Expression;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, TryStreamExt as _};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::client::Core;
+use crate::document::{Doc, RawDoc};
+use crate::error::{Error, Result};
+use crate::query::{comparison, list, range};
+use crate::request::{call_options, read_options};
+use crate::transport::Call;
+
+/// Documents that meet all conditions. Unlike in a [`Query`](crate::Query), an index need only narrow them, and nodes
+/// test the rest. If none does, the call fails with [`Error::Invalid`], which names the index to create.
+///
+/// ```no_run
+/// # async fn run(articles: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {
+/// let feed = articles.search().one_of("author", ["ann", "ben"]).filter("draft != true");
+/// let page = feed.order_by_descending("created").page_size(20).total_size().page().await?;
+/// println!("{} of {:?}", page.items.len(), page.total_size);
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use = "nothing happens until it is read"]
+pub struct Search<T> {
+    core: Core,
+    call: Call,
+    collection: String,
+    partition: Option<String>,
+    conditions: Vec<String>,
+    request: QueryRequest,
+    kind: PhantomData<fn() -> T>,
+}
+
+/// One page of a [`Search`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SearchPage<T> {
+    pub items: Vec<Doc<T>>,
+    /// Where the next page starts; `None` on the last page. A page that has it may be short, or even empty.
+    pub next: Option<String>,
+    /// Set after [`Search::total_size`].
+    pub total_size: Option<u64>,
+    /// Set after [`Search::explain`].
+    pub plan: Option<QueryPlan>,
+}
+
+impl<T> Search<T> {
+    pub(crate) fn new(core: Core, collection: String, partition: Option<String>) -> Self {
+        let call = core.read(format!("query {collection}"));
+        let (conditions, request) = (Vec::new(), QueryRequest::default());
+        Self { core, call, collection, partition, conditions, request, kind: PhantomData }
+    }
+
+    call_options!();
+    read_options!();
+
+    /// Adds a condition in the syntax of `filter`, with `OR`, `NOT` and `!=`. For untrusted values, use the methods
+    /// that take values, which escape them.
+    pub fn filter(mut self, filter: &str) -> Self {
+        self.conditions.extend((!filter.trim().is_empty()).then(|| filter.to_owned()));
+        self
+    }
+
+    /// The field has this value.
+    pub fn equals(self, field: &str, value: impl Into<Value>) -> Self {
+        self.filter(&comparison(field, "=", &value.into()))
+    }
+
+    /// The field has another value, or is missing.
+    pub fn differs(self, field: &str, value: impl Into<Value>) -> Self {
+        self.filter(&comparison(field, "!=", &value.into()))
+    }
+
+    /// The field has one of up to 1,000 values.
+    pub fn one_of(self, field: &str, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
+        self.filter(&list(field, values))
+    }
+
+    /// The field is an array with this element.
+    pub fn contains(self, field: &str, element: impl Into<Value>) -> Self {
+        self.filter(&comparison(field, ":", &element.into()))
+    }
+
+    /// The field lies in this range. Null and missing fields lie in none.
+    pub fn range<V: Clone + Into<Value>>(self, field: &str, bounds: impl RangeBounds<V>) -> Self {
+        self.filter(&range(field, &bounds))
+    }
+
+    /// Sorts by this field, after those given before.
+    pub fn order_by(self, field: &str) -> Self {
+        self.order(field, "")
+    }
+
+    /// Likewise, from the greatest value.
+    pub fn order_by_descending(self, field: &str) -> Self {
+        self.order(field, " desc")
+    }
+
+    fn order(mut self, field: &str, direction: &str) -> Self {
+        let earlier = self.request.order_by.take().map(|earlier| earlier + ",").unwrap_or_default();
+        self.request.order_by = Some(format!("{earlier}{}{direction}", Value::from(field)));
+        self
+    }
+
+    /// Returns only these fields of each document, as a `U`.
+    pub fn fields<U>(self, fields: impl IntoIterator<Item = impl Into<String>>) -> Search<U> {
+        let Self { core, call, collection, partition, conditions, mut request, .. } = self;
+        request.fields = Some(fields.into_iter().map(Into::into).collect());
+        Search { core, call, collection, partition, conditions, request, kind: PhantomData }
+    }
+
+    /// Leaves out this many matches before the first page.
+    pub fn skip(mut self, matches: u32) -> Self {
+        self.request.skip = Some(matches);
+        self
+    }
+
+    /// Documents per page: 100 by default, at most 1000.
+    pub fn page_size(mut self, items: u32) -> Self {
+        self.request.page_size = Some(items);
+        self
+    }
+
+    /// Continues from [`SearchPage::next`] of the same search.
+    pub fn page_token(mut self, token: impl Into<String>) -> Self {
+        self.request.page_token = Some(token.into());
+        self
+    }
+
+    /// Also counts the matches of all pages.
+    pub fn total_size(mut self) -> Self {
+        self.request.total_size = Some(true);
+        self
+    }
+
+    /// Reads the whole collection instead of an index. A scan cannot be ordered.
+    pub fn scan(mut self) -> Self {
+        self.request.scan = Some(true);
+        self
+    }
+
+    /// Also says how the search was run.
+    pub fn explain(mut self) -> Self {
+        self.request.explain = Some(true);
+        self
+    }
+}
+
+impl<T: DeserializeOwned + Send + 'static> Search<T> {
+    /// One page.
+    ///
+    /// # Errors
+    /// Those of a read, and [`Error::Invalid`] if `skip` or `total_size` needs too much work.
+    pub async fn page(self) -> Result<SearchPage<T>> {
+        self.fetch().await
+    }
+
+    async fn fetch(&self) -> Result<SearchPage<T>> {
+        let mut request = self.request.clone();
+        request.filter = match self.conditions.as_slice() {
+            [] => None,
+            [only] => Some(only.clone()),
+            several => {
+                // Otherwise a condition with unbalanced parentheses could cancel the others.
+                if let Some(invalid) = several.iter().find_map(|condition| Expression::parse(condition).err())
+                {
+                    return Err(Error::refused(
+                        &self.call.operation,
+                        ProblemType::BadParameter,
+                        invalid.to_string(),
+                    ));
+                }
+                Some(format!("({})", several.join(") AND (")))
+            }
+        };
+        let page =
+            self.core.data().search(&self.call, &self.collection, self.partition.as_deref(), request).await?;
+        let typed = |QueryItem { id, sort, etag, document, .. }: QueryItem| {
+            let json = Bytes::from(String::from(Box::<str>::from(document)));
+            let raw = RawDoc { json, etag: etag.into(), expires: None, cache_hit: None };
+            raw.typed(&self.call.operation, id, sort, Outcome::NotApplied)
+        };
+        let items = page.items.into_iter().map(typed).collect::<Result<_>>()?;
+        Ok(SearchPage { items, next: page.next_page_token, total_size: page.total_size, plan: page.plan })
+    }
+
+    /// The first match, if any.
+    ///
+    /// # Errors
+    /// Those of [`Self::page`].
+    pub async fn first(self) -> Result<Option<Doc<T>>> {
+        self.page_size(1).stream().try_next().await
+    }
+
+    /// All pages, each with a deadline of its own. Only the first has a total. An error ends the stream.
+    pub fn pages(self) -> BoxStream<'static, Result<SearchPage<T>>> {
+        Box::pin(stream::try_unfold(Some(self), |search: Option<Self>| async move {
+            let Some(mut search) = search else { return Ok::<_, Error>(None) };
+            let page = search.fetch().await?;
+            search.request.total_size = None;
+            let next = page.next.clone().map(|token| search.page_token(token));
+            Ok(Some((page, next)))
+        }))
+    }
+
+    /// All matches. Pages are fetched as the stream is read.
+    pub fn stream(self) -> BoxStream<'static, Result<Doc<T>>> {
+        let items = |page: SearchPage<T>| stream::iter(page.items.into_iter().map(Ok::<_, Error>));
+        Box::pin(self.pages().map_ok(items).try_flatten())
+    }
+}
