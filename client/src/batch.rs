@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, ReadKey, Record,
-    UpdateRequest, format_ttl,
+    BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, ReadKey,
+    Record, UpdateRequest, format_ttl,
 };
 use borough_proto::problem::FullProblem;
 use bytes::Bytes;

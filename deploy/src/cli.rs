@@ -413,7 +413,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 80, "a command was added or lost");
+        assert_eq!(count, 81, "a command was added or lost");
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod client;
 mod commands;
 mod long;
 mod queries;
+mod search;
 mod servers;
 mod transactions;
 mod unique;
@@ -30,6 +31,7 @@ async fn contract() -> Result<()> {
     // The groups use separate collections and mostly wait for builds, so they run concurrently.
     let groups: [LocalBoxFuture<'_, Result<()>>; _] = [
         Box::pin(queries::run(http)),
+        Box::pin(search::run(&cluster)),
         Box::pin(unique::run(http)),
         Box::pin(builds::run(http)),
         Box::pin(transactions::run(http)),

@@ -12,7 +12,8 @@ use std::time::Duration;
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    BatchGetRequest, BatchKey, Count, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp, format_ttl, headers,
+    BatchGetRequest, BatchKey, Count, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp,
+    format_ttl, headers,
 };
 use bytes::Bytes;
 use http::Method;

@@ -44,6 +44,9 @@ pub async fn late_requests(cluster: &Cluster) -> Result<()> {
     let (listed, queried) = (late.list(&[0]).await?, late.query(&[0]).await?);
     check_eq!((listed.len(), queried.len()), (DOCUMENTS, DOCUMENTS));
     let mut written = vec![late.write(1).await?];
+    let mut search = json!({"filter": "id != \"\"", "scan": true, "pageSize": PAGE_SIZE});
+    search["pageToken"] =
+        http.post("/v1/late:query", &search).expect(200).await?.json()?["nextPageToken"].clone();
 
     let halves = reshard::run(http, 0, false).await?;
     for round in 1..=2 {
@@ -58,11 +61,19 @@ pub async fn late_requests(cluster: &Cluster) -> Result<()> {
             ensure!(first.iter().all(|(status, _)| *status == OpStatus::Created), "{first:?}");
             check_eq!(late.write(sequence).await?, *first, "resent write {sequence}");
         }
+        let page = http.post("/v1/late:query", &search).expect(200).await?.json()?;
+        check_eq!(page["items"][0]["id"], listed[PAGE_SIZE as usize], "a token from before the split");
         // After the merge, each half must cover only its own part of their successor.
         for shards in [&[0][..], &halves[..]] {
             check_eq!(late.list(shards).await?, listed, "forwarded listing of {shards:?}");
             check_eq!(late.query(shards).await?, queried, "forwarded query of {shards:?}");
             for index in [0, late.index] {
+                check_eq!(
+                    late.select(shards, index, false).await?,
+                    (listed.clone(), 0),
+                    "selection of {shards:?}"
+                );
+                check_eq!(late.select(shards, index, true).await?.1, DOCUMENTS as u64, "total of {shards:?}");
                 check_eq!(
                     late.count(shards, index).await?,
                     DOCUMENTS as u64,
@@ -163,6 +174,31 @@ impl Late<'_> {
             }
         }
         Ok(ids)
+    }
+
+    /// The ids of a selection or their count, from replies that each end at the bound on their work.
+    async fn select(&self, shards: &[u32], index: u32, count: bool) -> Result<(Vec<String>, u64)> {
+        let (mut ids, mut total) = (Vec::new(), 0);
+        for &shard in shards {
+            let mut select = wire::Select { rows_max: PAGE_SIZE, bytes_max: u32::MAX, ..Default::default() };
+            loop {
+                let scan = wire::IndexScan {
+                    index,
+                    count,
+                    select: Some(Box::new(select.clone())),
+                    ..Default::default()
+                };
+                let page = self.rows(shard, &scan).await?;
+                ids.extend(page.items.iter().filter_map(|item| Some(item.document.as_ref()?.id.clone())));
+                total += page.count;
+                if page.resume.is_none() {
+                    break;
+                }
+                ensure!(page.resume > select.after, "the selection does not advance: {ids:?}");
+                select.after = page.resume;
+            }
+        }
+        Ok((ids, total))
     }
 
     async fn count(&self, shards: &[u32], index: u32) -> Result<u64> {

@@ -66,6 +66,9 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("post", ":extendLease") => {
             (Consume, json!({"subscription": "{collection}", "ackIds": [], "lease": "0s"}))
         }
+        ("post", ":query") => (ReadAll, json!({"totalSize": true, "explain": true})),
+        ("post", "/{id}:query") => (Read, json!({"totalSize": true, "explain": true})),
+        ("post", "/v1:batchGet") => (Read, json!({"keys": [{"collection": "{collection}", "id": "42"}]})),
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
         ("post", ":batchWrite") => {
             let put = json!({"writes": [{"put": {"id": "42", "document": {}}}]});
