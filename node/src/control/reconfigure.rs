@@ -104,3 +104,41 @@ async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool
     };
     tokio::time::timeout(PROBE_MAX, probing).await.unwrap_or(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::ClusterMap;
+    use wire::ReplicaRole::{Learner, Leaving};
+
+    use super::*;
+    use crate::shard::tests::Alone;
+
+    /// The new replica of a move is the only voter, and the map still lists the old one.
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_finds_damage_during_a_change_does_not_confirm_it() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let replica = |id, role: wire::ReplicaRole| wire::ReplicaInfo { id, node: id, role: role.into() };
+        let replicas = vec![replica(1, Learner), replica(2, Leaving)];
+        let map = wire::ClusterMap {
+            cluster_id: "c".to_owned(),
+            epoch: 1,
+            replication_factor: 1,
+            nodes: (1..=2).map(|id| wire::NodeInfo { id, ..Default::default() }).collect(),
+            shards: vec![wire::ShardInfo { id: 0, first: 0, last: u64::MAX, epoch: 1, replicas }],
+            ..Default::default()
+        };
+        alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap()));
+        let voters = vec![replica(1, Learner)];
+        let request = wire::ReconfigureRequest { group: 1, voters, epoch: 1, ..Default::default() };
+        let ask = || Box::pin(reconfigure(&alone.node, request.clone()));
+        assert!(ask().await.done);
+
+        let mut asking = ask();
+        assert!(futures::poll!(&mut asking).is_pending(), "it did not wait for the group");
+        alone.shard.group.state.damage.set(&"a bad checksum");
+        let refusals = [asking.await, ask().await].map(|reply| (reply.done, reply.waits));
+        let reasons = ["the replica that leads is damaged", "all replicas that would remain are damaged"];
+        assert_eq!(refusals, reasons.map(|reason| (false, reason.to_owned())));
+        alone.end().await;
+    }
+}

@@ -20,8 +20,8 @@ pub const CATCHING_UP: &str = "catching up: ";
 impl Group {
     /// Changes the membership to exactly `voters`, with no learners. It adds learners, waits for them to
     /// catch up, and swaps the voters by joint consensus. A departing leader transfers leadership first.
-    /// Idempotent: each call performs the next step. `Ok` means that this membership is committed and that
-    /// this replica led the group when it was called.
+    /// Idempotent: each call performs the next step. `Ok` means that this membership is committed and applied
+    /// here, and that this replica led the group when it was called.
     ///
     /// # Errors
     /// A description of what the change is still waiting for.
@@ -46,6 +46,11 @@ impl Group {
             // it commits.
             if !view.committed {
                 return Err("the new members are not committed yet".to_owned());
+            }
+            // Applying the entries before it may still meet damage (I17).
+            let changed_at = *self.raft.metrics().borrow_watched().membership_config.log_id();
+            if changed_at.is_some_and(|id| self.state.applied() < id.index) {
+                return Err("the new members are not applied yet".to_owned());
             }
             // Remove the learners of cancelled moves.
             return if learners.is_empty() {
