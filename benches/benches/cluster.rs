@@ -1,7 +1,7 @@
 //! A cluster of real processes on this machine, measured from outside: what it costs to be idle, what a request costs, what
 //! requests notice of a node that joins, what the client crate gains by going straight to the nodes, and a million documents. Needs the `borough` binary of the same profile: `cargo build --release -p borough` first.
 //!
-//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `scrub`, `split`, `transactions` or `index-build`, with `--engine sled` or `fjall`.
+//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `scrub`, `split`, `transactions`, `queries` or `index-build`, with `--engine sled` or `fjall`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
 #[path = "cluster/backup.rs"]
@@ -18,6 +18,8 @@ mod jobs;
 mod large;
 #[path = "cluster/overload.rs"]
 mod overload;
+#[path = "cluster/queries.rs"]
+mod queries;
 #[path = "cluster/recover.rs"]
 mod recover;
 #[path = "cluster/scrub.rs"]
@@ -150,6 +152,8 @@ enum Command {
     Split(split::Args),
     /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
     Transactions(transactions::CostArgs),
+    /// An `IN` of 50 values relative to a query of one, and `:update` relative to PUT.
+    Queries(queries::Args),
     /// Time to index existing documents, and the latency of a steady load meanwhile.
     IndexBuild(transactions::BuildArgs),
     /// Latency of a steady load before a node joins and while replicas move to it, open loop.
@@ -276,6 +280,7 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Scrub(scrub) => Box::pin(scrub::run(&mut cluster, &binary(args)?, scrub)).await?,
             Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
             Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
+            Command::Queries(args) => Box::pin(queries::run(&cluster, args)).await?,
             Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,
             Command::Join { rate, connections, keys, value_bytes } => {
                 let load = Options {

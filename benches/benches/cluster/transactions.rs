@@ -44,7 +44,7 @@ pub struct BuildArgs {
     rate: f64,
 }
 
-fn request(method: &str, path: &str, body: &Value) -> Value {
+pub fn request(method: &str, path: &str, body: &Value) -> Value {
     json!({"method": method, "path": path, "headers": {"Content-Type": "application/json"}, "body": body})
 }
 
@@ -83,15 +83,15 @@ pub fn median(values: impl Iterator<Item = f64>) -> f64 {
 }
 
 /// Creates an index and returns how long it took to become ready.
-async fn create_index(
+pub async fn create_index(
     cluster: &LocalCluster,
     collection: &str,
-    field: Value,
+    fields: &[Value],
     unique: bool,
 ) -> Result<Duration> {
     let url = format!("{}/admin/v1/collections/{collection}/indexes/bench", cluster.router_url());
     let (client, started) = (reqwest::Client::new(), Instant::now());
-    client.put(&url).json(&json!({"fields": [field], "unique": unique})).send().await?.error_for_status()?;
+    client.put(&url).json(&json!({"fields": fields, "unique": unique})).send().await?.error_for_status()?;
     loop {
         let index: Value = client.get(&url).send().await?.json().await?;
         if index.get("state") == Some(&json!("ready")) {
@@ -106,7 +106,7 @@ async fn prepare(cluster: &LocalCluster, options: &Options) -> Result<()> {
     for (collection, unique) in [("plain", false), ("unique", true)] {
         let url = format!("{}/admin/v1/collections/{collection}", cluster.router_url());
         reqwest::Client::new().put(url).json(&json!({})).send().await?.error_for_status()?;
-        create_index(cluster, collection, json!({"field": "email"}), unique).await?;
+        create_index(cluster, collection, &[json!({"field": "email"})], unique).await?;
     }
     for prefix in ["users/", "users/from-", "users/to-", "plain/", "unique/"] {
         load(cluster, &put(&format!("/v1/{prefix}{{key}}"), "{key}"), options)?.preload().await?;
@@ -160,7 +160,7 @@ pub async fn run(cluster: &LocalCluster, args: &CostArgs) -> Result<()> {
 }
 
 /// Runs the requests in turn and prints their cost relative to the first.
-async fn compare(
+pub async fn compare(
     cluster: &LocalCluster,
     requests: &[(&str, Value)],
     options: &Options,
@@ -203,7 +203,8 @@ pub async fn build_index(cluster: &LocalCluster, binary: &Path, args: &BuildArgs
     for _ in 0..SLICES_BEFORE {
         before.push(slice()?.await?.p99_us as f64 / 1e3);
     }
-    let mut build = Box::pin(create_index(cluster, "users", json!({"field": "n", "type": "number"}), unique));
+    let fields = [json!({"field": "n", "type": "number"})];
+    let mut build = Box::pin(create_index(cluster, "users", &fields, unique));
     let took = loop {
         tokio::select! {
             took = &mut build => break took?,
