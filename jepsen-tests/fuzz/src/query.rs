@@ -66,10 +66,7 @@ fn check_expression(filter: &str, order_by: &str, document: &str) {
         rest.is_some_and(|rest| rest >= &scan.start[..] && (scan.end.is_empty() || rest < &scan.end[..]))
     });
     assert!(!is_read || matches || !select.filter.is_empty(), "a row that does not match is not tested");
-    // An index that is read only for its order leaves out documents that lack the field.
-    let lacks = |field: &wire::IndexField| !matches!(find(document.as_bytes(), &field.path), Found::Value(_));
-    let is_exempt = !order_by.trim().is_empty() && index.fields.get(select.choices.len()).is_some_and(lacks);
-    assert!(is_read || !matches || is_exempt, "a match is not read");
+    assert!(is_read || !matches, "a match is not read");
 }
 
 fn map() -> ClusterMap {

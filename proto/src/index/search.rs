@@ -100,7 +100,7 @@ impl Search {
         let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
         // Reading a whole index for its order is the last resort, where no index could do better.
         let must_narrow =
-            Fit::new(&ideal, &terms).is_some_and(|fit| fit.narrows) || (self.exact && self.filter.is_some());
+            Fit::new(&ideal, &terms).is_some_and(|fit| fit.narrows) || !terms.allows_order_alone();
         let (scan, token) = (self.request.scan == Some(true), self.request.page_token.as_deref());
         let indexes =
             map.indexes_of(collection.id).filter(|index| index.partition_scope == partition.is_some());

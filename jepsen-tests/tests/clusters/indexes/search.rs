@@ -153,6 +153,9 @@ async fn in_urls(http: &Http) -> Result<()> {
 async fn refusals(http: &Http) -> Result<()> {
     for (body, advice) in [
         (json!({"filter": "draft != true"}), "\"scan\": true"),
+        // An index that is read for its order alone would lose the matches that have no score or no time.
+        (json!({"filter": "draft != true", "orderBy": "score desc"}), r#"add the condition "score" != null"#),
+        (json!({"filter": "author IN (null, \"a1\")", "orderBy": "time"}), r#""time" != null"#),
         (json!({"filter": "tags = \"t2\""}), "tags:VALUE"),
         (json!({"filter": "kinds:1", "orderBy": "a, b desc"}), r#""number","array":true},{"field":"a""#),
         (json!({"filter": "draft = true", "orderBy": "score desc"}), "needs an index on (draft, score)"),

@@ -68,7 +68,7 @@ pub(super) fn no_index(
     exact: bool,
 ) -> FullProblem {
     let serves = Fit::new(ideal, terms)
-        .is_some_and(|fit| !exact || (fit.is_whole && (fit.narrows || terms.list.is_empty())));
+        .is_some_and(|fit| (fit.is_whole || !exact) && (fit.narrows || terms.allows_order_alone()));
     let detail = if let Some(hint) = array_hint(map, collection, terms) {
         hint
     } else if serves {
@@ -76,6 +76,12 @@ pub(super) fn no_index(
         format!("{}{scan}", creation(map, collection, ideal))
     } else if exact {
         format!("no single index can serve all of it; use POST /v1/{}:query", collection.name)
+    } else if let Some(key) = terms.order.first().filter(|_| Fit::new(ideal, terms).is_some()) {
+        format!(
+            "no index can narrow it, and one for orderBy may lack documents without {0:?}; to leave those out, \
+             add the condition {0:?} != null",
+            key.path
+        )
     } else {
         "no index can narrow it; add a condition that one serves (=, IN, : or a range), \
          or set \"scan\": true without orderBy to read the whole collection"

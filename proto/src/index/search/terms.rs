@@ -37,6 +37,8 @@ pub(super) struct Terms<'a> {
     pub list: Vec<Term<'a>>,
     /// The filter has further conditions, which no index serves.
     pub has_others: bool,
+    /// The fields that it requires with `!= null`.
+    required: Vec<&'a str>,
     /// Some term was written with `OR`.
     pub has_or: bool,
     /// The order, without fields that have only one value.
@@ -70,7 +72,19 @@ impl<'a> Terms<'a> {
             self.list.push(term);
         } else {
             self.has_others = true;
+            if let Node::Not(inner) = node
+                && let Node::Test(field, Test::Compare(Operator::Equal, Value::Null)) = &**inner
+            {
+                self.required.extend(filter.fields.get(*field).map(|field| field.path.as_str()));
+            }
         }
+    }
+
+    /// Whether an index may be read only for its order, which leaves out documents that lack the order's first field.
+    /// A filter must exclude those itself, or matches would be lost.
+    pub fn allows_order_alone(&self) -> bool {
+        (self.list.is_empty() && !self.has_others)
+            || self.order.first().is_some_and(|key| self.required.contains(&key.path.as_str()))
     }
 
     pub fn on(&self, path: &str) -> impl Iterator<Item = &Term<'a>> {
