@@ -73,6 +73,12 @@ need_python_tools() {
   pip install --quiet --disable-pip-version-check -r deploy/package/tests/requirements.txt
 }
 
+need_postgres() {
+  # Debian keeps the server's programs off the PATH.
+  local initdb=(/usr/lib/postgresql/*/bin/initdb)
+  command -v initdb >/dev/null || need "${initdb[0]}:postgresql"
+}
+
 # jemalloc and ring are C, and libFuzzer is C++.
 need_build_tools() {
   need cc:gcc c++:g++ make:make curl:curl git:git

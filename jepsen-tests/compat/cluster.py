@@ -8,7 +8,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from email.message import Message
 from pathlib import Path
@@ -33,7 +33,8 @@ class Response:
 
 
 def call(url: str, method: str = "GET", body: Any = None, headers: dict[str, str] | None = None) -> Response:
-    data = None if body is None else json.dumps(body).encode()
+    """Sends `body` as JSON, or as it is if it is bytes."""
+    data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
     request = urllib.request.Request(url, data, {"Content-Type": "application/json", **(headers or {})}, method=method)
     try:
         with OPENER.open(request, timeout=REQUEST_SECONDS) as response:
@@ -48,12 +49,12 @@ def environment(**settings: str) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def dev(borough: Path, directory: Path, engine: str = "sled") -> Iterator[str]:
+def dev(borough: Path, directory: Path, engine: str = "sled", options: Sequence[str] = ()) -> Iterator[str]:
     """Runs the cluster in `directory`, or a new one there, and yields its router's URL."""
     log = directory.with_suffix(".out")
     with log.open("w") as output:
         process = subprocess.Popen(
-            [borough, "dev", "--data-dir", directory, "--port", "0"],
+            [borough, "dev", "--data-dir", directory, "--port", "0", *options],
             stdout=output,
             stderr=output,
             env=environment(BOROUGH_ENGINE=engine),

@@ -10,7 +10,6 @@ mod commands;
 mod long;
 mod queries;
 mod search;
-mod servers;
 mod transactions;
 mod unique;
 mod updates;
