@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_client::{Client, ClientBuilder, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
 use borough_proto::http_api::{Object, UpdateRequest};
