@@ -22,6 +22,7 @@ changes = { images = "both" }
 maxBytes = 1000000
 maxPartitionBytes = 100000
 indexes.bySlug = { fields = [{ field = "slug", ignoreCase = true }], unique = true }
+indexes.byTag = { fields = [{ field = "tags", array = true }, { field = "likes", type = "number", descending = true }] }
 
 [collections.failed]
 sortKey = true
@@ -60,7 +61,7 @@ async fn printed(http: &Http, command: &str, input: &str) -> Result<String> {
 
 async fn simultaneous(http: &Http) -> Result<()> {
     let planned = printed(http, "apply - --prefix a- --dry-run", FILE).await?;
-    ensure!(planned.ends_with("dry run: 5 changes\n"), "{planned}");
+    ensure!(planned.ends_with("dry run: 6 changes\n"), "{planned}");
     check_eq!(printed(http, "apply --dump --prefix a-", "").await?, "[collections]\n");
     try_join_all((0..4).map(|_| printed(http, "apply - --prefix a- --prune", FILE))).await?;
     http.get("/v1/a-articles?slug=x").expect(200).await?;
