@@ -88,8 +88,18 @@ impl Store {
         if !marker.exists() {
             return Ok(());
         }
-        while self.mend_first(None)? {}
-        fs::remove_file(&marker).map_err(failed("remove", &marker))
+        loop {
+            match self.mend_first(None) {
+                Ok(true) => {}
+                Ok(false) => return fs::remove_file(&marker).map_err(failed("remove", &marker)),
+                Err(error) if error.is_damage() => return Err(error),
+                // A disk that is too full for the copy can still be read.
+                Err(error) => {
+                    tracing::warn!(%error, "failed to replace a damaged table");
+                    return Ok(());
+                }
+            }
+        }
     }
 
     /// Repeats `work` for as long as it fails and there is a damaged table to mend.
