@@ -30,7 +30,6 @@ async fn contract() -> Result<()> {
     // The groups use separate collections and mostly wait for builds, so they run concurrently.
     let groups: [LocalBoxFuture<'_, Result<()>>; _] = [
         Box::pin(queries::run(http)),
-        Box::pin(search::run(&cluster)),
         Box::pin(unique::run(http)),
         Box::pin(builds::run(http)),
         Box::pin(transactions::run(http)),

@@ -9,9 +9,10 @@ use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::ProblemKind;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
-use jepsen_tests::cluster::Cluster;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::http::Http;
-use jepsen_tests::{check_eq, indexes};
+use jepsen_tests::wait::until;
+use jepsen_tests::{check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 use super::{index_path, indexed, load, members, wait_for, walk};
@@ -19,7 +20,9 @@ use crate::transfer::borough;
 
 const ARTICLES: u64 = 60;
 
-pub async fn run(cluster: &Cluster) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn contract() -> Result<()> {
+    let cluster = &Cluster::start(Options { nodes: 1, replicas: 1, shards: 4, ..Options::default() }).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
     http.create_collection("articles", &json!({})).await?;
     load(http, "articles", (0..ARTICLES).map(article)).await?;
@@ -39,7 +42,9 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     cases.run("elements are unique", unique_elements(http)).await;
     cases.run("partitions and batch reads in the client", in_client(cluster)).await;
     cases.run("the command line", commands(http)).await;
-    cases.finish()
+    cases.run("all indexes match their documents", super::commands::check(http)).await;
+    cases.run("rows follow a split, a TTL and a restore", lifecycle(cluster)).await;
+    cases.finish().with_context(|| cluster.logs(10))
 }
 
 /// Times are distinct and not in the order of the ids.
@@ -306,4 +311,32 @@ async fn commands(http: &Http) -> Result<()> {
     let found = borough(http, "query boots --filter sizes:1 --fields sizes --total-size", "", 0).await?;
     check_eq!(serde_json::from_str::<Value>(&found.out)?["document"], json!({"sizes": [1, 2]}));
     found.says("total: 1").map(drop)
+}
+
+async fn lifecycle(cluster: &Cluster) -> Result<()> {
+    let (http, filter) = (&cluster.http(), r#"tags:"t2" OR tags:"t3""#);
+    let all = expected(filter, "time desc")?;
+    let mut body = json!({"filter": filter, "orderBy": "time desc", "pageSize": 7});
+    body["pageToken"] = query(http, "articles", &body).await?["nextPageToken"].clone();
+    reshard::run(http, 0, false).await?;
+    let rest = pages(http, "articles", body).await?;
+    check_eq!(rest.iter().map(|item| item["document"]["time"].clone()).collect::<Vec<_>>(), all[7..]);
+
+    http.put("/v1/aliases/brief?ttl=1s", &json!({"names": ["x", "y"]})).expect(201).await?;
+    until(HEAL_LIMIT, "the elements to expire", || async {
+        check_eq!(
+            query(http, "aliases", &json!({"filter": r#"names:"x" OR names:"y""#})).await?["items"],
+            json!([])
+        );
+        Ok(())
+    })
+    .await?;
+    http.put("/v1/aliases/heir", &json!({"names": ["y"]})).expect(201).await?;
+
+    let location = cluster.dir().join("backups").display().to_string();
+    borough(http, &format!("backup run --to {location}"), "", 0).await?;
+    borough(http, &format!("restore --from {location} --collection aliases --as copies"), "", 0).await?;
+    check_eq!(members(&query(http, "copies", &json!({"filter": r#"names:"Y""#})).await?, "id"), ["heir"]);
+    http.put("/v1/copies/late", &json!({"names": ["z", "y"]})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    borough(http, "cluster check --indexes --wait-seconds 60", "", 0).await.map(drop)
 }
