@@ -4,7 +4,7 @@
 //! - sled would reuse segments before their replacements are durable. `fsync` prevents that.
 //! - Its flush misses some files, so [`Space::flush`] syncs them itself (I2). It also records a checkpoint
 //!   number, because sled treats corruption in the middle of its log as the end and would reopen with older
-//!   data.
+//!   data. Further back it skips corruption, so `verify` looks for that before a database is opened.
 //! - It panics on corruption, so every call converts panics to [`StoreError::Damaged`] (I10).
 //! - It stores pages above 128 KiB as separate files that it never syncs, and a page holds up to 17 values.
 //!   Large values are therefore split into chunks, under keys that scans do not return.
@@ -209,7 +209,15 @@ impl SledSpace {
         create_dir(&dir)?;
         let data = dir.join("db");
         // When it opens, sled syncs an index of its log, so the log must be durable first.
-        sync_file_if_any(&data)?;
+        // Without a checkpoint file, the database is new or is opened for a recovery.
+        if sync_file_if_any(&data)?
+            && dir.join("checkpoint").exists()
+            && let Some(offset) = verify::skipped_damage(&dir).map_err(failed("verify", &data))?
+        {
+            let detail =
+                format!("the segment at offset {offset} of {} does not match its checksums", data.display());
+            return Err(StoreError::Damaged { space: id.to_string(), detail });
+        }
         let eviction = Arc::new(Eviction::new(cache_bytes));
         let (db, chunked, number) = open_db(id, &dir, &eviction)?;
         let data = OpenOptions::new().read(true).open(&data).map_err(failed("open", &data))?;

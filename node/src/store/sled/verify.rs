@@ -6,9 +6,11 @@
 //! segment is therefore damaged if an intact message of its own follows, or if a newer segment exists. Free segments
 //! are intact or all zeros, because sled clears them when it opens.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::sync::Weak;
 
 use super::SledSpace;
@@ -22,6 +24,8 @@ const PADDING: u8 = 2;
 /// A segment is full when less than this is left.
 const MESSAGE_HEADER_BYTES_MAX: usize = 32;
 const KINDS: RangeInclusive<u8> = 1..=11;
+/// The kinds that replace a page. Higher ones add to a page, and lower ones concern none.
+const WHOLE_PAGES: RangeInclusive<u8> = 4..=9;
 
 /// What was found in a segment. Offsets are within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,21 +108,80 @@ impl Pass {
             let file = File::open(&path)?;
             let inode = file.metadata()?.ino();
             crate::disk::uncache(&file, offset, SEGMENT_BYTES);
-            let mut segment = vec![0; SEGMENT_BYTES];
-            let bytes = file.read_at(&mut segment, offset)?;
-            segment.truncate(bytes);
-            Ok((bytes > 0 && *self.inode.get_or_insert(inode) == inode).then_some(segment))
+            let segment = read_at(&file, offset, SEGMENT_BYTES)?;
+            Ok((!segment.is_empty() && *self.inode.get_or_insert(inode) == inode).then_some(segment))
         };
         read().map_err(failed("read", &path))
     }
 }
 
+/// Finds damage that sled would pass over when it opens the database in `dir`, and returns the segment's offset.
+///
+/// sled replays the segments since its last opening, and skips the rest of one after a bad message. Pages would then
+/// have older values. Two kinds of bad segments are no damage, because a crash can tear them: those that were not
+/// durable yet, and free ones, all of whose pages are written again later.
+pub(super) fn skipped_damage(dir: &Path) -> std::io::Result<Option<u64>> {
+    let mut first = 0;
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let position =
+            name.to_str().and_then(|name| u64::from_str_radix(name.strip_prefix("snap.")?, 16).ok());
+        first = first.max(position.unwrap_or(0) / SEGMENT_BYTES as u64);
+    }
+    let file = File::open(dir.join("db"))?;
+    let (mut segments, mut durable) = (Vec::new(), 0);
+    for offset in (0..file.metadata()?.len()).step_by(SEGMENT_BYTES) {
+        let number = match header_of(&read_at(&file, offset, SEGMENT_HEADER_BYTES)?) {
+            Some((number, durable_before)) => {
+                durable = durable.max(durable_before);
+                Some(number)
+            }
+            None => messages(&read_at(&file, offset, SEGMENT_BYTES)?, None).next().map(|first| first.segment),
+        };
+        segments.extend(number.filter(|&number| number >= first).map(|number| (number, offset)));
+    }
+    segments.sort_unstable();
+    let mut rewritten = HashSet::new();
+    for (number, offset) in segments.into_iter().rev() {
+        let segment = read_at(&file, offset, SEGMENT_BYTES)?;
+        let own = || messages(&segment, Some(number));
+        if number < durable
+            && !matches!(examine(&segment), Found::Whole { .. })
+            && own().any(|message| message.kind >= *WHOLE_PAGES.start() && !rewritten.contains(&message.page))
+        {
+            return Ok(Some(offset));
+        }
+        rewritten
+            .extend(own().filter(|message| WHOLE_PAGES.contains(&message.kind)).map(|message| message.page));
+    }
+    Ok(None)
+}
+
+/// Shorter than `bytes` at the end of the file.
+fn read_at(file: &File, offset: u64, bytes: usize) -> std::io::Result<Vec<u8>> {
+    let mut buffer = vec![0; bytes];
+    let read = file.read_at(&mut buffer, offset)?;
+    buffer.truncate(read);
+    Ok(buffer)
+}
+
+/// The intact messages anywhere in `bytes`, of one segment if that is given.
+fn messages(mut bytes: &[u8], segment: Option<u64>) -> impl Iterator<Item = Message> {
+    std::iter::from_fn(move || {
+        loop {
+            let message = Message::parse(bytes, segment);
+            bytes = bytes.get(message.as_ref().map_or(1, |message| message.bytes)..)?;
+            if message.is_some() {
+                return message;
+            }
+        }
+    })
+}
+
 fn examine(segment: &[u8]) -> Found {
-    let any_intact = |from: usize, number| {
-        (from..segment.len())
-            .any(|at| segment.get(at..).and_then(|rest| Message::parse(rest, number)).is_some())
-    };
-    let Some(number) = number_of(segment) else {
+    let any_intact =
+        |from: usize, number| messages(segment.get(from..).unwrap_or_default(), number).next().is_some();
+    let Some((number, _)) = header_of(segment) else {
         return if any_intact(SEGMENT_HEADER_BYTES, None) {
             Found::Damaged { number: None, at: 0 }
         } else {
@@ -137,15 +200,21 @@ fn examine(segment: &[u8]) -> Found {
     Found::Whole { number }
 }
 
-/// `None` unless the segment's header is intact.
-fn number_of(segment: &[u8]) -> Option<u64> {
+/// The segment's number, and that of the first one which was not durable then. `None` unless the header is intact.
+fn header_of(segment: &[u8]) -> Option<(u64, u64)> {
     let (crc, header) = segment.get(..SEGMENT_HEADER_BYTES)?.split_first_chunk::<4>()?;
-    let position = u64::from_le_bytes(*header.first_chunk()?) ^ (u64::MAX >> 1);
-    (!u32::from_le_bytes(*crc) == crc32fast::hash(header)).then_some(position / SEGMENT_BYTES as u64)
+    // A position is negative while nothing is durable.
+    let number = |bytes: &[u8; 8]| {
+        u64::try_from(i64::from_le_bytes(*bytes) ^ i64::MAX).unwrap_or(0) / SEGMENT_BYTES as u64
+    };
+    let numbers = (number(header.first_chunk()?), number(header.last_chunk()?));
+    (!u32::from_le_bytes(*crc) == crc32fast::hash(header)).then_some(numbers)
 }
 
 struct Message {
     kind: u8,
+    segment: u64,
+    page: u64,
     /// With its header.
     bytes: usize,
 }
@@ -155,7 +224,7 @@ impl Message {
     fn parse(bytes: &[u8], segment: Option<u64>) -> Option<Self> {
         let (crc, checked) = bytes.split_first_chunk::<4>()?;
         let (&kind, mut rest) = checked.split_first().filter(|(kind, _)| KINDS.contains(*kind))?;
-        let (length, number, _page) = (integer(&mut rest)?, integer(&mut rest)?, integer(&mut rest)?);
+        let (length, number, page) = (integer(&mut rest)?, integer(&mut rest)?, integer(&mut rest)?);
         if segment.is_some_and(|segment| segment != number) {
             return None;
         }
@@ -165,7 +234,7 @@ impl Message {
         hasher.update(body);
         hasher.update(header);
         let intact = hasher.finalize() == !u32::from_le_bytes(*crc);
-        intact.then_some(Self { kind, bytes: crc.len() + header.len() + body.len() })
+        intact.then_some(Self { kind, segment: number, page, bytes: crc.len() + header.len() + body.len() })
     }
 }
 

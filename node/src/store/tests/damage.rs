@@ -282,3 +282,19 @@ fn a_sled_space_that_is_refused_opens_for_recovery_with_its_earlier_writes() {
     let space = open_damaged_sled(fixture.engine(), fixture.dir.path(), id(1, 0)).unwrap();
     assert_eq!(Vec::from_iter(content(&*space).unwrap().into_values()), [noise(0, 100)]);
 }
+
+#[test]
+fn sled_does_not_open_past_damage_in_the_middle_of_its_log() {
+    let mut fixture = Fixture::new(Kind::Disk(EngineKind::Sled));
+    let space = fixture.space();
+    for key in 0..6000 {
+        space.apply(batch([put(format!("{key:04}"), noise(key, 300))])).unwrap();
+    }
+    space.flush().unwrap();
+    drop(space);
+    fixture.engine = None;
+    flip(fixture.dir.path(), &noise(1000, 300));
+    fixture.open();
+    let refused = fixture.engine().open_space(id(1, 0)).unwrap_err();
+    assert!(refused.is_damage() && refused.to_string().contains("the segment at offset"), "{refused}");
+}
