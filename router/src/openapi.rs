@@ -173,10 +173,12 @@ impl Modify for Tokens {
         let components = api.components.get_or_insert_default();
         let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
         components.security_schemes.insert("bearer".to_owned(), RefOr::T(scheme));
+        // Stated for the whole API, because generators take an operation's own requirement as mandatory.
+        let none = SecurityRequirement::default();
+        api.security = Some(vec![none, SecurityRequirement::new::<_, _, String>("bearer", [])]);
         for operation in api.paths.paths.values_mut().flat_map(headers::operations) {
-            if !operation.tags.iter().flatten().any(|tag| tag == "process") {
-                let none = SecurityRequirement::default();
-                operation.security = Some(vec![none, SecurityRequirement::new::<_, _, String>("bearer", [])]);
+            if operation.tags.iter().flatten().any(|tag| tag == "process") {
+                operation.security = Some(Vec::new());
             }
         }
     }

@@ -79,9 +79,9 @@ fn name_and_separate(writes: &mut [Value]) {
 }
 
 /// A member that must be absent. TypeScript would accept the members of one choice in all others if they did not
-/// name them, and not every generator reads the schema `false`.
+/// name them. Not every generator reads the schema `false`, and openapi-fetch mistypes a member that is only `null`.
 fn forbidden() -> Value {
-    json!({"type": "null", "not": {}})
+    json!({"type": "boolean", "const": false, "not": {}})
 }
 
 fn without_null(schema: &Value) -> Value {

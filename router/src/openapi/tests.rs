@@ -35,10 +35,11 @@ fn every_call_but_those_of_the_process_may_ask_for_a_token() {
         document["components"]["securitySchemes"]["bearer"],
         json!({"type": "http", "scheme": "bearer"})
     );
+    assert_eq!(document["security"], json!([{}, {"bearer": []}]));
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let open = operation["tags"] == json!(["process"]);
-            let expected = if open { Value::Null } else { json!([{}, {"bearer": []}]) };
+            let expected = if open { json!([]) } else { Value::Null };
             assert_eq!(operation["security"], expected, "{method} {path}");
             for status in ["401", "403"] {
                 assert_eq!(operation["responses"][status].is_null(), open, "{method} {path}: {status}");
