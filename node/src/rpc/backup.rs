@@ -65,7 +65,7 @@ impl BackupService {
         request: wire::BackupRequest,
         deadline: Instant,
     ) -> Result<wire::BackupReply, Fault> {
-        let wire::BackupRequest { first, last, call, .. } = request;
+        let wire::BackupRequest { first, last, call, format, .. } = request;
         let (leader, done) = (|| self.leader(first, last), |()| wire::BackupReply::default());
         let _permit = match call {
             Some(Call::Page(_) | Call::Changes(_)) => self.reads.acquire().await.ok(),
@@ -86,7 +86,10 @@ impl BackupService {
                 events::record_backup_failure(&self.node, &reason);
                 Ok(done(()))
             }
-            Some(Call::Cut(chain)) => self.cuts.take(&self.node, &chain).await,
+            Some(Call::Cut(chain)) => {
+                check_caller(self.node.map.get().wire(), format)?;
+                self.cuts.take(&self.node, &chain).await
+            }
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
             Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
@@ -123,6 +126,16 @@ impl BackupService {
         let reply = reply.map_err(|error| Fault::new(FaultCode::OutcomeUnknown, error.to_string()))?;
         Ok(wire::BackupReply { catalog: Some(reply), ..Default::default() })
     }
+}
+
+/// An older caller would drop the options of an index, and write a backup whose documents violate it.
+fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
+    let unknown = map.indexes.iter().find(|index| format < borough_proto::format::V3 && !index.is_plain());
+    unknown.map_or(Ok(()), |index| {
+        let detail =
+            format!("index {} has an array or descending field; upgrade borough to back it up", index.name);
+        Err(Fault::new(wire::FaultCode::Invalid, detail))
+    })
 }
 
 fn audit(actor: &str, request: &Request<wire::BackupRequest>) {

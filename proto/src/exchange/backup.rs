@@ -172,7 +172,13 @@ impl BackupClient {
         if shard.is_some_and(|info| info.last < last) {
             return Ok(Err(BackupError::Split));
         }
-        let request = wire::BackupRequest { epoch: map.epoch(), first, last, call: Some(call.clone()) };
+        let request = wire::BackupRequest {
+            epoch: map.epoch(),
+            first,
+            last,
+            call: Some(call.clone()),
+            format: crate::format::CURRENT,
+        };
         match self.send(node, request).await {
             Ok(wire::BackupReply { chain_lost: true, .. }) => Ok(Err(BackupError::ChainLost)),
             Ok(wire::BackupReply { fault: Some(fault), .. }) if fault.code() == FaultCode::Invalid => {

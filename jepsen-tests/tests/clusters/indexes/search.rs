@@ -177,9 +177,12 @@ async fn refusals(http: &Http) -> Result<()> {
         let problem = http.post("/v1/articles:query", &body).refused(ProblemType::BadParameter).await?;
         check_eq!((problem.field.as_deref(), problem.limit), (Some(field), limit));
     }
-    for (parameters, advice) in
-        [("offset=2", "\"skip\""), ("fields=a", ":query"), ("filter=draft!=true", ":query")]
-    {
+    for (parameters, advice) in [
+        ("offset=2", "\"skip\""),
+        ("fields=a", ":query"),
+        ("score=x", "type"),
+        ("filter=draft!=true", ":query"),
+    ] {
         let detail =
             http.get(&format!("/v1/articles?{parameters}")).refused(ProblemType::BadParameter).await?.detail;
         ensure!(detail.contains(advice) && !detail.contains("PUT"), "{detail}");

@@ -46,7 +46,9 @@ impl UrlPlan {
         let search = match search(map, collection, filter, order_by, equal) {
             Ok(search) => search,
             // A mistake after an IN is the one to report.
-            Err(mistake) if refusal.detail.contains("one of =") => return Err(mistake),
+            Err(mistake) if refusal.detail.contains("one of =") || is_no_index(&refusal) => {
+                return Err(mistake);
+            }
             Err(_) => return Err(refusal),
         };
         let terms = Terms::new(search.filter.as_ref(), &search.order);
@@ -62,13 +64,15 @@ impl UrlPlan {
                 Err(problem)
             }
             Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
+            // The first refusal would advise an index that rejects the arrays.
+            Err(problem) if advice::array_hint(map, collection, &terms).is_some() => Err(problem),
             Err(problem) if refusal.detail.ends_with("same direction") => {
-                Err(refusal.and(&format!("otherwise {}", problem.detail)))
+                let advice =
+                    problem.detail.find("needs an index").and_then(|start| problem.detail.get(start..));
+                let advice = advice.unwrap_or("needs an index with a descending field");
+                Err(refusal.and(&format!("mixing them {advice}")))
             }
-            Err(_) => Err(match advice::array_hint(map, collection, &terms) {
-                Some(hint) => refusal.and(&hint),
-                None => refusal,
-            }),
+            Err(_) => Err(refusal),
         }
     }
 
