@@ -258,15 +258,18 @@ impl RaftNetworkV2<TypeConfig> for Network {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if *self.state.deaf.borrow() {
             let silent = AnyError::error("the leader lost contact with its quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&silent)));
         }
-        if rpc.entries.iter().any(|entry| self.state.is_unreadable(entry.log_id.index)) {
-            return Err(RPCError::Unreachable(Unreachable::new(&AnyError::error("an entry is damaged"))));
+        // Raft searches for the end of a new member's log by sending entries that it may already have. A witness
+        // starts after those that it cannot read, which succeeds only if the member has them.
+        let unreadable = rpc.entries.iter().rposition(|entry| self.state.is_unreadable(entry.log_id.index));
+        if let Some(at) = unreadable {
+            rpc.prev_log_id = rpc.entries.drain(..=at).next_back().map(|entry| entry.log_id);
         }
         let mut entries: Vec<_> = rpc
             .entries
@@ -317,6 +320,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                     Kind::Partial => Ok(AppendEntriesResponse::PartialSuccess(
                         reply.matching.as_ref().map(log_id_from_wire),
                     )),
+                    // This says nothing about the entry that Raft asked about.
+                    Kind::Conflict if unreadable.is_some() => {
+                        Err(RPCError::Unreachable(unreachable(&AnyError::error("an entry is damaged"))))
+                    }
                     Kind::Conflict => Ok(AppendEntriesResponse::Conflict),
                     Kind::HigherVote => {
                         Ok(AppendEntriesResponse::HigherVote(vote_from_wire(&reply.vote.unwrap_or_default())))
