@@ -19,10 +19,14 @@ use crate::cli::time::duration;
 pub fn parse(text: &str, is_json: bool) -> Result<Definitions> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let file: Value = if is_json || text.trim_start().starts_with('{') {
-        serde_json::from_str::<DistinctKeys>(&text).context("invalid JSON")?;
+        serde_json::from_str::<DistinctKeys>(&text).map_err(|error| {
+            let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+            anyhow!("invalid JSON: {error}: {:.80}{}", line.trim(), lookalike(&text))
+        })?;
         serde_json::from_str(&text)?
     } else {
-        toml::from_str(&text).map_err(|error| anyhow!("{}", error.to_string().trim_end()))?
+        toml::from_str(&text)
+            .map_err(|error| anyhow!("{}{}", error.to_string().trim_end(), lookalike(&text)))?
     };
     let file = table("the file", file)?;
     ensure!(!file.is_empty(), "it has neither `collections` nor `subscriptions`");
@@ -43,6 +47,19 @@ pub fn parse(text: &str, is_json: bool) -> Result<Definitions> {
         }
     }
     Ok(found)
+}
+
+/// A note on the first character that looks like a space or a quote but is none.
+fn lookalike(text: &str) -> String {
+    let is_lookalike =
+        |it: &char| (it.is_whitespace() && !it.is_ascii()) || "\u{200b}\u{feff}“”‘’".contains(*it);
+    let found = text
+        .lines()
+        .zip(1..)
+        .find_map(|(line, number): (_, usize)| Some((line.chars().find(is_lookalike)?, number)));
+    found.map_or_else(String::new, |(it, line)| {
+        format!("\nline {line} has the character U+{:04X}, which is no plain space or quote", u32::from(it))
+    })
 }
 
 fn table(place: &str, value: Value) -> Result<Members> {

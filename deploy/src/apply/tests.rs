@@ -110,6 +110,8 @@ fn mistakes_and_impossible_changes_are_explained() {
         ("collections.failed", "collections.Failed", "the name must match"),
         ("maxAttempts", "notBefore = \"at\"\nmaxAttempts", "remove deleted and expired from types"),
         ("mail.v2", "2mail", "the name must be a letter"),
+        ("sortKey =", "sortKey\u{a0}=", "line 7 has the character U+00A0"),
+        (FILE, "{\n// note\n}", "line 2 column 1: // note"),
         (FILE, "", "neither `collections` nor"),
         (FILE, "collections:\n  a: {}", "TOML parse error at line 1"),
         (FILE, r#"{"collections": {"a": {}, "a": {}}}"#, "duplicate key `a` at line 1"),
