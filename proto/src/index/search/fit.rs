@@ -61,7 +61,9 @@ impl<'a> Fit<'a> {
         let against = |(key, field): (&&Key, &IndexField)| key.descending != field.descending;
         let reverse = rest.iter().zip(free).next().map_or(terms.descending, against);
         let follows = |pair: (&&Key, &IndexField)| pair.0.path == pair.1.path && against(pair) == reverse;
-        if rest.len() > free.len() || !rest.iter().zip(free).all(follows) {
+        let later = free.iter().skip(1).filter(|field| !terms.is_constant(&field.path));
+        let sorting: Vec<&IndexField> = free.first().into_iter().chain(later).collect();
+        if rest.len() > sorting.len() || !rest.iter().zip(sorting).all(follows) {
             return None;
         }
         let ranges: Vec<_> = free
@@ -182,4 +184,21 @@ fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
         }
     }
     (start, end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::Expression;
+
+    #[test]
+    fn a_field_with_one_value_does_not_interrupt_the_order() {
+        let paths = ["a", "b", "c", "d"];
+        let fields = paths.map(|path| IndexField { path: path.to_owned(), ..Default::default() });
+        let index = wire::IndexInfo { fields: fields.to_vec(), ..Default::default() };
+        let order = paths.map(|path| Key { path: path.to_owned(), descending: false });
+        let filter = Expression::parse(r#"a = "x" AND c = "y""#).unwrap();
+        let fit = Fit::new(&index, &Terms::new(Some(&filter), &order)).unwrap();
+        assert!(fit.narrows && !fit.is_whole);
+    }
 }

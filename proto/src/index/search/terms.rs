@@ -55,9 +55,7 @@ impl<'a> Terms<'a> {
             terms.add(filter, &filter.root);
         }
         for key in order {
-            let is_fixed =
-                terms.on(&key.path).any(|term| term.relation == Relation::OneOf && term.values.len() <= 1);
-            if !is_fixed && terms.order.iter().all(|earlier| earlier.path != key.path) {
+            if !terms.is_constant(&key.path) && terms.order.iter().all(|earlier| earlier.path != key.path) {
                 terms.order.push(key);
             }
         }
@@ -85,6 +83,11 @@ impl<'a> Terms<'a> {
     pub fn allows_order_alone(&self) -> bool {
         (self.list.is_empty() && !self.has_others)
             || self.order.first().is_some_and(|key| self.required.contains(&key.path.as_str()))
+    }
+
+    /// Whether all matches have the same value in this field, so that it has no effect on their order.
+    pub fn is_constant(&self, path: &str) -> bool {
+        self.on(path).any(|term| term.relation == Relation::OneOf && term.values.len() <= 1)
     }
 
     pub fn on(&self, path: &str) -> impl Iterator<Item = &Term<'a>> {
