@@ -161,6 +161,8 @@ async fn every_remedy_works_on_sled() -> Result<()> {
     .await?;
     good(http, &["token", "revoke", "leaked"]).await?;
     http.delete("/v1/junk/0").expect(204).await?;
+    let erased = http.post("/v1/partitions/5:deleteAll", &json!({})).key("erase").expect(200).await?;
+    check_eq!(erased.json()?, json!({"deleted": 1, "done": true}));
     let writes: Vec<_> = (1..5).map(|id| json!({"delete": {"id": id.to_string()}})).collect();
     let answer = http.post("/v1/junk:batchWrite", &json!({"writes": writes})).key("once").expect(200).await?;
     check_eq!(answer.json()?.to_string().matches("\"status\":204").count(), 4, "{answer}");

@@ -43,6 +43,11 @@ async fn a_small_disk_drops_bodies_and_refuses_the_heaviest_caller_but_keeps_eve
     let bytes = node.metric("borough_idempotency_bytes").await?.context("no metric")?;
     ensure!(bytes < 1000.0, "responses without a document take {bytes} bytes");
 
+    let returning = json!({"ops": [{"collection": "users", "update": {"orCreate": {}}, "return": true}]});
+    let open = || http.post("/v1/partitions/opened:transact", &returning).key("open");
+    open().expect(200).await?;
+    let create = || http.post("/v1/users/created:update", &json!({"orCreate": {}})).key("create");
+    create().expect(201).await?;
     for number in 0..20 {
         http.post("/v1/users/large:add", &view).key(&format!("view-{number}")).expect(200).await?;
     }
@@ -53,6 +58,13 @@ async fn a_small_disk_drops_bodies_and_refuses_the_heaviest_caller_but_keeps_eve
     })
     .await?;
     check_eq!((again.etag()?, again.body.len()), (etag.clone(), 0));
+    until(HEAL_LIMIT, "the documents of updates are dropped", || async {
+        let (opened, created) = (open().expect(200).await?, create().expect(201).await?);
+        check_eq!([&opened, &created].map(|again| again.header("borough-body")), [Some("dropped"); 2]);
+        ensure!(opened.json()?.pointer("/items/0/document").is_none() && created.body.is_empty(), "{opened}");
+        Ok(())
+    })
+    .await?;
     for client in clients(&cluster)? {
         let error = client.raw("users").add("payer", "balance", -10).idempotency_key("payment").await.err();
         let error = error.context("the dropped document was returned")?;

@@ -20,6 +20,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     let (http, mut cases) = (&cluster.http(), Cases::new());
     cases.run("updates: fifty first hits admit exactly ten", limiter(http)).await;
     cases.run("updates: conditions, keys, unique values and batches", documents(http)).await;
+    cases.run("updates: a unique array index follows its elements", arrays(http)).await;
     cases.run("updates: options in a transaction across shards", transactions(cluster)).await;
     cases.run("updates: returned documents are bounded", returned_bytes(cluster)).await;
     cases.run("updates: deleting a partition keeps indexes and feeds right", deletions(http)).await;
@@ -87,6 +88,22 @@ async fn documents(http: &Http) -> Result<()> {
     check_eq!(members(&reply, "status"), [200, 412, 200, 201, 400]);
     check_eq!(reply["items"][4]["problem"]["field"], "writes[4].update.atMost.n");
     check_eq!(read(http, "/v1/members?email=b", "items").await?[0]["log"], json!(["joined", "moved"]));
+    Ok(())
+}
+
+async fn arrays(http: &Http) -> Result<()> {
+    indexed(http, "handles", &json!({"fields": [{"field": "names", "array": true}], "unique": true})).await?;
+    let update = |id: &str, changes: Value| http.post(&format!("/v1/handles/{id}:update"), &changes);
+    let claim = |id: &str, names: Value| update(id, json!({"addToSet": {"names": names}, "orCreate": {}}));
+    claim("1", json!(["a", "b"])).expect(201).await?;
+    claim("2", json!(["c", "b"])).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    claim("1", json!([7])).refused(ProblemKind::INDEX_VALUE).await?;
+    update("1", json!({"remove": {"names": ["b"]}})).expect(200).await?;
+    claim("2", json!(["c", "b"])).expect(201).await?;
+    http.post("/v1/handles/1:deleteAll", &json!({})).expect(200).await?;
+    claim("2", json!(["a"])).expect(200).await?;
+    let found = read(http, "/v1/handles?filter=names:%22a%22", "items").await?;
+    check_eq!(found, json!([{"id": "2", "names": ["c", "b", "a"]}]));
     Ok(())
 }
 
