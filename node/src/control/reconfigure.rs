@@ -133,9 +133,10 @@ mod tests {
         let ask = || Box::pin(reconfigure(&alone.node, request.clone()));
         assert!(ask().await.done);
 
-        let mut asking = ask();
+        let (held, mut asking) = (alone.shard.group.hold_changes().await, ask());
         assert!(futures::poll!(&mut asking).is_pending(), "it did not wait for the group");
         alone.shard.group.state.damage.set(&"a bad checksum");
+        drop(held);
         let refusals = [asking.await, ask().await].map(|reply| (reply.done, reply.waits));
         let reasons = ["the replica that leads is damaged", "all replicas that would remain are damaged"];
         assert_eq!(refusals, reasons.map(|reason| (false, reason.to_owned())));

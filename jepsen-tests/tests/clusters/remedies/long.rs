@@ -19,6 +19,8 @@ use crate::monitoring::env;
 use crate::retries::{FREE_BYTES, refused_caller};
 use crate::slow::bounded_disk::bytes_of;
 
+const HOUR: Duration = Duration::from_secs(3600);
+
 fn preloaded() -> Result<Options> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     Ok(Options { shards: 1, preload, ..options() })
@@ -97,30 +99,13 @@ async fn held_up(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     operator.passes("shards").await
 }
 
-/// Moves the clocks of all nodes forward.
+/// Moves the clocks of all nodes forward. Connections time out meanwhile.
 async fn skip(cluster: &Cluster, time: Duration) -> Result<()> {
     for (rate_ppm, real) in [(10_000_000_000, time / 10_000), (0, Duration::ZERO)] {
         cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::ClockRatePpm, rate_ppm))?;
         tokio::time::sleep(real).await;
     }
     Ok(())
-}
-
-/// Lets hours pass on the nodes' clocks until `reached` ends.
-async fn hours_later<T>(cluster: &Cluster, reached: impl Future<Output = Result<T>>) -> Result<T> {
-    // In between, the clocks run normally, so that requests do not time out.
-    let passing = async {
-        loop {
-            skip(cluster, Duration::from_secs(3600)).await?;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    let result = tokio::select! {
-        result = reached => result,
-        failure = passing => failure,
-    };
-    skip(cluster, Duration::ZERO).await?;
-    result
 }
 
 /// What each node reports about itself.
@@ -155,8 +140,9 @@ async fn fills_up(
         cluster.wait_whole(HEAL_LIMIT).await?;
         cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, FREE_BYTES)?;
         refused_caller(&cluster.http()).await?;
+        skip(&cluster, 2 * HOUR).await?;
         for text in ["will be full within", "has room to keep idempotency keys for"] {
-            let fix = hours_later(&cluster, operator.finds(text)).await?.fix;
+            let fix = operator.finds(text).await?.fix;
             ensure!(fix.contains(remedy), "{fix}");
         }
         let room = room_for_keys(&cluster).await?;
@@ -165,7 +151,8 @@ async fn fills_up(
         skip(&cluster, Duration::from_secs(120)).await?;
         operator.passes("disks").await?;
         ensure!(room_for_keys(&cluster).await? > 2 * room, "the keys have no more room");
-        hours_later(&cluster, operator.passes("retries")).await
+        skip(&cluster, 24 * HOUR).await?;
+        operator.passes("retries").await
     };
     Box::pin(result).await.with_context(|| cluster.logs(10))
 }

@@ -92,6 +92,12 @@ impl Group {
         self.change(ChangeMembers::ReplaceAllVoters(wanted)).await
     }
 
+    /// Makes [`Self::reconfigure`] wait until the result is dropped.
+    #[cfg(test)]
+    pub(crate) async fn hold_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.reconfiguring.lock().await
+    }
+
     /// Whether the group has no other voter, according to this replica's log.
     pub(crate) fn is_only_voter(&self) -> bool {
         self.view().voters == [self.replica]
