@@ -32,9 +32,12 @@ async fn every_described_path_serves_exactly_the_methods_described() {
             let method = if method == "HEAD" { "GET" } else { method };
             item.get(method.to_lowercase()).is_some()
         };
-        // With other methods, `:add` is part of the key.
-        for method in METHODS.into_iter().filter(|&method| method == "POST" || !path.ends_with(":add")) {
-            let response = send(method, &path).await;
+        // With other methods, these are part of the key.
+        let is_post_only = path.ends_with(":add") || path.ends_with(":update");
+        // The fake node cannot apply these, so a bad parameter stops them in the router.
+        let query = if path.ends_with(":update") || path.ends_with(":deleteAll") { "?unknown" } else { "" };
+        for method in METHODS.into_iter().filter(|&method| method == "POST" || !is_post_only) {
+            let response = send(method, &format!("{path}{query}")).await;
             assert_eq!(response.status() != 405, described(method), "{method} {path}: {}", response.status());
             if item["get"]["responses"].get("303").is_some() && method == "GET" {
                 assert_eq!(response.status(), 303, "{path}");

@@ -56,13 +56,13 @@ async fn limiter(http: &Http) -> Result<()> {
 }
 
 async fn documents(http: &Http) -> Result<()> {
-    indexed(http, "members", &unique_email()).await?;
-    let update = |id: &str, changes: Value| http.post(&format!("/v1/members/{id}:update"), &changes);
+    indexed(http, "subscribers", &unique_email()).await?;
+    let update = |id: &str, changes: Value| http.post(&format!("/v1/subscribers/{id}:update"), &changes);
     let join = json!({"append": {"log": ["joined"]}, "orCreate": {"document": {"email": "a"}}});
     let first = update("1", join.clone()).key("join").expect(201).await?;
     check_eq!(first.json()?, json!({"id": "1", "email": "a", "log": ["joined"]}));
     update("1", json!({"add": {"n": 1}})).key("add").expect(200).await?;
-    http.post("/v1/members/1:add", &json!({"add": {"n": 1}})).key("add").expect(422).await?;
+    http.post("/v1/subscribers/1:add", &json!({"add": {"n": 1}})).key("add").expect(422).await?;
     check_eq!(update("1", join.clone()).key("join").expect(201).await?.json()?, first.json()?);
     update("2", join).refused(ProblemKind::UNIQUE_VIOLATION).await?;
     update("2", json!({})).refused(ProblemType::DocumentNotFound).await?;
@@ -84,10 +84,10 @@ async fn documents(http: &Http) -> Result<()> {
         {"update": {"id": "3", "merge": {"email": "c"}, "orCreate": {}}},
         {"update": {"id": "4", "atMost": {"n": 1}}},
     ]});
-    let reply = http.post("/v1/members:batchWrite", &writes).expect(200).await?.json()?;
+    let reply = http.post("/v1/subscribers:batchWrite", &writes).expect(200).await?.json()?;
     check_eq!(members(&reply, "status"), [200, 412, 200, 201, 400]);
     check_eq!(reply["items"][4]["problem"]["field"], "writes[4].update.atMost.n");
-    check_eq!(read(http, "/v1/members?email=b", "items").await?[0]["log"], json!(["joined", "moved"]));
+    check_eq!(read(http, "/v1/subscribers?email=b", "items").await?[0]["log"], json!(["joined", "moved"]));
     Ok(())
 }
 

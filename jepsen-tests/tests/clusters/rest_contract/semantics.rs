@@ -162,6 +162,11 @@ async fn examples(http: &Http) -> anyhow::Result<()> {
             let path = path.replace("{id}", "example").replace("{sort}", "a").replace("{index}", "byEmail");
             let bodies = item[method.as_str().to_lowercase()]["requestBody"]["content"].as_object();
             for (kind, body) in bodies.into_iter().flatten() {
+                if let Some(subscription) = path.strip_suffix(":redrive") {
+                    http.create_collection("failed-examples", &json!({"sortKey": true})).await?;
+                    let options = json!({"collection": "users", "deadLetters": "failed-examples"});
+                    http.put(subscription, &options).expect(200).await?;
+                }
                 let reply =
                     http.call(method.clone(), &path).body(kind, body["example"].to_string()).send().await?;
                 ensure!(matches!(reply.status, 200..=202), "{reply}");
