@@ -27,7 +27,6 @@ PAGES_MAX = 1000
 # Shard 0 becomes 1 and 2, then 1 becomes 3 and 4, which merge into 5, and so on.
 RESHARDING = ["0:split", "1:split", "3:merge", "2:split"]
 FAULTS_SHOWN = 10
-REFUSALS = ["urn:borough:problem:no-index", "needs a comparison with a value other than null"]
 # A run proves too little unless it has each of these.
 COVERED = [
     *["query", "get", "count", "IN", "OR", "NOT", "order", "partition", "fields", "skip", "total", "scan"],
@@ -209,7 +208,9 @@ def judge(reader: Reader, expected: Expected, seen: Counter[str]) -> str | None:
     """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
     query, error = reader.query, reader.error
     if error is not None:
-        if query.refusable and reader.pages == 0 and any(reason in error.text for reason in REFUSALS):
+        # In a URL, a query that no single range of an index could serve is a bad parameter.
+        refusals = ["no-index"] if query.route == "query" else ["no-index", "bad-parameter"]
+        if query.refusable and reader.pages == 0 and error.json()["type"].rpartition(":")[2] in refusals:
             seen["refused"] += 1
             return None
         return f"page {reader.pages + 1} got {error.text.strip()}"
