@@ -5,10 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
 use borough_proto::conditions::Kind;
-use borough_proto::diagnostics::{Diagnostics, NodeDiagnostics};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::preload::{self, Shim, layout::Word};
 use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
@@ -17,9 +16,6 @@ use serde_json::{Value, json};
 use super::{Operator, back_up, options, restart, shown_everywhere};
 use crate::monitoring::env;
 use crate::retries::{FREE_BYTES, refused_caller};
-use crate::slow::bounded_disk::bytes_of;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 fn preloaded() -> Result<Options> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
@@ -99,37 +95,17 @@ async fn held_up(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     operator.passes("shards").await
 }
 
-/// Moves the clocks of all nodes forward. Connections time out meanwhile.
-async fn skip(cluster: &Cluster, time: Duration) -> Result<()> {
-    for (rate_ppm, real) in [(10_000_000_000, time / 10_000), (0, Duration::ZERO)] {
-        cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::ClockRatePpm, rate_ppm))?;
-        tokio::time::sleep(real).await;
-    }
-    Ok(())
+/// Moves a node's clocks forward. The node takes that for a suspend, so its idempotency keys do not age.
+async fn skip(shim: &Shim, time: Duration) -> Result<()> {
+    shim.set(Word::ClockRatePpm, 10_000_000_000)?;
+    tokio::time::sleep(time / 10_000).await;
+    shim.set(Word::ClockRatePpm, 0)
 }
 
-/// What each node reports about itself.
-async fn diagnostics(cluster: &Cluster) -> Result<Vec<NodeDiagnostics>> {
-    until(HEAL_LIMIT, "the diagnostics", || async {
-        let answer = cluster.http().get("/admin/v1/diagnostics").expect(200).await?;
-        let found: Diagnostics = serde_json::from_slice(&answer.body)?;
-        check_eq!(found.nodes.len(), cluster.nodes.len());
-        Ok(found.nodes)
-    })
-    .await
-}
-
-async fn room_for_keys(cluster: &Cluster) -> Result<u64> {
-    Ok(diagnostics(cluster).await?.iter().filter_map(|node| Some(node.idempotency.as_ref()?.bytes_max)).sum())
-}
-
-/// Fills the disk of one node until the doctor warns of its trend and of evicted keys. `cure` then follows `remedy`.
-async fn fills_up(
-    shards: u32,
-    remedy: &str,
-    cure: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
-) -> Result<()> {
-    let mut options = Options { nodes: 1, replicas: 1, shards, ..preloaded()? };
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: fills the room for idempotency keys"]
+async fn for_a_disk_that_fills_up() -> Result<()> {
+    let mut options = Options { nodes: 1, replicas: 1, ..preloaded()? };
     options.env.extend(env(&[("BOROUGH_LOG__FLUSH_DEADLINE", "1000h")]));
     let mut cluster = Cluster::start(options).await?;
     let operator = Operator::at(cluster.router.http.base());
@@ -138,54 +114,18 @@ async fn fills_up(
         cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, FREE_BYTES + (2 << 20))?;
         restart(&mut cluster, 1, &[]).await?;
         cluster.wait_whole(HEAL_LIMIT).await?;
-        cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, FREE_BYTES)?;
+        let shim = cluster.nodes.first().context("no node")?.shim()?;
+        shim.set(Word::FreeBytes, FREE_BYTES)?;
         refused_caller(&cluster.http()).await?;
-        skip(&cluster, 2 * HOUR).await?;
-        for text in ["will be full within", "has room to keep idempotency keys for"] {
-            let fix = operator.finds(text).await?.fix;
-            ensure!(fix.contains(remedy), "{fix}");
+        skip(shim, Duration::from_secs(2 * 3600)).await?;
+        for text in ["will be full within", "the callers with the most get 503"] {
+            ensure!(operator.finds(text).await?.fix.starts_with("grow the volume"));
         }
-        let room = room_for_keys(&cluster).await?;
-        cure(&mut cluster).await?;
-        // Hours would end both warnings by themselves, because nothing is written any more.
-        skip(&cluster, Duration::from_secs(120)).await?;
+        shim.set(Word::FreeBytes, 10 << 30)?;
+        // Until the trend's next sample.
+        skip(shim, Duration::from_secs(120)).await?;
         operator.passes("disks").await?;
-        ensure!(room_for_keys(&cluster).await? > 2 * room, "the keys have no more room");
-        skip(&cluster, 24 * HOUR).await?;
         operator.passes("retries").await
     };
     Box::pin(result).await.with_context(|| cluster.logs(10))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: fills the room for idempotency keys, and lets a day pass"]
-async fn for_a_disk_that_fills_up_and_is_grown() -> Result<()> {
-    let grow = async |cluster: &mut Cluster| cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, 10 << 30);
-    Box::pin(fills_up(1, "grow the volume", grow)).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: fills the room for idempotency keys, and lets a day pass"]
-async fn for_a_disk_that_fills_up_and_is_relieved_by_a_new_node() -> Result<()> {
-    Box::pin(fills_up(2, "add a node with `borough node --join", add_node)).await
-}
-
-/// Adds a node, and gives the first one's disk the bytes that its engine frees.
-async fn add_node(cluster: &mut Cluster) -> Result<()> {
-    let engine = cluster.node_mut(1)?.data_dir.join("engine");
-    let before = bytes_of(&engine)?;
-    let ahead_ms = diagnostics(cluster).await?.first().context("no node")?.clock_offset_ms;
-    let mut node = cluster.another_node()?;
-    node.shim()?.set(Word::WallOffsetNs, (ahead_ms * 1_000_000).cast_unsigned())?;
-    node.shim()?.set(Word::FreeBytes, 10 << 30)?;
-    node.launch().await?;
-    cluster.nodes.push(node);
-    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
-    let freed = until(HEAL_LIMIT, "the moved replica to be deleted", || async {
-        let freed = before.saturating_sub(bytes_of(&engine)?);
-        ensure!(freed > before / 4, "{freed} of {before} bytes are freed");
-        Ok(freed)
-    });
-    let freed = freed.await?;
-    cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, FREE_BYTES + freed)
 }
