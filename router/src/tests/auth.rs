@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use borough_proto::token::digest;
+use borough_proto::wire::SubscriptionInfo;
 
 use super::{Reply, World};
 use crate::config::{AuthConfig, Config, RateLimitConfig, TokenConfig};
@@ -101,6 +102,28 @@ async fn every_call_needs_its_right() {
             }
             assert_eq!(world.writes(), before, "{what}");
         }
+    }
+    only_a_writer_raises_the_format_with_a_delay(&world).await;
+}
+
+async fn only_a_writer_raises_the_format_with_a_delay(world: &World) {
+    let delay = r#"{"subscription":"work","ackIds":[],"lease":"0s","delay":"1s"}"#;
+    // The fake node is too old for a rise, so trying one gets `outdated-node`.
+    for (format, name, problem) in [
+        (2, "reader", Some("urn:borough:problem:forbidden")),
+        (2, "both", Some("urn:borough:problem:outdated-node")),
+        (3, "reader", None),
+    ] {
+        world.node.map.send_modify(|map| {
+            map.epoch += 1;
+            map.format = format;
+            let (name, collection) = ("work".to_owned(), map.collections[0].id);
+            map.subscriptions = vec![SubscriptionInfo { id: 1, name, collection, ..Default::default() }];
+        });
+        let epoch = world.node.map.borrow().epoch;
+        world.see_epoch(epoch).await;
+        let reply = world.call(name, "POST", "/v1/users:extendLease", delay).await;
+        assert_eq!(reply.json()["type"].as_str(), problem, "{name} at format {format}: {reply:?}");
     }
 }
 

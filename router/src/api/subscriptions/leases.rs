@@ -18,6 +18,7 @@ use http::StatusCode;
 use super::{duration_ms, find_for_worker, invalid};
 use crate::api::call::Call;
 use crate::api::operations::raise_format;
+use crate::auth::{Ids, Right};
 use crate::http::answer::json_value;
 use crate::http::refusal::Refusal;
 
@@ -42,10 +43,27 @@ pub(super) async fn extend(
     }
     let info = find_for_worker(call, collection, &request.subscription).await?;
     if delay_ms.is_some() {
-        Box::pin(raise_format(call, format::V3)).await.map_err(|refusal| refusal.field("delay"))?;
+        Box::pin(allow_delay(call)).await.map_err(|refusal| refusal.field("delay"))?;
     }
     let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms };
     update(call, &info, &request.ack_ids, change).await
+}
+
+/// A delay needs format 3. The rise ends rollback, so the right to read is not enough to cause it.
+async fn allow_delay(call: &Call<'_>) -> Result<(), Refusal> {
+    let may = |right: Right| call.caller.may(right, None, Ids::InBody);
+    let Err(denied) = may(Right::Admin).or_else(|_| may(Right::Write)) else {
+        return raise_format(call, format::V3).await.map(drop);
+    };
+    if format::of(&*call.map().await?) < format::V3 {
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    }
+    if format::of(&*call.map().await?) >= format::V3 {
+        return Ok(());
+    }
+    Err(call.app.deny(call.head, call.caller, denied).reworded(
+        "\"delay\" needs data format 3, which a token that only reads cannot turn on; run `borough cluster upgrade`",
+    ))
 }
 
 /// Makes `change`, which has no leases yet, to those of `ack_ids`.
