@@ -80,7 +80,7 @@ fn patch_of(values: &mut [(&str, String)]) -> String {
     fn head(path: &str) -> &str {
         path.split_once('.').map_or(path, |(name, _)| name)
     }
-    values.sort_by(|(a, _), (b, _)| a.cmp(b));
+    values.sort_by_key(|(path, _)| *path);
     let mut members = Vec::new();
     for group in values.chunk_by_mut(|(a, _), (b, _)| head(a) == head(b)) {
         let name = serde_json::Value::from(group.first().map_or("", |(path, _)| head(path)));

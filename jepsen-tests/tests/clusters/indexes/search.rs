@@ -50,8 +50,8 @@ async fn contract() -> Result<()> {
 /// Times are distinct and not in the order of the ids.
 fn article(n: u64) -> Value {
     let tags: Vec<_> =
-        [2, 3, 3, 5].iter().filter(|&&tag| n % tag == 0).map(|tag| format!("t{tag}")).collect();
-    let score = (n % 9 != 0).then_some(n % 4);
+        [2, 3, 3, 5].iter().filter(|&&tag| n.is_multiple_of(tag)).map(|tag| format!("t{tag}")).collect();
+    let score = (!n.is_multiple_of(9)).then_some(n % 4);
     json!({"author": format!("a{}", n % 7), "time": n * 7 % 61, "score": score, "tags": tags, "draft": n % 5 == 1})
 }
 
