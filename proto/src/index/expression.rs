@@ -8,7 +8,8 @@ use std::cell::OnceCell;
 
 use super::Invalid;
 use super::filter::{Operator, Parser};
-use super::row::Source;
+use super::path;
+use super::row::{self, Source};
 use super::value::Value;
 use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
 
@@ -63,7 +64,9 @@ impl Expression {
 
     /// Whether it holds for the document as callers see it, with the `id` and `sort` that a read adds.
     pub fn matches_stored(&self, document: Source<'_>) -> bool {
-        let found: Vec<_> = self.fields.iter().map(|field| Found::new(field, document)).collect();
+        let paths: Vec<_> = self.fields.iter().map(|field| field.path.as_str()).collect();
+        let stored = self.fields.iter().zip(path::find_all(document.body, &paths));
+        let found: Vec<_> = stored.map(|(field, stored)| Found::new(field, document, stored)).collect();
         self.root.holds(&found)
     }
 
@@ -87,18 +90,19 @@ impl Expression {
     }
 }
 
-/// What a document has in one field, looked up on first use.
+/// What a document has in one field, decoded on first use.
 struct Found<'a> {
     field: &'a Field,
     document: Source<'a>,
+    stored: path::Found<'a>,
     value: OnceCell<Option<Value<'a>>>,
     /// Sorted.
     elements: OnceCell<Vec<Value<'a>>>,
 }
 
 impl<'a> Found<'a> {
-    fn new(field: &'a Field, document: Source<'a>) -> Self {
-        Self { field, document, value: OnceCell::new(), elements: OnceCell::new() }
+    fn new(field: &'a Field, document: Source<'a>, stored: path::Found<'a>) -> Self {
+        Self { field, document, stored, value: OnceCell::new(), elements: OnceCell::new() }
     }
 
     fn folded(&self, mut value: Value<'a>) -> Value<'a> {
@@ -109,13 +113,14 @@ impl<'a> Found<'a> {
     }
 
     fn value(&self) -> Option<&Value<'a>> {
-        let find = || self.document.value(&self.field.path).map(|value| self.folded(value));
+        let find =
+            || self.document.value_from(&self.field.path, || self.stored).map(|value| self.folded(value));
         self.value.get_or_init(find).as_ref()
     }
 
     fn elements(&self) -> &[Value<'a>] {
         self.elements.get_or_init(|| {
-            let all = self.document.elements(&self.field.path).unwrap_or_default();
+            let all = row::elements(self.stored).unwrap_or_default();
             let mut values: Vec<_> =
                 all.into_iter().filter_map(Value::from_json).map(|value| self.folded(value)).collect();
             values.sort_unstable();
@@ -254,7 +259,7 @@ impl<'a> Grammar<'a> {
         let word = self.parser.token();
         let path: Cow<'a, str> = match word.rsplit_once(':') {
             Some((path, _)) if !word.starts_with('"') && !self.is_at_whole_field() => {
-                super::path::validate(path, "filter")?;
+                path::validate(path, "filter")?;
                 self.parser.skip(path);
                 path.into()
             }

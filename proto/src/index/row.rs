@@ -40,10 +40,15 @@ impl<'a> From<&'a wire::Document> for Source<'a> {
 impl<'a> Source<'a> {
     /// The value at `path` as callers see the document, or `None` if it cannot be indexed.
     pub(super) fn value(&self, path: &str) -> Option<Value<'a>> {
+        self.value_from(path, || find(self.body, path))
+    }
+
+    /// The same, where `stored` gives what the body has at `path`.
+    pub(super) fn value_from(&self, path: &str, stored: impl FnOnce() -> Found<'a>) -> Option<Value<'a>> {
         match (path, self.sort) {
             ("id", _) if self.flags & DOCUMENT_ADD_ID != 0 => Some(Value::Text(self.id.into())),
             ("sort", Some(sort)) if self.flags & DOCUMENT_ADD_SORT != 0 => Some(Value::Text(sort.into())),
-            _ => match find(self.body, path) {
+            _ => match stored() {
                 Found::Value(json) => Value::from_json(json),
                 Found::Nothing | Found::NoObject => Some(Value::Null),
             },
@@ -52,10 +57,14 @@ impl<'a> Source<'a> {
 
     /// The JSON of each element of the array at `path`. Empty if it is missing, and `None` if it is no array.
     pub(super) fn elements(&self, path: &str) -> Option<Vec<&'a str>> {
-        let Found::Value(json) = find(self.body, path) else { return Some(Vec::new()) };
-        let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-        Some(elements.into_iter().map(RawValue::get).collect())
+        elements(find(self.body, path))
     }
+}
+
+pub(super) fn elements(array: Found<'_>) -> Option<Vec<&str>> {
+    let Found::Value(json) = array else { return Some(Vec::new()) };
+    let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+    Some(elements.into_iter().map(RawValue::get).collect())
 }
 
 /// A document's values in one index.
