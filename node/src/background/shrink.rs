@@ -33,6 +33,8 @@ struct Seen {
     /// The applied index at which it was last shrunk urgently.
     shrunk_at: u64,
     paused_until: Option<Instant>,
+    /// Document bytes at the last attempt.
+    tried_bytes: u64,
 }
 
 impl Seen {
@@ -44,7 +46,9 @@ impl Seen {
         let wanted = (full && applied != self.shrunk_at)
             || (was_full && deleted > bytes / 8)
             || deleted >= bytes.max(DELETED_BYTES_MIN);
-        wanted && !deleting && self.paused_until.is_none_or(|until| until <= Instant::now())
+        // An operator who deletes data to end a full disk must not wait for the pause after a futile attempt.
+        let is_remedy = full && self.tried_bytes.saturating_sub(bytes) > bytes / 8;
+        wanted && !deleting && (is_remedy || self.paused_until.is_none_or(|until| until <= Instant::now()))
     }
 }
 
@@ -111,7 +115,7 @@ impl Shrinker {
         let paused_until = Some(Instant::now() + (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN));
         for (id, applied) in spaces.into_iter().zip(applied) {
             let seen = self.seen.entry(id.replica).or_default();
-            seen.paused_until = paused_until;
+            (seen.paused_until, seen.tried_bytes) = (paused_until, seen.bytes);
             if matches!(result, Ok(Ok(true))) {
                 (seen.peak_bytes, seen.shrunk_at) = (seen.bytes, if urgent { applied } else { 0 });
             }
@@ -186,5 +190,13 @@ mod tests {
         assert_eq!(due, [false, false, false, false, true]);
         let mut seen = Seen { shrunk_at: 1, ..Seen::default() };
         assert_eq!([1, 2].map(|applied| seen.is_due(100, applied, true, true)), [false, true]);
+    }
+
+    #[test]
+    fn a_deletion_on_a_full_disk_ends_the_pause() {
+        let paused_until = Some(Instant::now() + Duration::from_secs(3600));
+        let mut seen = Seen { paused_until, tried_bytes: 100, ..Seen::default() };
+        let due = [100, 99, 99, 50, 50].map(|bytes| seen.is_due(bytes, 2, true, true));
+        assert_eq!(due, [false, false, false, false, true]);
     }
 }
