@@ -120,7 +120,7 @@ impl<'a> Found<'a> {
 
     fn elements(&self) -> &[Value<'a>] {
         self.elements.get_or_init(|| {
-            let all = row::elements(self.stored).unwrap_or_default();
+            let all = row::array_elements(self.stored).unwrap_or_default();
             let mut values: Vec<_> =
                 all.into_iter().filter_map(Value::from_json).map(|value| self.folded(value)).collect();
             values.sort_unstable();

@@ -57,11 +57,11 @@ impl<'a> Source<'a> {
 
     /// The JSON of each element of the array at `path`. Empty if it is missing, and `None` if it is no array.
     pub(super) fn elements(&self, path: &str) -> Option<Vec<&'a str>> {
-        elements(find(self.body, path))
+        array_elements(find(self.body, path))
     }
 }
 
-pub(super) fn elements(array: Found<'_>) -> Option<Vec<&str>> {
+pub(super) fn array_elements(array: Found<'_>) -> Option<Vec<&str>> {
     let Found::Value(json) = array else { return Some(Vec::new()) };
     let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
     Some(elements.into_iter().map(RawValue::get).collect())
