@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use borough_proto::{ClusterMap, NodeId, wire};
 use prost::Message;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::fault::defect::{self, Defect};
 use crate::identity::{DataDir, DataDirError};
@@ -16,13 +16,23 @@ const FILE: &str = "map.bin";
 #[derive(Clone)]
 pub struct MapCell {
     sender: Arc<watch::Sender<Arc<ClusterMap>>>,
+    pub(crate) reports: Arc<Reports>,
+}
+
+/// The state of the reports to the meta leader. It is not in `Node`, because that public type cannot gain fields.
+#[derive(Default)]
+pub(crate) struct Reports {
     /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
-    pub(crate) remote_sizes: Arc<arc_swap::ArcSwapOption<borough_proto::wire::RemoteSizes>>,
+    pub remote_sizes: arc_swap::ArcSwapOption<wire::RemoteSizes>,
+    /// Sends the next report now.
+    pub send_now: Notify,
+    /// Tells the meta leader's loop that a report has a built index.
+    pub index_built: Notify,
 }
 
 impl Default for MapCell {
     fn default() -> Self {
-        Self { sender: Arc::new(watch::Sender::new(Arc::default())), remote_sizes: Arc::default() }
+        Self { sender: Arc::new(watch::Sender::new(Arc::default())), reports: Arc::default() }
     }
 }
 

@@ -93,10 +93,6 @@ pub struct Node {
     pub admitting: Arc<tokio::sync::Mutex<()>>,
     /// Held while replicas are opened and removed.
     pub reconciling: tokio::sync::Mutex<()>,
-    /// Sends the next report now.
-    pub(crate) report_now: tokio::sync::Notify,
-    /// Tells the meta leader's loop that a report has a built index.
-    pub(crate) build_reported: tokio::sync::Notify,
 }
 
 /// Where the node can be reached.

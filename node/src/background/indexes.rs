@@ -57,7 +57,7 @@ async fn define(node: &Arc<Node>) {
         // The request that creates an index on an empty collection waits for this.
         let builds: Vec<_> = leaders.iter().map(backfill::build_empty).collect();
         if join_all(builds).await.into_iter().any(logged) {
-            node.report_now.notify_one();
+            node.map.reports.send_now.notify_one();
         }
         // A new leadership or a first count does not change the map.
         let _ = tokio::time::timeout(POLL, maps.changed()).await;

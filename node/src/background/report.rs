@@ -38,7 +38,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = node.report_now.notified() => {}
+            () = node.map.reports.send_now.notified() => {}
             () = node.stop.cancelled() => return,
         }
         if !node.ready.load(Ordering::Relaxed) {
@@ -86,7 +86,7 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
         node.observed.lock().hear_of(reply.term, leader, &reply.silences);
     }
     if reply.remote_sizes.is_some() || quotas::limited(&node.map.get()).is_empty() {
-        node.map.remote_sizes.store(reply.remote_sizes.map(Arc::new));
+        node.map.reports.remote_sizes.store(reply.remote_sizes.map(Arc::new));
     }
     // The map that the leader had at the last report should have arrived by now.
     if node.map.get().epoch() < heard.map_epoch {

@@ -73,7 +73,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         let only_builds = tokio::select! {
             _ = ticks.tick() => false,
-            () = node.build_reported.notified() => true,
+            () = node.map.reports.index_built.notified() => true,
             () = node.stop.cancelled() => return,
         };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);

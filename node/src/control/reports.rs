@@ -19,7 +19,7 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
         let has_built = report.replicas.iter().flat_map(|replica| &replica.indexes).any(|index| index.built);
         observed.report(report);
         if has_built {
-            node.build_reported.notify_one();
+            node.map.reports.index_built.notify_one();
         }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();

@@ -155,8 +155,6 @@ fn assemble(
         operating: tokio::sync::Mutex::default(),
         admitting: Arc::default(),
         reconciling: tokio::sync::Mutex::default(),
-        report_now: tokio::sync::Notify::new(),
-        build_reported: tokio::sync::Notify::new(),
     }))
 }
 
