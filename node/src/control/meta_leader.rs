@@ -13,6 +13,7 @@ use super::admission;
 use super::operate::hear_all;
 use crate::node::Node;
 use crate::placement::catalog::format;
+use crate::placement::observe::Observed;
 use crate::raft::{Group, ProposeError, Reply, proposal};
 
 /// One member's time to answer.
@@ -156,10 +157,24 @@ async fn refuse_format(
         return None;
     }
     hear_all(node, meta.view().term, admission::REPORTS_DUE).await;
-    format::refusal(map.wire(), command).or_else(|| {
-        let observed = node.observed.lock();
+    refusal_by_nodes(map.wire(), &node.observed.lock(), command)
+}
+
+fn refusal_by_nodes(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    command: &wire::CatalogCommand,
+) -> Option<wire::CatalogReply> {
+    // A node reports before it has registered, so the catalog may not know yet that it was rolled back.
+    let mut reported = map.clone();
+    for info in &mut reported.nodes {
+        if let Some(report) = observed.latest(NodeId(info.id)) {
+            info.version.clone_from(&report.version);
+        }
+    }
+    format::refusal(map, command).or_else(|| format::refusal(&reported, command)).or_else(|| {
         let is_up = |id| observed.is_up(id) && observed.latest(id).is_some_and(|report| !report.leaving);
-        let mut members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
+        let mut members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let down = members.find(|info| !is_up(NodeId(info.id)))?;
         let refused = format!(
             "node {} ({}) is down, so its version cannot be confirmed; start or remove it before the data format can rise",
@@ -167,4 +182,25 @@ async fn refuse_format(
         );
         Some(wire::CatalogReply { refused, outdated_node: true, ..Default::default() })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rolled_back_node_blocks_the_format_before_it_has_registered() {
+        let (new, old) = ("0.3.0+f3.run", "0.1.0+f2.run");
+        let nodes = vec![wire::NodeInfo { id: 1, version: new.to_owned(), ..Default::default() }];
+        let map = wire::ClusterMap { format: 2, nodes, ..Default::default() };
+        let command = wire::CatalogCommand { change: Some(wire::catalog_command::Change::RaiseFormat(3)) };
+        let refusal = |version: &str| {
+            let mut observed = Observed::new(Duration::from_secs(600), Duration::from_secs(900));
+            observed.report(wire::NodeReport { node: 1, version: version.to_owned(), ..Default::default() });
+            refusal_by_nodes(&map, &observed, &command)
+        };
+        assert_eq!(refusal(new), None);
+        let refused = refusal(old).expect("the format rose");
+        assert!(refused.outdated_node && refused.refused.contains("too old"), "{refused:?}");
+    }
 }
