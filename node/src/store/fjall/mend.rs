@@ -202,23 +202,25 @@ impl Open {
     }
 }
 
-/// The gaps in the file. One that is torn belongs to a table that was not replaced.
 fn read_gaps(path: &Path) -> Result<Vec<Gap>, StoreError> {
     let stored = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         stored => stored.map_err(failed("read", path))?,
     };
-    let payload = value::decode_whole(GAPS.as_bytes(), &stored).ok();
-    Ok(payload.and_then(|payload| serde_json::from_slice(payload).ok()).unwrap_or_default())
+    value::decode_whole(GAPS.as_bytes(), &stored)
+        .and_then(|payload| serde_json::from_slice(payload).map_err(|error| error.to_string()))
+        .map_err(|detail| StoreError::Damaged { space: path.display().to_string(), detail })
 }
 
-/// Gaps that are in the file already belong to tables that were not replaced.
+/// Replaces the file atomically. Any gaps that it had belong to tables that were not replaced.
 fn write_gaps(dir: &Path, gaps: &[Gap]) -> Result<(), StoreError> {
     let path = dir.with_file_name(GAPS);
     let write = || -> io::Result<()> {
-        let mut file = File::create(&path)?;
+        let new = path.with_extension("new");
+        let mut file = File::create(&new)?;
         file.write_all(&value::encode(WHOLE, GAPS.as_bytes(), &serde_json::to_vec(gaps)?))?;
-        file.sync_all()
+        file.sync_all()?;
+        fs::rename(&new, &path)
     };
     write().map_err(failed("write", &path))?;
     dir.parent().map_or(Ok(()), sync_dir)
@@ -251,4 +253,21 @@ pub(super) fn register_gaps(
     })?;
     fs::remove_file(&path).map_err(failed("remove", &path))?;
     dir.parent().map_or(Ok(()), sync_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_list_of_gaps_is_not_taken_for_an_empty_one() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join(GAPS);
+        write_gaps(&parent.path().join("database"), &[Gap { low: vec![1], high: vec![2] }]).unwrap();
+        assert_eq!(read_gaps(&path).unwrap().len(), 1);
+        let mut stored = fs::read(&path).unwrap();
+        *stored.last_mut().unwrap() ^= 1;
+        fs::write(&path, stored).unwrap();
+        assert!(read_gaps(&path).unwrap_err().is_damage());
+    }
 }
