@@ -1,0 +1,367 @@
+//! Makes the scenarios' calls with the Rust client. `README.md` in the folder above describes the protocol.
+//!
+//! This client leaves two things to the application, so they are here: the compare-and-set loop, and splitting batches.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use borough_client::{
+    Client, Collection, Doc, DocumentKey, Edit, Error, Result, Search, Session, Sorted, Target, Transact,
+};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::Notify;
+
+const BATCH_ITEMS_MAX: usize = 100;
+
+#[derive(Deserialize)]
+struct Request {
+    number: u64,
+    client: Settings,
+    call: Call,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Deserialize)]
+struct Settings {
+    name: String,
+    routers: Vec<String>,
+    deadline_ms: u64,
+    token: Option<String>,
+    /// A token to continue from, or empty for a new session.
+    session: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Call {
+    op: String,
+    collection: String,
+    id: Option<String>,
+    sort: Option<String>,
+    deadline_ms: Option<u64>,
+    key: Option<String>,
+    if_match: Option<String>,
+    if_absent: bool,
+    ttl_ms: Option<u64>,
+    document: Value,
+    merge: Option<Value>,
+    field: String,
+    amount: Value,
+    at_least: Option<Value>,
+    append: Map<String, Value>,
+    or_create: Option<Value>,
+    ids: Vec<String>,
+    writes: Vec<Call>,
+    #[serde(rename = "where")]
+    conditions: Vec<(String, String, Value)>,
+    order_by: Option<String>,
+    descending: bool,
+    page_size: Option<u32>,
+    from: Option<String>,
+    token: Option<String>,
+    count: usize,
+    subscription: String,
+    lease_ms: u64,
+    handle_ms: u64,
+    failures: u32,
+}
+
+impl Call {
+    fn id(&self) -> &str {
+        self.id.as_deref().unwrap_or_default()
+    }
+}
+
+#[derive(Clone)]
+struct Handle {
+    client: Client,
+    session: Option<Session>,
+}
+
+impl Handle {
+    fn new(settings: &Settings) -> Result<Self, Box<dyn std::error::Error>> {
+        let mut builder = Client::builder()
+            .routers(&settings.routers)
+            .deadline(Duration::from_millis(settings.deadline_ms));
+        if let Some(token) = &settings.token {
+            builder = builder.bearer_token(token);
+        }
+        let client = builder.build()?;
+        let session = match settings.session.as_deref() {
+            None => None,
+            Some("") => Some(client.session()),
+            Some(token) => Some(client.resume(token)?),
+        };
+        Ok(Self { client, session })
+    }
+
+    fn collection(&self, name: &str) -> Collection<Value> {
+        self.session.as_ref().map_or_else(|| self.client.collection(name), |session| session.collection(name))
+    }
+
+    fn sorted(&self, name: &str) -> Sorted<Value> {
+        self.session.as_ref().map_or_else(|| self.client.sorted(name), |session| session.sorted(name))
+    }
+}
+
+/// Calls each of the builder's methods whose value is `Some`.
+macro_rules! with {
+    ($builder:expr, $($method:ident: $value:expr),+) => {{
+        let builder = $builder;
+        $(let builder = match $value {
+            Some(value) => builder.$method(value),
+            None => builder,
+        };)+
+        builder
+    }};
+}
+
+async fn run(handle: &Handle, call: &Call) -> Result<Value> {
+    let (documents, items) = (handle.collection(&call.collection), handle.sorted(&call.collection));
+    let (id, sort, key) = (call.id(), call.sort.as_deref(), call.key.as_deref());
+    let (deadline, ttl) =
+        (call.deadline_ms.map(Duration::from_millis), call.ttl_ms.map(Duration::from_millis));
+    let etag = call.if_match.as_deref();
+    Ok(match call.op.as_str() {
+        "get" => {
+            let get = sort.map_or_else(|| documents.get(id), |sort| items.get(id, sort));
+            with!(get, deadline: deadline).await?.map_or(Value::Null, found)
+        }
+        "put" => {
+            let put = match sort {
+                None => documents.put(id, &call.document),
+                Some(sort) => items.put(id, sort, &call.document),
+            };
+            let put = if call.if_absent { put.if_absent() } else { put };
+            let written =
+                with!(put, deadline: deadline, idempotency_key: key, if_match: etag, ttl: ttl).await?;
+            json!({ "created": written.created, "etag": written.etag.as_str() })
+        }
+        "create" => {
+            let create = documents.create(&call.document);
+            json!({ "id": with!(create, deadline: deadline, idempotency_key: key).await?.id })
+        }
+        "patch" => {
+            let patch = documents.patch(id, &call.merge);
+            found(with!(patch, deadline: deadline, idempotency_key: key, if_match: etag).await?)
+        }
+        "add" => {
+            let add = documents.add(id, &call.field, &call.amount);
+            found(with!(add, deadline: deadline, idempotency_key: key, at_least: &call.at_least).await?)
+        }
+        "edit" => {
+            found(with!(documents.update(id, edit(call)), deadline: deadline, idempotency_key: key).await?)
+        }
+        "delete" => {
+            let delete = sort.map_or_else(|| documents.delete(id), |sort| items.delete(id, sort));
+            with!(delete, deadline: deadline, idempotency_key: key, if_match: etag).await?.into()
+        }
+        "delete_all" => with!(items.delete_all(id), deadline: deadline).await?.into(),
+        "modify" => modify(&documents, call).await?,
+        "batch_get" => {
+            let mut results = Vec::new();
+            for ids in call.ids.chunks(BATCH_ITEMS_MAX) {
+                for item in with!(documents.batch_get(ids), deadline: deadline).await? {
+                    results.push(item?.map_or(Value::Null, found));
+                }
+            }
+            results.into()
+        }
+        "batch_write" => batch_write(&documents, call).await,
+        "transact" => match &call.id {
+            None => {
+                let target = |write: &Call| DocumentKey::from((&write.collection, write.id()));
+                transact(handle.client.transact(), call, target).await?
+            }
+            Some(id) => {
+                let target = |write: &Call| Target::from(write.collection.as_str());
+                transact(handle.client.partition(id).transact(), call, target).await?
+            }
+        },
+        "snapshot" => {
+            let read = handle.client.snapshot(call.ids.iter().map(|id| (&call.collection, id))).await?;
+            read.into_iter().map(|document| document.map_or(Value::Null, found)).collect()
+        }
+        "list" => {
+            let list = call.id.as_ref().map_or_else(|| documents.list(), |id| items.partition(id));
+            let list = if call.descending { list.reverse() } else { list };
+            with!(list, page_size: call.page_size).try_collect::<Vec<_>>().await?.into()
+        }
+        "query" => {
+            search(&documents, call).stream().map_ok(Doc::into_value).try_collect::<Vec<_>>().await?.into()
+        }
+        "count" => {
+            let conditions = call.conditions.iter();
+            let query = conditions
+                .fold(documents.query(), |query, (field, _, value)| query.equals(field, value.clone()));
+            query.count().await?.into()
+        }
+        "session_token" => handle.session.as_ref().and_then(Session::token).into(),
+        "watch" => watch(&documents, call).await?,
+        "work" => work(&handle.client, call).await?,
+        other => panic!("unknown call {other}"),
+    })
+}
+
+fn found(document: Doc<Value>) -> Value {
+    json!({ "etag": document.etag.as_str(), "document": document.value })
+}
+
+fn edit(call: &Call) -> Edit {
+    let mut edit = with!(Edit::new(), merge: &call.merge, or_create: &call.or_create);
+    for (field, values) in &call.append {
+        edit = edit.append(field, values.as_array().into_iter().flatten());
+    }
+    if call.field.is_empty() { edit } else { edit.add(&call.field, &call.amount) }
+}
+
+async fn modify(documents: &Collection<Value>, call: &Call) -> Result<Value> {
+    let deadline = call.deadline_ms.map(Duration::from_millis);
+    loop {
+        let Some(mut document) = with!(documents.get(call.id()), deadline: deadline).await? else {
+            return Ok(Value::Null);
+        };
+        let count = document.get(&call.field).and_then(Value::as_i64).unwrap_or(0);
+        if let Some(members) = document.as_object_mut() {
+            members.insert(call.field.clone(), json!(count + 1));
+        }
+        match with!(documents.put(call.id(), &document).if_match(&document), deadline: deadline).await {
+            Ok(_) => return Ok(json!({ "document": document.value })),
+            Err(Error::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn batch_write(documents: &Collection<Value>, call: &Call) -> Value {
+    let mut results = Vec::new();
+    for writes in call.writes.chunks(BATCH_ITEMS_MAX) {
+        let batch = writes.iter().fold(documents.batch_write(), |batch, write| match write.op.as_str() {
+            "put" if write.if_absent => batch.put(write.id(), &write.document).if_absent(),
+            "put" => batch.put(write.id(), &write.document),
+            "patch" => batch.patch(write.id(), &write.merge),
+            "add" => with!(batch.add(write.id(), &write.field, &write.amount), at_least: &write.at_least),
+            "edit" => batch.update(write.id(), edit(write)),
+            "delete" => batch.delete(write.id()),
+            other => panic!("unknown write {other}"),
+        });
+        match with!(batch, deadline: call.deadline_ms.map(Duration::from_millis)).await {
+            Ok(items) => results.extend(items.into_iter().map(|item| reply(item.map(|_| json!(true))))),
+            Err(error) => results.extend(std::iter::repeat_n(reply(Err(error)), writes.len())),
+        }
+    }
+    results.into()
+}
+
+async fn transact<K>(empty: Transact<K>, call: &Call, target: impl Fn(&Call) -> K) -> Result<Value> {
+    let transaction = call.writes.iter().fold(empty, |all, write| {
+        let key = target(write);
+        let all = match write.op.as_str() {
+            "put" => all.put(key, &write.document),
+            "patch" => all.patch(key, &write.merge),
+            "add" => with!(all.add(key, &write.field, &write.amount), at_least: &write.at_least),
+            "edit" => all.update(key, edit(write)),
+            "delete" => all.delete(key),
+            other => panic!("unknown write {other}"),
+        };
+        with!(all, if_match: write.if_match.as_deref())
+    });
+    let deadline = call.deadline_ms.map(Duration::from_millis);
+    Ok(with!(transaction, deadline: deadline, idempotency_key: &call.key).commit().await?.len().into())
+}
+
+fn search(documents: &Collection<Value>, call: &Call) -> Search<Value> {
+    let search = call.conditions.iter().fold(documents.search(), |search, (field, operator, value)| {
+        match operator.as_str() {
+            "=" => search.equals(field, value.clone()),
+            "!=" => search.differs(field, value.clone()),
+            ">=" => search.range::<Value>(field, (Bound::Included(value.clone()), Bound::Unbounded)),
+            "in" => search.one_of(field, value.as_array().into_iter().flatten().cloned()),
+            "contains" => search.contains(field, value.clone()),
+            other => panic!("unknown operator {other}"),
+        }
+    });
+    let search = match &call.order_by {
+        Some(field) if call.descending => search.order_by_descending(field),
+        Some(field) => search.order_by(field),
+        None => search,
+    };
+    with!(search, page_size: call.page_size)
+}
+
+async fn watch(documents: &Collection<Value>, call: &Call) -> Result<Value> {
+    let watch = match call.from.as_deref() {
+        Some("oldest") => documents.watch().from_oldest(),
+        Some("documents") => documents.watch().from_documents(),
+        _ => documents.watch(),
+    };
+    let mut watch = with!(watch, resume: &call.token, page_size: call.page_size);
+    let mut events = Vec::new();
+    while events.len() < call.count
+        && let Some(change) = watch.try_next().await?
+    {
+        let kind = format!("{:?}", change.kind).to_lowercase();
+        events.push(json!({ "type": kind, "id": change.id, "document": change.document }));
+    }
+    Ok(json!({ "events": events, "token": watch.token() }))
+}
+
+async fn work(client: &Client, call: &Call) -> Result<Value> {
+    let (started, handled, stop) = (RefCell::new(HashSet::new()), RefCell::new(Vec::new()), Notify::new());
+    let (started, handled, stop) = (&started, &handled, &stop);
+    let handler = move |job: borough_client::Job| async move {
+        let succeeds = job.attempt > call.failures;
+        let is_new = succeeds && started.borrow_mut().insert(job.id.clone());
+        if is_new && started.borrow().len() == call.count {
+            stop.notify_one();
+        }
+        tokio::time::sleep(Duration::from_millis(call.handle_ms)).await;
+        handled.borrow_mut().push(json!({ "id": job.id, "attempt": job.attempt }));
+        if succeeds { Ok(()) } else { Err("this attempt is meant to fail") }
+    };
+    let subscription = client.subscription(&call.subscription).lease(Duration::from_millis(call.lease_ms));
+    subscription.run_until(10, stop.notified(), handler).await?;
+    Ok(handled.take().into())
+}
+
+fn reply(result: Result<Value>) -> Value {
+    let error = match result {
+        Ok(value) => return json!({ "ok": value }),
+        Err(error) => error,
+    };
+    let problem = error.problem();
+    json!({ "error": {
+        "outcome": error.outcome(),
+        "type": problem.and_then(|problem| problem.kind.strip_prefix("urn:borough:problem:")),
+        "field": problem.and_then(|problem| problem.field.as_ref()),
+        "op": problem.and_then(|problem| problem.op),
+        "key": error.idempotency_key(),
+        "message": error.to_string(),
+    }})
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let mut handles = HashMap::new();
+    let mut running = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            line = lines.next_line() => {
+                let Some(line) = line? else { return Ok(()) };
+                let Request { number, client, call } = serde_json::from_str(&line)?;
+                let handle = handles.get(&client).cloned().map_or_else(|| Handle::new(&client), Ok)?;
+                handles.insert(client, handle.clone());
+                running.push(Box::pin(async move {
+                    println!("{}", json!({ "number": number, "result": reply(Box::pin(run(&handle, &call)).await) }));
+                }));
+            }
+            Some(()) = running.next() => {}
+        }
+    }
+}
