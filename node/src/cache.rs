@@ -5,6 +5,9 @@
 //! joined such a fill had a read barrier from before the change, or it would have waited for apply to be done.
 //! Entries belong to one opening of a space, never to be had again: what is left of a replica that went away, or whose
 //! data a snapshot replaced, is never asked for and ages out.
+//!
+//! Queries keep their shard's apply out while they read, so they fill without a placeholder. They also keep index rows
+//! here (`shard/row_cache.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quick_cache::sync::{Cache as Inner, DefaultLifecycle, GuardResult, PlaceholderGuard};
-use quick_cache::{DefaultHashBuilder, Weighter};
+use quick_cache::{DefaultHashBuilder, Equivalent, Weighter};
 
 use crate::blocking::Adaptive;
 use crate::store::snapshot::Instance;
@@ -29,6 +32,19 @@ const LOAD_THREADS: usize = 32;
 struct Key {
     space: Instance,
     document: Bytes,
+}
+
+/// A [`Key`] that is borrowed, and hashes alike.
+#[derive(Hash)]
+struct Lookup<'a> {
+    space: Instance,
+    document: &'a [u8],
+}
+
+impl Equivalent<Key> for Lookup<'_> {
+    fn equivalent(&self, key: &Key) -> bool {
+        self.space == key.space && *self.document == *key.document
+    }
 }
 
 #[derive(Clone)]
@@ -131,6 +147,36 @@ impl Cache {
         let record = load()?;
         let bytes = Weigh.weight(&key, &record);
         Ok(guard.insert(record).ok().map(|()| bytes))
+    }
+
+    /// Like [`get_or_load_now`](Self::get_or_load_now), for a reader that keeps the space's apply out.
+    pub(crate) fn get_or_load_between_batches<E>(
+        &self,
+        space: Instance,
+        document: &[u8],
+        load: impl FnOnce() -> Result<Option<Bytes>, E>,
+    ) -> Result<Option<Bytes>, E> {
+        if let Some(record) = self.look_up(space, document) {
+            return Ok(self.hit(record).0);
+        }
+        self.misses.fetch_add(1, Ordering::Relaxed);
+        let record = self.loads.inline(load)?;
+        self.insert_between_batches(space, document, record.clone());
+        Ok(record)
+    }
+
+    /// The entry under `key`, counting neither a hit nor a miss.
+    pub(crate) fn look_up(&self, space: Instance, key: &[u8]) -> Option<Option<Bytes>> {
+        self.inner.get(&Lookup { space, document: key })
+    }
+
+    /// The caller must have kept the space's apply out since it read `value` (I7).
+    pub(crate) fn insert_between_batches(&self, space: Instance, key: &[u8], value: Option<Bytes>) {
+        self.inner.insert(Key { space, document: Bytes::copy_from_slice(key) }, value);
+    }
+
+    pub(crate) fn remove(&self, space: Instance, key: &[u8]) {
+        self.inner.remove(&Lookup { space, document: key });
     }
 
     fn hit(&self, record: Option<Bytes>) -> (Option<Bytes>, bool) {

@@ -16,10 +16,12 @@ mod changes;
 mod index_scan;
 pub mod locks;
 mod machine;
+mod row_cache;
 pub mod sweep;
 #[cfg(test)]
 pub mod tests;
 
+pub(crate) use index_scan::Member;
 pub use machine::ShardMachine;
 
 /// A running shard replica.

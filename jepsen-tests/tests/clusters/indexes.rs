@@ -7,6 +7,7 @@ mod bad_input;
 mod builds;
 mod client;
 mod commands;
+mod cost;
 mod long;
 mod queries;
 mod search;

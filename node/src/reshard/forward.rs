@@ -241,16 +241,18 @@ impl<'a> Forward<'a> {
     }
 
     async fn rows(&self, shard: ShardId, scan: wire::IndexScan) -> Result<wire::IndexScanReply, Fault> {
-        let answer = self.send(shard, Op::IndexScan(wire::IndexScan { freshness: None, ..scan })).await?;
+        let scan = wire::IndexScan { freshness: None, others: Vec::new(), ..scan };
+        let answer = self.send(shard, Op::IndexScan(scan)).await?;
         if let Answer::IndexScan(reply) = answer { Ok(reply) } else { Err(mismatch()) }
     }
 
     async fn count(&self, scan: wire::IndexScan) -> Result<wire::IndexScanReply, Fault> {
-        let mut total = wire::IndexScanReply::default();
+        let mut total = wire::IndexScanReply { selected: true, ..Default::default() };
         for (shard, hashes) in self.within(scan.hashes) {
             let mut resume = Some(scan.start.clone());
             while let Some(start) = resume {
                 let part = self.rows(shard, wire::IndexScan { hashes, start, ..scan.clone() }).await?;
+                total.selected &= part.selected;
                 (total.count, resume) = (total.count + part.count, part.resume);
             }
         }

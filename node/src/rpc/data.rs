@@ -32,6 +32,7 @@ use crate::shard::{Clock, Shard, ShardReadError, Wait};
 use crate::state::index::Selector;
 use crate::transactions::unreadable;
 
+mod merge;
 mod read_batch;
 mod relay;
 mod reshard;
@@ -436,7 +437,7 @@ async fn serve_here(
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
         }
         Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
-            Box::pin(serve_index_scan(map, &shard, scan, deadline)).await
+            Box::pin(serve_index_scan(node, map, &shard, scan, deadline)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
         Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, call, deadline)).await,
@@ -569,28 +570,41 @@ async fn serve_scan(
 }
 
 async fn serve_index_scan(
+    node: &Node,
     map: &ClusterMap,
     shard: &Shard,
     mut scan: wire::IndexScan,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(map, shard, scan.freshness, deadline).await?;
-    if let Some(select) = scan.select.take() {
-        let selector = Selector::new(scan, *select).map(Arc::new);
-        let selector = selector.map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?;
-        let selecting = shard.select_with(&selector, read_time(shard), wait);
-        let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
-        return Ok((Answer::IndexScan(reply), index));
-    }
     // The caller does not see these options in its map, and has planned the wrong range.
-    if let Some(index) = map.index(scan.index).filter(|index| !index.is_plain()) {
+    if let Some(index) = map.index(scan.index).filter(|index| !index.is_plain())
+        && scan.select.is_none()
+        && scan.ranges.is_empty()
+    {
         let detail = format!(
             "index {} has an array or descending field; upgrade this router or client to query it",
             index.name
         );
         return Err(Fault::new(FaultCode::OutdatedNode, detail));
     }
-    let scanning = shard.index_scan_with(&scan, read_time(shard), wait);
-    let (reply, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
+    let (others, freshness) = (std::mem::take(&mut scan.others), scan.freshness);
+    let selector = match scan.select.take() {
+        Some(select) => Selector::new(scan, *select)
+            .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
+        None if scan.index != 0 && !scan.count => Selector::of_range(scan),
+        None => {
+            let wait = barrier(map, shard, freshness, deadline).await?;
+            let counting = shard.index_scan_with(&scan, read_time(shard), wait);
+            let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
+            return Ok((Answer::IndexScan(reply), index));
+        }
+    };
+    let selector = Arc::new(selector);
+    // Together, so that their confirmations share a message.
+    let members = async { Ok(merge::members(node, map, &selector.scan, others, deadline).await) };
+    let (wait, members) =
+        futures::future::try_join(barrier(map, shard, freshness, deadline), members).await?;
+    let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
+    let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))
 }

@@ -1,23 +1,38 @@
-//! Serves a shard's part of a query or a count.
+//! Serves a shard's part of a count, and the part of one or more shards in a query.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use borough_proto::wire;
 
+use super::row_cache::Cached;
 use super::{Clock, Shard, ShardReadError, Wait};
 use crate::raft::ReadError;
 use crate::state::index::{Cursor, Merge, Selector};
+use crate::state::reshard::Phase;
 use crate::state::txn::Table;
+use crate::store::KeyRange;
 use crate::{blocking, state};
 
-/// Rows that are read on the calling thread. Most shards have only a few for a query.
+/// Rows that a count reads on the calling thread. Most shards have only a few for it.
 const INLINE_ROWS: usize = 32;
-/// Rows that are read, with their documents or without, before apply gets a turn.
-const PAGE_CHUNK_ROWS: usize = 64;
-const COUNT_CHUNK_ROWS: usize = 1024;
-/// Likewise, the steps of a selection. A new chunk has to find its place in every range again.
-const SELECT_CHUNK_STEPS: u64 = 256;
+/// Rows that it reads before apply gets a turn.
+const CHUNK_ROWS: usize = 1024;
+/// The steps of a merge that a read from the engine costs, where one from the cache is a single step.
+const ENGINE_READ_STEPS: u64 = 8;
+/// For each shard, the steps that a merge takes on the calling thread once it has begun all ranges.
+const INLINE_STEPS: u64 = 640;
+/// The steps before apply gets a turn. A new chunk has to find its place in every range again.
+const CHUNK_STEPS: u64 = 4096;
+
+/// A shard that is ready for a merge.
+#[derive(Clone)]
+pub(crate) struct Member {
+    shard: Shard,
+    now_ms: u64,
+    /// The merge may leave out documents whose deadline is at most this.
+    expired_until_ms: u64,
+}
 
 impl Shard {
     /// Reads or counts rows after the caller's barrier; also returns the log index included.
@@ -50,44 +65,77 @@ impl Shard {
         Ok((reply, self.group.state.settle().await))
     }
 
-    /// Like [`Self::index_scan_with`], for a scan with a selection.
+    /// Prepares this shard for another one's merge, after the caller's barrier. `None` if it must be asked itself.
+    pub(crate) async fn into_member(self, scan: &wire::IndexScan, now_ms: u64, wait: Wait) -> Option<Member> {
+        let header = self.machine.header();
+        let expired_until_ms = match wait {
+            Wait::Never if header.phase() != Phase::Filling => u64::MAX,
+            Wait::ForOutcomes(clock) if !header.is_closed() => {
+                self.machine.before_read(clock, |table| table.holders_in(documents(scan))).await
+            }
+            Wait::Never | Wait::ForOutcomes(_) => return None,
+        };
+        let is_built = self.machine.indexes.load().is_built(scan.collection, scan.index);
+        is_built.then_some(Member { shard: self, now_ms, expired_until_ms })
+    }
+
+    /// Like [`Self::index_scan_with`], for a selection. The reply names those of `others` that it covers too.
     pub(crate) async fn select_with(
         &self,
         selector: &Arc<Selector>,
         now_ms: u64,
         wait: Wait,
+        others: &[Member],
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        let range =
-            state::scan_range(&wire::Scan { collection: selector.scan.collection, ..Default::default() });
-        let holders = |table: &Table| table.holders_in(range.clone());
-        let reply = self.read_committed(now_ms, wait, holders, || self.selected(selector, now_ms)).await?;
-        self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);
+        let holders = |table: &Table| table.holders_in(documents(&selector.scan));
+        let reply =
+            self.read_committed(now_ms, wait, holders, || self.selected(selector, now_ms, others)).await?;
         Ok((reply, self.group.state.settle().await))
     }
 
+    /// Also returns the newest deadline that this shard has passed over.
     async fn selected(
         &self,
         selector: &Arc<Selector>,
         now_ms: u64,
+        others: &[Member],
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        let mut merge = Merge::new(Arc::clone(selector), now_ms);
-        if selector.is_light() && self.advance_merge(&mut merge, INLINE_ROWS as u64)? {
-            return Ok((merge.reply, merge.newest_deadline));
+        let is_own = |member: &Member| member.shard.group.replica == self.group.replica;
+        let mut members = vec![Member { shard: self.clone(), now_ms, expired_until_ms: u64::MAX }];
+        members.extend(others.iter().filter(|other| !is_own(other)).cloned());
+        // Readers that took their locks in different orders could deadlock with waiting applies.
+        members.sort_by_key(|member| member.shard.group.replica);
+        members.dedup_by_key(|member| member.shard.group.replica);
+        let Merge { parts, mut reply, .. } = loop {
+            let asked = members.len();
+            match merge(selector, &members).await {
+                Ok(merged) => {
+                    let mut parts = merged.parts.iter();
+                    members.retain(|member| {
+                        parts.next().is_some_and(|part| part.newest_deadline <= member.expired_until_ms)
+                    });
+                    if members.len() == asked {
+                        break merged;
+                    }
+                }
+                // The shard that has failed says so when it is asked itself.
+                Err(_) if asked > 1 => members.retain(is_own),
+                Err(error) => return Err(error),
+            }
+        };
+        let mut newest_deadline = 0;
+        for (member, part) in members.iter().zip(parts) {
+            let Shard { group, machine } = &member.shard;
+            machine.reads.fetch_add(part.items, Ordering::Relaxed);
+            if is_own(member) {
+                newest_deadline = part.newest_deadline;
+            } else if let Some(shard) = group.group.shard() {
+                reply
+                    .merged
+                    .push(wire::Participant { shard: shard.get(), entry: group.state.settle().await });
+            }
         }
-        let shard = self.clone();
-        let merging = blocking::spawn(move || {
-            while !shard.advance_merge(&mut merge, SELECT_CHUNK_STEPS)? {}
-            Ok((merge.reply, merge.newest_deadline))
-        });
-        merging.await.map_err(|error| ReadError::NotFresh(error.to_string()))?
-    }
-
-    fn advance_merge(&self, merge: &mut Merge, steps: u64) -> Result<bool, ShardReadError> {
-        let _no_batches = self.machine.rows.read();
-        if !merge.is_served_by(&self.machine.indexes.load()) {
-            return Err(lacks_index());
-        }
-        Ok(merge.advance(&self.group.state.space().space, steps)?)
+        Ok((reply, newest_deadline))
     }
 
     async fn rows(
@@ -97,12 +145,12 @@ impl Shard {
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
         let mut cursor = Cursor::new(scan.clone(), now_ms);
         // A size reads the documents that have expired, however many they are.
-        if !scan.size && self.advance(&mut cursor, INLINE_ROWS)? {
+        if !scan.size && scan.ranges.len() <= INLINE_ROWS && self.advance(&mut cursor, INLINE_ROWS)? {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
-        let (shard, chunk) = (self.clone(), if scan.count { COUNT_CHUNK_ROWS } else { PAGE_CHUNK_ROWS });
+        let shard = self.clone();
         let scanning = blocking::spawn(move || {
-            while !shard.advance(&mut cursor, chunk)? {}
+            while !shard.advance(&mut cursor, CHUNK_ROWS)? {}
             Ok((cursor.reply, cursor.newest_deadline))
         });
         scanning.await.map_err(|error| ReadError::NotFresh(error.to_string()))?
@@ -114,8 +162,58 @@ impl Shard {
         if !cursor.is_served_by(&indexes) {
             return Err(lacks_index());
         }
-        Ok(cursor.advance(&self.group.state.space().space, &indexes, rows)?)
+        let space = &self.group.state.space().space;
+        Ok(cursor.advance_with(space, &indexes, &self.machine.row_cache.tallies(space), rows)?)
     }
+}
+
+/// Runs a selection over `members`, which are in the order of their replicas.
+async fn merge(selector: &Arc<Selector>, members: &[Member]) -> Result<Merge, ShardReadError> {
+    let mut merge = Merge::new(Arc::clone(selector), members.iter().map(|member| member.now_ms));
+    let inline =
+        selector.is_light() && members.iter().all(|member| !member.shard.machine.cache.loads.is_slow());
+    let steps = members.len() as u64 * (INLINE_STEPS + selector.ranges() as u64 * (1 + ENGINE_READ_STEPS));
+    if inline && advance_merge(&mut merge, members, steps, true)? {
+        return Ok(merge);
+    }
+    let members = members.to_vec();
+    let merging = blocking::spawn(move || {
+        let mut is_first = !inline;
+        while !advance_merge(&mut merge, &members, CHUNK_STEPS, std::mem::take(&mut is_first))? {}
+        Ok(merge)
+    });
+    merging.await.map_err(|error| ReadError::NotFresh(error.to_string()))?
+}
+
+/// Runs one chunk. Only the first one adds documents to the cache, so that a long scan does not displace others.
+fn advance_merge(
+    merge: &mut Merge,
+    members: &[Member],
+    steps: u64,
+    is_first: bool,
+) -> Result<bool, ShardReadError> {
+    let _no_batches: Vec<_> = members.iter().map(|member| member.shard.machine.rows.read()).collect();
+    if !members.iter().all(|member| merge.selector.is_served_by(&member.shard.machine.indexes.load())) {
+        return Err(lacks_index());
+    }
+    let spaces: Vec<_> = members.iter().map(|member| member.shard.group.state.space()).collect();
+    let engine_reads = AtomicU64::new(0);
+    let views = members.iter().zip(&spaces).map(|(member, space)| Cached {
+        cache: &member.shard.machine.cache,
+        rows: &member.shard.machine.row_cache,
+        space: &space.space,
+        adds_documents: is_first,
+        engine_reads: &engine_reads,
+    });
+    let views: Vec<_> = views.collect();
+    let views: Vec<_> = views.iter().collect();
+    let may_go_on = |taken: u64| taken + engine_reads.load(Ordering::Relaxed) * ENGINE_READ_STEPS < steps;
+    Ok(merge.advance(&views, may_go_on)?)
+}
+
+/// The keys of the documents that `scan` may read.
+fn documents(scan: &wire::IndexScan) -> KeyRange {
+    state::scan_range(&wire::Scan { collection: scan.collection, ..Default::default() })
 }
 
 fn lacks_index() -> ShardReadError {

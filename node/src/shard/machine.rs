@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::Clock;
 use super::locks::Locks;
+use super::row_cache::RowCache;
 use crate::cache::Cache;
 use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
@@ -36,6 +37,7 @@ pub struct ShardMachine {
     pub indexes: ArcSwap<Indexes>,
     /// Keeps batches out while index rows and their documents are read.
     pub(super) rows: RwLock<()>,
+    pub(super) row_cache: RowCache,
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
     /// The bytes of each collection that has any.
@@ -66,6 +68,7 @@ impl ShardMachine {
             memory: Mutex::default(),
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
+            row_cache: RowCache::default(),
             counted: Mutex::default(),
             sizes: Mutex::default(),
             locks: Locks::default(),
@@ -129,6 +132,23 @@ impl ShardMachine {
         }
         Ok(Some(result))
     }
+
+    /// The first half of [`Self::read_committed`], for a read that cannot wait afterwards. Returns the newest deadline
+    /// of the documents that it may leave out as expired.
+    pub(super) async fn before_read(
+        &self,
+        clock: Clock,
+        holders: impl FnOnce(&Table) -> Vec<(wire::Txn, bool)>,
+    ) -> u64 {
+        let time_ms = self.header().time_ms;
+        let holders = self.locks.holders(holders);
+        self.locks.resolved(&holders, true).await;
+        match clock {
+            _ if holders.iter().any(|&(_, writes)| !writes) => 0,
+            Clock::Leader => time_ms,
+            Clock::Local => u64::MAX,
+        }
+    }
 }
 
 impl Machine for ShardMachine {
@@ -182,6 +202,7 @@ impl Machine for ShardMachine {
         let indexes = applied.memory.indexes().filter(|_| applied.header.has_tables);
         let no_readers = indexes.map(|_| self.rows.write());
         let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
+        self.row_cache.before_batch(&self.cache, space, &applied.batch);
         space.apply(applied.batch)?;
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
             && !Arc::ptr_eq(&self.rules.load(), rules)

@@ -4,6 +4,7 @@ pub mod audit;
 mod query;
 mod rows;
 mod select;
+mod tally;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use prost::Message;
 
 pub use query::Cursor;
 pub(crate) use select::{Merge, Selector};
+pub(crate) use tally::Tallies;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
 use super::{View, damaged, keys, load_all};
@@ -100,6 +102,11 @@ impl Indexes {
     fn insert(&mut self, index: Index) {
         self.0.insert((index.info.collection, index.info.id), Arc::new(index));
     }
+}
+
+/// Whether this storage key is that of an index row.
+pub(crate) fn is_row(key: &[u8]) -> bool {
+    key.first() == Some(&keys::ROW)
 }
 
 /// Decodes a count or a log index. A missing one is 0.

@@ -86,6 +86,11 @@ impl Route {
         }
     }
 
+    /// Asks `node` first.
+    pub(super) fn prefer(&mut self, node: Option<NodeId>) {
+        self.hint = node;
+    }
+
     /// Only the leader will do from now on.
     pub(super) fn leader_only(&mut self) {
         self.anyone = false;

@@ -93,6 +93,11 @@ impl<'a> Tries<'a> {
         other
     }
 
+    /// Makes the first attempt at `node`, if one is given.
+    pub(super) fn prefer(&mut self, node: Option<NodeId>) {
+        self.route.prefer(node);
+    }
+
     /// Sends what `op` makes until a node answers with something other than a fault.
     ///
     /// What seldom happens is boxed: a batch moves as many of these futures as it meets shards.

@@ -187,6 +187,47 @@ impl Search {
 }
 
 impl Selection {
+    /// The single range of `plan`, in which a row's rank is its position. Its tokens are those of the plan.
+    pub(crate) fn of_range(plan: &plan::Plan, scan: wire::IndexScan) -> Self {
+        Self {
+            index: Some(plan.index.clone()),
+            partition: plan.partition.clone(),
+            scan,
+            select: wire::Select::default(),
+            claim: None,
+            after: None,
+            page_size: PAGE_SIZE_DEFAULT,
+            skip: 0,
+            total_size: false,
+            fingerprint: 0,
+        }
+    }
+
+    /// The ranges of the index in ascending order, if there are any and they hold exactly one row for each match.
+    pub(crate) fn ranges(&self) -> Option<Vec<wire::PositionRange>> {
+        let (scan, select) = (&self.scan, &self.select);
+        let may_repeat = self.index.as_ref()?.fields.iter().any(|field| field.array)
+            && select.choices.iter().any(|choice| choice.values.len() > 1);
+        if may_repeat || self.claim.is_some() || !select.filter.is_empty() {
+            return None;
+        }
+        let mut prefixes: Vec<Vec<u8>> = vec![Vec::new()];
+        for choice in &select.choices {
+            let mut longer = Vec::new();
+            for prefix in &prefixes {
+                longer.extend(choice.values.iter().map(|value| [&prefix[..], &value[..]].concat()));
+            }
+            prefixes = longer;
+        }
+        prefixes.sort_unstable();
+        let range = |prefix: &Vec<u8>| {
+            let position = |rest: &[u8]| [&prefix[..], rest].concat();
+            let end = if scan.end.is_empty() { plan::after(prefix) } else { position(&scan.end) };
+            wire::PositionRange { start: position(&scan.start).into(), end: end.into() }
+        };
+        (!prefixes.is_empty()).then(|| prefixes.iter().map(range).collect())
+    }
+
     /// The token of the page after `rank`.
     pub fn token(&self, rank: &[u8]) -> String {
         let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();
@@ -210,7 +251,7 @@ fn decode(token: &str) -> Option<(u32, Bytes)> {
 }
 
 /// What a [`wire::Select`] does to each document.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Refinement {
     filter: Option<Expression>,
     projection: Option<Projection>,

@@ -36,6 +36,7 @@ async fn contract() -> Result<()> {
     }
     cases.run("queries return the matches in order, on every page", matches_in_order(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
+    cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
     cases.run("GET and :count take IN and elements", in_urls(http)).await;
     cases.run("refusals say what to do", refusals(http)).await;
     cases.run("the work of a request is bounded", bounded(http)).await;
@@ -129,7 +130,12 @@ async fn feed(http: &Http) -> Result<()> {
     let page = query(http, "articles", &body).await?;
     let etag = http.get("/v1/articles/26").expect(200).await?.etag()?;
     check_eq!(page["items"], json!([{"id": "26", "etag": etag, "document": {"time": 60}}]));
-    check_eq!(page["plan"], json!({"index": "byAuthor", "shards": 4, "rowsRead": 4}));
+    until(HEAL_LIMIT, "the node to merge all shards in time", || async {
+        let plan = &query(http, "articles", &body).await?["plan"];
+        check_eq!(*plan, json!({"index": "byAuthor", "shards": 4, "rowsRead": 1}));
+        Ok(())
+    })
+    .await?;
     let other = json!({"filter": filter, "orderBy": "time", "pageToken": page["nextPageToken"]});
     http.post("/v1/articles:query", &other).refused(ProblemType::BadPageToken).await.map(drop)
 }

@@ -1,17 +1,17 @@
-//! Reads and counts index rows in chunks. The caller keeps apply out during each chunk, so that rows match their documents.
+//! Counts index rows or documents, and measures documents, in chunks. The caller keeps apply out during each chunk.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
 use super::rows::RowRecord;
-use super::{Indexes, number};
-use crate::state::apply::bytes_u64;
+use super::{Indexes, Merge, Selector, Tallies, number};
 use crate::state::record::Record;
 use crate::state::size::{self, document_bytes, size_of_record};
-use crate::state::{View, damaged, decode_document, keys, read};
+use crate::state::{View, damaged, keys, read};
 use crate::store::{KeyRange, StoreError};
 
 /// Entries after which a count answers with a partial result, so that no request runs for long.
@@ -26,8 +26,10 @@ const UNSWEPT_MAX: usize = 10_000;
 pub struct Cursor {
     scan: wire::IndexScan,
     now_ms: u64,
-    /// What is left to read.
-    range: KeyRange,
+    /// What is left to count, the last range first.
+    ranges: Vec<KeyRange>,
+    /// Reads the scan if it asks for a page.
+    page: Option<Merge>,
     entries: usize,
     bytes: u64,
     pub reply: wire::IndexScanReply,
@@ -38,7 +40,6 @@ pub struct Cursor {
 impl Cursor {
     pub fn new(mut scan: wire::IndexScan, now_ms: u64) -> Self {
         scan.count |= scan.index == 0;
-        scan.reverse &= !scan.count;
         scan.size &= scan.index == 0;
         scan.partition.take_if(|_| !scan.size);
         let key = |position: &[u8]| match scan.index {
@@ -47,21 +48,27 @@ impl Cursor {
         };
         let end =
             if scan.end.is_empty() { keys::after_prefix(&key(&[])) } else { Bound::Excluded(key(&scan.end)) };
-        let range = match scan.partition.as_deref().map(|id| keys::partition(scan.collection, id, 0)) {
+        let ranges = match scan.partition.as_deref().map(|id| keys::partition(scan.collection, id, 0)) {
             Some(first) => {
-                (Bound::Included(key(&scan.start).max(first.clone().freeze())), keys::after_prefix(&first))
+                vec![(
+                    Bound::Included(key(&scan.start).max(first.clone().freeze())),
+                    keys::after_prefix(&first),
+                )]
             }
-            None => (Bound::Included(key(&scan.start)), end),
+            None if scan.ranges.is_empty() => vec![(Bound::Included(key(&scan.start)), end)],
+            None => {
+                let left = |range: &wire::PositionRange| {
+                    (
+                        Bound::Included(key(&range.start).max(key(&scan.start))),
+                        Bound::Excluded(key(&range.end)),
+                    )
+                };
+                scan.ranges.iter().rev().map(left).collect()
+            }
         };
-        Self {
-            scan,
-            now_ms,
-            range,
-            entries: 0,
-            bytes: 0,
-            reply: wire::IndexScanReply::default(),
-            newest_deadline: 0,
-        }
+        let page = (!scan.count).then(|| Merge::new(Arc::new(Selector::of_range(scan.clone())), [now_ms]));
+        let reply = wire::IndexScanReply { selected: !scan.ranges.is_empty(), ..Default::default() };
+        Self { scan, now_ms, ranges, page, entries: 0, bytes: 0, reply, newest_deadline: 0 }
     }
 
     /// Whether a replica with these indexes can answer.
@@ -79,35 +86,81 @@ impl Cursor {
         indexes: &Indexes,
         budget: usize,
     ) -> Result<bool, StoreError> {
+        self.advance_with(view, indexes, &Tallies::default(), budget)
+    }
+
+    /// Like [`Self::advance`], with the counts that are known of `view`.
+    pub(crate) fn advance_with<V: View + ?Sized>(
+        &mut self,
+        view: &V,
+        indexes: &Indexes,
+        tallies: &Tallies,
+        budget: usize,
+    ) -> Result<bool, StoreError> {
+        if let Some(page) = &mut self.page {
+            // Finding its place again takes a step.
+            let is_complete = page.advance(&[view], |steps| steps <= budget as u64)?;
+            if is_complete {
+                self.reply = page.reply.clone();
+                self.newest_deadline = page.parts.first().map_or(0, |part| part.newest_deadline);
+            }
+            return Ok(is_complete);
+        }
         let counts_all = self.scan.index == 0
             && self.scan.hashes.is_none()
             && self.entries == 0
             && self.scan.start.is_empty();
-        if read::is_empty(&self.range) || (counts_all && self.use_stored_total(view, indexes)?) {
+        if counts_all && !self.ranges.iter().all(read::is_empty) && self.use_stored_total(view, indexes)? {
             return Ok(true);
         }
-        for (taken, entry) in view.scan(self.range.clone(), self.scan.reverse).enumerate() {
-            let (key, value) = entry?;
-            if taken == budget {
-                *(if self.scan.reverse { &mut self.range.1 } else { &mut self.range.0 }) =
-                    Bound::Included(key);
-                return Ok(false);
+        let until = self.entries.saturating_add(budget);
+        while let Some(range) = self.ranges.pop() {
+            let rest = match &range {
+                _ if read::is_empty(&range) => None,
+                (Bound::Included(from), Bound::Excluded(to))
+                    if self.scan.index != 0 && self.scan.hashes.is_none() =>
+                {
+                    let counted = tallies.count(view, from.clone()..to.clone(), self.now_ms, budget)?;
+                    self.entries += counted.read;
+                    self.reply.count += counted.rows;
+                    self.newest_deadline = self.newest_deadline.max(counted.newest_deadline);
+                    counted.rest
+                }
+                _ => self.read(view, range.clone(), until)?,
+            };
+            self.ranges.extend(rest.map(|rest| (Bound::Included(rest), range.1)));
+            if let Some((Bound::Included(next), _)) = self.ranges.last()
+                && (self.entries >= COUNTED_MAX || self.bytes > MEASURED_BYTES_MAX)
+            {
+                self.reply.resume = Some(next.slice(keys::SCOPE_BYTES..));
+                return Ok(true);
             }
-            if !self.take(view, &key, value)? {
+            if self.entries >= until {
                 break;
             }
         }
-        Ok(true)
+        Ok(self.ranges.is_empty())
     }
 
-    /// Adds one entry to the reply, unless the reply is full.
-    fn take<V: View + ?Sized>(&mut self, view: &V, key: &Bytes, value: Bytes) -> Result<bool, StoreError> {
-        let position = || key.slice(keys::SCOPE_BYTES..);
-        self.entries += 1;
-        if self.scan.count && (self.entries > COUNTED_MAX || self.bytes > MEASURED_BYTES_MAX) {
-            self.reply.resume = Some(position());
-            return Ok(false);
+    /// Reads entry by entry, and returns the key at which it has stopped.
+    fn read<V: View + ?Sized>(
+        &mut self,
+        view: &V,
+        range: KeyRange,
+        until: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        for entry in view.scan(range, false) {
+            let (key, value) = entry?;
+            if self.entries >= until || self.bytes > MEASURED_BYTES_MAX {
+                return Ok(Some(key));
+            }
+            self.entries += 1;
+            self.take(&key, value)?;
         }
+        Ok(None)
+    }
+
+    fn take(&mut self, key: &Bytes, value: Bytes) -> Result<(), StoreError> {
         let row = match self.scan.index {
             0 => RowRecord {
                 document_at: keys::SCOPE_BYTES as u32,
@@ -118,29 +171,17 @@ impl Cursor {
         let rest = key.get(row.document_at as usize..).unwrap_or_default();
         if self.scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash))
         {
-            return Ok(true);
+            return Ok(());
         }
-        let (items_max, bytes_max) = read::page_limits(self.scan.limit, self.scan.limit_bytes);
         if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= self.now_ms) {
             self.newest_deadline = self.newest_deadline.max(deadline);
         } else if self.scan.size {
             self.bytes += document_bytes(key, Record::decode(&value)?.body.len());
             self.reply.count = self.bytes;
-        } else if self.scan.count {
-            self.reply.count += 1;
-        } else if self.reply.items.len() == items_max || self.bytes > bytes_max {
-            self.reply.more = true;
         } else {
-            let stored = keys::scoped(keys::DOCUMENT, self.scan.collection, rest);
-            let record =
-                view.get(&stored)?.ok_or_else(|| damaged("index row", &"its document is missing"))?;
-            self.bytes += bytes_u64(record.len());
-            self.reply.items.push(wire::IndexItem {
-                position: position(),
-                document: Some(decode_document(&stored, &record)?),
-            });
+            self.reply.count += 1;
         }
-        Ok(!self.reply.more)
+        Ok(())
     }
 
     /// Answers with the stored count or size less the expired documents, unless there are too many of those.

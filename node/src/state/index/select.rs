@@ -1,9 +1,10 @@
-//! A shard's part of a `:query`: merges ranges of rows by rank, tests the filter and cuts out the fields.
+//! A node's part of a query: merges ranges of rows from one or more shards by rank, tests the filter and cuts out the fields.
 //!
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use crate::state::{View, damaged, decode_document, keys, read};
 use crate::store::{KeyRange, Scan, StoreError};
 
 /// Searching this many bytes of a document counts as one more step of a chunk.
-const STEP_BYTES: u64 = 4096;
+const STEP_BYTES: u64 = 256;
 
 /// A request that was checked.
 #[derive(Debug)]
@@ -32,12 +33,14 @@ pub(crate) struct Selector {
     select: wire::Select,
     refinement: Refinement,
     runs: Vec<Run>,
+    /// The request had no `select`. Its work is not bounded, and its reply has `more` in place of `resume`.
+    is_range: bool,
 }
 
 /// The rows that start with one combination of the choices.
 #[derive(Debug)]
 struct Run {
-    prefix: Bytes,
+    prefix: Vec<u8>,
     /// Takes the place of the prefix in a row's rank.
     rank: Vec<u8>,
     range: KeyRange,
@@ -69,12 +72,29 @@ impl Selector {
             .collect();
         select.rows_max = select.rows_max.min(QUERY_ROWS_MAX);
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
-        Ok(Self { refinement: Refinement::new(&select)?, scan, select, runs })
+        Ok(Self { refinement: Refinement::new(&select)?, scan, select, runs, is_range: false })
+    }
+
+    /// A page of the rows from `scan.start` to `scan.end`.
+    pub fn of_range(scan: wire::IndexScan) -> Self {
+        let runs = Run::new(&scan, Vec::new(), None).into_iter().collect();
+        let select = wire::Select { rows_max: u32::MAX, bytes_max: u32::MAX, ..Default::default() };
+        Self { scan, select, refinement: Refinement::default(), runs, is_range: true }
+    }
+
+    /// The number of ranges in each shard.
+    pub fn ranges(&self) -> usize {
+        self.runs.len()
     }
 
     /// Whether its first steps are few and short enough for a thread of the runtime.
     pub fn is_light(&self) -> bool {
-        self.runs.len() <= 8 && self.refinement.tested_fields() <= 4
+        self.runs.len() <= 128 && self.refinement.tested_fields() <= 4
+    }
+
+    /// Whether a replica with these indexes can answer.
+    pub fn is_served_by(&self, indexes: &Indexes) -> bool {
+        self.scan.index == 0 || indexes.is_built(self.scan.collection, self.scan.index)
     }
 }
 
@@ -85,11 +105,13 @@ impl Run {
         mut chosen: Vec<(&wire::Choice, &Bytes)>,
         after: Option<&Bytes>,
     ) -> Option<Self> {
-        let values: Vec<u8> = chosen.iter().flat_map(|(_, value)| value.iter().copied()).collect();
-        let prefix = match scan.index {
-            0 => keys::scoped(keys::DOCUMENT, scan.collection, &values),
-            index => keys::scoped(keys::ROW, index, &values),
-        };
+        let (kind, id) =
+            if scan.index == 0 { (keys::DOCUMENT, scan.collection) } else { (keys::ROW, scan.index) };
+        let bytes: usize = chosen.iter().map(|(_, value)| value.len()).sum();
+        let mut prefix = Vec::with_capacity(keys::SCOPE_BYTES + bytes);
+        prefix.push(kind);
+        prefix.extend(id.to_be_bytes());
+        chosen.iter().for_each(|(_, value)| prefix.extend_from_slice(value));
         chosen.retain(|(choice, _)| choice.rank.is_some());
         chosen.sort_by_key(|(choice, _)| choice.rank);
         let mut rank: Vec<u8> = Vec::new();
@@ -117,8 +139,9 @@ impl Run {
         (!read::is_empty(&range)).then_some(Self { prefix, rank, range })
     }
 
-    fn rank_of(&self, key: &[u8]) -> Bytes {
-        [self.rank.as_slice(), key.get(self.prefix.len()..).unwrap_or_default()].concat().into()
+    fn rank_of(&self, key: &Bytes) -> Bytes {
+        let rest = key.slice(self.prefix.len().min(key.len())..);
+        if self.rank.is_empty() { rest } else { [&self.rank[..], &rest[..]].concat().into() }
     }
 
     /// The part of the range that starts with the row of this rank.
@@ -130,83 +153,106 @@ impl Run {
     }
 }
 
-/// The runs that the current chunk has read from, each with its next row.
-type Open<'a> = BTreeMap<usize, ((Bytes, Bytes), Scan<'a>)>;
+/// A run in one shard: their numbers.
+type Source = (usize, usize);
 
-/// A selection in progress.
-#[derive(Debug)]
-pub(crate) struct Merge {
-    selector: Arc<Selector>,
+/// The sources that the current chunk has read from, each with its next row.
+type Open<'a> = BTreeMap<Source, ((Bytes, Bytes), Scan<'a>)>;
+
+/// The rank of a source's next row. The greatest is the first in the order of the scan.
+#[derive(Debug, PartialEq, Eq)]
+struct Head {
+    rank: Bytes,
+    source: Source,
+    reverse: bool,
+}
+
+impl Ord for Head {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let order = self.rank.cmp(&other.rank).then_with(|| self.source.cmp(&other.source));
+        if self.reverse { order } else { order.reverse() }
+    }
+}
+
+impl PartialOrd for Head {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// One shard's part in a merge.
+#[derive(Debug, Default)]
+pub(crate) struct Part {
     now_ms: u64,
-    /// The number of runs whose first row was read.
-    started: usize,
-    /// The rank of each run's next row, and the run.
-    heads: BTreeSet<(Bytes, usize)>,
-    /// The rank of the last row that was taken.
-    last: Option<Bytes>,
-    reply_bytes: u64,
-    pub reply: wire::IndexScanReply,
+    /// Its items in the reply.
+    pub items: u64,
     /// The latest deadline among the expired documents that were skipped, or 0.
     pub newest_deadline: u64,
 }
 
+/// A selection in progress.
+#[derive(Debug)]
+pub(crate) struct Merge {
+    pub selector: Arc<Selector>,
+    pub parts: Vec<Part>,
+    /// The number of sources whose first row was read.
+    started: usize,
+    heads: BinaryHeap<Head>,
+    /// The rank of the last row that was taken.
+    last: Option<Bytes>,
+    reply_bytes: u64,
+    pub reply: wire::IndexScanReply,
+}
+
 impl Merge {
-    pub fn new(selector: Arc<Selector>, now_ms: u64) -> Self {
-        let reply = wire::IndexScanReply { selected: true, ..Default::default() };
-        Self {
-            selector,
-            now_ms,
-            started: 0,
-            heads: BTreeSet::new(),
-            last: None,
-            reply_bytes: 0,
-            reply,
-            newest_deadline: 0,
-        }
+    /// Over as many shards as there are `times`, at each of which that shard is read.
+    pub fn new(selector: Arc<Selector>, times: impl IntoIterator<Item = u64>) -> Self {
+        let parts = times.into_iter().map(|now_ms| Part { now_ms, ..Part::default() }).collect();
+        let reply = wire::IndexScanReply { selected: !selector.is_range, ..Default::default() };
+        Self { selector, parts, started: 0, heads: BinaryHeap::new(), last: None, reply_bytes: 0, reply }
     }
 
-    /// Whether a replica with these indexes can answer.
-    pub fn is_served_by(&self, indexes: &Indexes) -> bool {
-        let scan = &self.selector.scan;
-        scan.index == 0 || indexes.is_built(scan.collection, scan.index)
-    }
-
-    /// Takes about `steps` steps, and says whether the reply is complete.
+    /// Reads from one view for each shard while `may_go_on` accepts the number of steps taken, and says whether the
+    /// reply is complete.
     ///
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
-    pub fn advance<V: View + ?Sized>(&mut self, view: &V, steps: u64) -> Result<bool, StoreError> {
+    pub fn advance<V: View + ?Sized>(
+        &mut self,
+        views: &[&V],
+        may_go_on: impl Fn(u64) -> bool,
+    ) -> Result<bool, StoreError> {
         let (selector, mut open) = (Arc::clone(&self.selector), Open::new());
         let (reverse, bytes_before) = (selector.scan.reverse, self.reply.bytes_read);
-        let mut taken = 0;
-        while taken + (self.reply.bytes_read - bytes_before) / STEP_BYTES < steps {
+        let (runs, mut taken) = (selector.runs.len().max(1), 0);
+        while may_go_on(taken + (self.reply.bytes_read - bytes_before) / STEP_BYTES) {
             taken += 1;
-            if let Some(run) = selector.runs.get(self.started) {
-                self.follow(self.started, view.scan(run.range.clone(), reverse), &mut open)?;
+            let next = (self.started / runs, self.started % runs);
+            if let Some((&view, run)) = views.get(next.0).zip(selector.runs.get(next.1)) {
+                self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
                 self.started += 1;
                 continue;
             }
-            let Some((rank, run)) = (if reverse { self.heads.pop_last() } else { self.heads.pop_first() })
-            else {
-                return Ok(true);
-            };
-            let Some(((key, value), rest)) = open.remove(&run) else {
-                if let Some(range) = selector.runs.get(run).map(|run| run.range_from(&rank, reverse)) {
-                    self.follow(run, view.scan(range, reverse), &mut open)?;
-                }
+            let Some(Head { rank, source, .. }) = self.heads.pop() else { return Ok(true) };
+            let Some((&view, run)) = views.get(source.0).zip(selector.runs.get(source.1)) else { continue };
+            let Some(((key, value), rest)) = open.remove(&source) else {
+                self.follow(source, view.scan(run.range_from(&rank, reverse), reverse), &mut open)?;
                 continue;
             };
             // The rows of one document's elements have the same rank.
             if self.last.as_ref() != Some(&rank) {
-                if self.last.is_some() && self.is_full() {
+                if !selector.is_range && self.last.is_some() && self.is_full() {
                     self.reply.resume = self.last.take();
                     return Ok(true);
                 }
-                self.take(view, &rank, &key, value)?;
+                self.take((source.0, view), &rank, &key, value)?;
+                if self.reply.more {
+                    return Ok(true);
+                }
                 self.last = Some(rank);
             }
             self.reply.rows_read += 1;
-            self.follow(run, rest, &mut open)?;
+            self.follow(source, rest, &mut open)?;
         }
         Ok(false)
     }
@@ -214,13 +260,13 @@ impl Merge {
     /// Enters the next of `rows` into the merge.
     fn follow<'a>(
         &mut self,
-        number: usize,
+        source: Source,
         mut rows: Scan<'a>,
         open: &mut Open<'a>,
     ) -> Result<(), StoreError> {
-        if let Some((row, run)) = rows.next().transpose()?.zip(self.selector.runs.get(number)) {
-            self.heads.insert((run.rank_of(&row.0), number));
-            open.insert(number, (row, rows));
+        if let Some((row, run)) = rows.next().transpose()?.zip(self.selector.runs.get(source.1)) {
+            self.heads.push(Head { rank: run.rank_of(&row.0), source, reverse: self.selector.scan.reverse });
+            open.insert(source, (row, rows));
         }
         Ok(())
     }
@@ -237,12 +283,14 @@ impl Merge {
     /// Adds a row to the reply if its document matches.
     fn take<V: View + ?Sized>(
         &mut self,
-        view: &V,
+        (shard, view): (usize, &V),
         rank: &Bytes,
         key: &Bytes,
         value: Bytes,
     ) -> Result<(), StoreError> {
+        let is_full = self.selector.is_range && self.is_full();
         let Selector { scan, select, refinement, .. } = &*self.selector;
+        let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if scan.index == 0 {
             let expires_ms = Record::decode(&value)?.expires_ms;
             (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms }, Some(value))
@@ -253,8 +301,12 @@ impl Merge {
         if scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash)) {
             return Ok(());
         }
-        if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= self.now_ms) {
-            self.newest_deadline = self.newest_deadline.max(deadline);
+        if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= part.now_ms) {
+            part.newest_deadline = part.newest_deadline.max(deadline);
+            return Ok(());
+        }
+        if is_full {
+            self.reply.more = true;
             return Ok(());
         }
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
@@ -277,6 +329,7 @@ impl Merge {
         } else {
             self.reply_bytes +=
                 bytes_u64(rank.len() + document.as_ref().map_or(0, |document| document.body.len()));
+            part.items += 1;
             self.reply.items.push(wire::IndexItem { position: rank.clone(), document });
         }
         Ok(())

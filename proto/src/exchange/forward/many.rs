@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Answer, ForwardError, Forwarder, anyone};
 use crate::exchange::mux::CallError;
 use crate::exchange::pool::Caller;
+use crate::exchange::route::Route;
 use crate::exchange::tries::Tries;
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
@@ -91,13 +92,34 @@ impl Forwarder {
     ) -> Result<Vec<Ended>, E> {
         let read =
             |place: usize, freshness| data_request::Op::Read(wire::Read { keys: keys(place), freshness });
-        self.scatter(shards, read, came, deadline).await
+        self.scatter(shards, &[], read, came, deadline).await
     }
 
-    /// [`Self::read_as_they_come`] for any kind of read.
+    /// The node to ask first for a read of `shard`, and the shard's epoch. Where any replica may answer, it prefers a
+    /// node that `is_asked` anyway.
+    pub(crate) fn node_for(
+        &self,
+        shard: ShardId,
+        freshness: Option<&wire::Freshness>,
+        is_asked: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, u64)> {
+        let topology = self.watch.topology();
+        let info = topology.map().shard(shard)?;
+        if !anyone(freshness) {
+            return Some((topology.leader(shard)?, info.epoch));
+        }
+        let voters = info.replicas.iter().filter(|replica| replica.role() == wire::ReplicaRole::Voter);
+        match voters.map(|replica| NodeId(replica.node)).find(|&node| is_asked(node)) {
+            Some(node) => Some((node, info.epoch)),
+            None => Route::new(true).next(&topology, shard, |node| self.pool.backlog(node)),
+        }
+    }
+
+    /// [`Self::read_as_they_come`] for any kind of read. `nodes` may name the first node to ask in each place.
     pub(crate) async fn scatter<T: Reply, E>(
         &self,
         shards: &[(ShardId, Option<wire::Freshness>)],
+        nodes: &[Option<NodeId>],
         read: impl Fn(usize, Option<wire::Freshness>) -> data_request::Op + Send + Sync,
         came: impl Fn(&T) -> Result<(), E>,
         deadline: Instant,
@@ -113,6 +135,7 @@ impl Forwarder {
             let first = read(place, freshness);
             let keys = if let data_request::Op::Read(read) = &first { read.keys.len() } else { 0 };
             let mut tries = Tries::new(self, shard, anyone(freshness.as_ref()), deadline);
+            tries.prefer(nodes.get(place).copied().flatten());
             let also = |node| requests.iter().filter(|(asked, _, _)| *asked == node).count();
             match tries.attempt(|| first, also) {
                 Ok(Some(attempt)) => {

@@ -1,14 +1,9 @@
 //! Scatter-gather over the index rows of all shards: pages, counts and sizes.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-
-use super::{ForwardError, ReadContext, Reader, Why, failure};
+use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
 use crate::http_api::Size;
 use crate::index::plan::Plan;
-use crate::limits::PAGE_BYTES_MAX;
-use crate::{ShardId, format, wire};
+use crate::{NodeId, ShardId, format, wire};
 
 /// One page of a query.
 #[derive(Debug, Default)]
@@ -17,19 +12,12 @@ pub struct Found {
     pub next_page_token: Option<String>,
 }
 
-/// A row that waits to be merged.
-struct Buffered {
-    document: wire::Document,
-    /// Set on the last row received from a shard that has more.
-    refill: Option<ShardId>,
-}
-
 impl<C: ReadContext> Reader<'_, C> {
-    /// Asks each shard for about twice its share of the page, and asks again only where the merge runs out.
+    /// A page of one range of an index.
     ///
     /// # Errors
     /// The first error of a shard.
-    pub async fn query(&mut self, mut plan: Plan, page_size: u32) -> Result<Found, ForwardError> {
+    pub async fn query(&mut self, plan: Plan, page_size: u32) -> Result<Found, ForwardError> {
         let mut found = Found::default();
         if plan.is_empty() {
             return Ok(found);
@@ -38,52 +26,7 @@ impl<C: ReadContext> Reader<'_, C> {
             found.documents.extend(self.owner(&plan.index, claim).await?);
             return Ok(found);
         }
-        let shards = self.shards(plan.partition.as_deref())?;
-        let share =
-            |total: u32| total.min(4 + 2 * total / u32::try_from(shards.len().max(1)).unwrap_or(u32::MAX));
-        let request = |plan: &Plan, limit| wire::IndexScan {
-            limit,
-            limit_bytes: share(PAGE_BYTES_MAX),
-            ..scan_of(plan)
-        };
-        let mut rows = BTreeMap::new();
-        self.fetch(&shards, request(&plan, share(page_size)), &mut rows).await?;
-        let (mut left, mut bytes) = (page_size, 0);
-        while let Some((position, row)) = if plan.reverse { rows.pop_last() } else { rows.pop_first() } {
-            left = left.saturating_sub(1);
-            bytes += row.document.body.len();
-            found.documents.push(row.document);
-            if left == 0 || bytes >= PAGE_BYTES_MAX as usize {
-                found.next_page_token =
-                    (row.refill.is_some() || !rows.is_empty()).then(|| plan.token(&position));
-                break;
-            }
-            if let Some(shard) = row.refill {
-                plan.skip_past(&position);
-                self.fetch(&[shard], request(&plan, left), &mut rows).await?;
-            }
-        }
-        Ok(found)
-    }
-
-    async fn fetch(
-        &mut self,
-        shards: &[ShardId],
-        scan: wire::IndexScan,
-        rows: &mut BTreeMap<Bytes, Buffered>,
-    ) -> Result<(), ForwardError> {
-        let scans: Vec<_> = shards.iter().map(|&shard| (shard, scan.clone())).collect();
-        for (shard, reply) in self.scatter(&scans).await? {
-            if reply.more && reply.items.is_empty() {
-                return Err(failure(shard, Why::Internal, "the node reported more rows but sent none"));
-            }
-            let count = reply.items.len();
-            for (nth, item) in (1..).zip(reply.items) {
-                let refill = (reply.more && nth == count).then_some(shard);
-                rows.insert(item.position, Buffered { document: item.document.unwrap_or_default(), refill });
-            }
-        }
-        Ok(())
+        self.page_of_range(&plan, page_size).await
     }
 
     /// Counts the matches of `plan`, or without one all documents of the collection.
@@ -129,12 +72,21 @@ impl<C: ReadContext> Reader<'_, C> {
         self.sum(self.shards(None)?, scan).await.map(drop)
     }
 
-    async fn sum(&mut self, shards: Vec<ShardId>, range: wire::IndexScan) -> Result<u64, ForwardError> {
+    pub(super) async fn sum(
+        &mut self,
+        shards: Vec<ShardId>,
+        range: wire::IndexScan,
+    ) -> Result<u64, ForwardError> {
         let from = |start| wire::IndexScan { start, count: true, reverse: false, ..range.clone() };
         let mut scans: Vec<_> = shards.into_iter().map(|shard| (shard, from(range.start.clone()))).collect();
         let mut total = 0;
         while !scans.is_empty() {
             let replies = self.scatter(&scans).await?;
+            if let Some(&(shard, _)) =
+                replies.iter().find(|(_, reply)| !range.ranges.is_empty() && !reply.selected)
+            {
+                return Err(too_old(shard));
+            }
             total += replies.iter().map(|(_, reply)| reply.count).sum::<u64>();
             scans =
                 replies.into_iter().filter_map(|(shard, reply)| Some((shard, from(reply.resume?)))).collect();
@@ -146,6 +98,15 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         scans: &[(ShardId, wire::IndexScan)],
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
+        self.scatter_to(scans, &[]).await
+    }
+
+    /// `nodes` may name the first node to ask for each scan.
+    pub(super) async fn scatter_to(
+        &mut self,
+        scans: &[(ShardId, wire::IndexScan)],
+        nodes: &[Option<NodeId>],
+    ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
         let shards: Vec<_> = scans.iter().map(|&(shard, _)| (shard, self.context.freshness(shard))).collect();
         let request = |place: usize, freshness| {
             let scan = scans.get(place).map(|(_, scan)| scan.clone()).unwrap_or_default();
@@ -154,11 +115,22 @@ impl<C: ReadContext> Reader<'_, C> {
         let reserve = |reply: &wire::IndexScanReply| {
             reply.items.iter().flat_map(|item| &item.document).try_for_each(|document| self.reserve(document))
         };
-        let answers = self.forwarder.scatter(&shards, request, reserve, self.deadline).await?;
+        let answers = self.forwarder.scatter(&shards, nodes, request, reserve, self.deadline).await?;
         let mut replies = Vec::with_capacity(answers.len());
         for answer in answers {
             let answer = answer?;
             self.context.observe(&answer);
+            for other in &answer.body.merged {
+                self.context.observe(&Answer {
+                    body: (),
+                    shard: ShardId(other.shard),
+                    node: answer.node,
+                    epoch: self.map.shard(ShardId(other.shard)).map_or(0, |shard| shard.epoch),
+                    index: other.entry,
+                    successors: Vec::new(),
+                    attempts: answer.attempts,
+                });
+            }
             replies.push((answer.shard, answer.body));
         }
         Ok(replies)
@@ -172,11 +144,17 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
+/// A node may have been rolled back since the reader's map.
+pub(super) fn too_old(shard: ShardId) -> ForwardError {
+    let detail = format!("a node of shard {shard} runs a version that is too old for this query");
+    failure(shard, Why::OutdatedNode, &detail)
+}
+
 fn size_scan(collection: u32, partition: Option<&str>) -> wire::IndexScan {
     wire::IndexScan { collection, size: true, partition: partition.map(str::to_owned), ..Default::default() }
 }
 
-fn scan_of(plan: &Plan) -> wire::IndexScan {
+pub(super) fn scan_of(plan: &Plan) -> wire::IndexScan {
     wire::IndexScan {
         collection: plan.index.collection,
         index: plan.index.id,

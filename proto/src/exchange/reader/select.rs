@@ -1,22 +1,27 @@
 //! Runs a [`Selection`]: skips, merges a page from the shards' rows by rank, and counts.
 //!
-//! Each of the three takes rounds of one message to each shard that is needed, and ends at the bound on its work.
+//! Each of the three takes rounds of one request to each node that is needed, and ends at the bound on its work. A node
+//! merges its shards' rows itself. Those that it leaves out are asked separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::query::{scan_of, too_old};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
 use crate::http_api::QueryPlan;
 use crate::index::Invalid;
+use crate::index::plan::Plan;
 use crate::index::search::{Refinement, Selection, UrlPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::{ShardId, format, wire};
+use crate::{NodeId, ShardId, format, wire};
 
 /// A round may take this part of the bound.
 const ROUNDS: u32 = 8;
+/// The most shards in one request. Their applies wait while the node merges them.
+const SHARDS_MERGED_MAX: usize = 32;
 
 /// One page of a `:query`.
 #[derive(Debug, Default)]
@@ -42,6 +47,8 @@ impl Work {
 /// A selection in progress.
 struct Run<'a> {
     selection: &'a Selection,
+    /// Set for a single range, which nodes of every release can read. Its pages never end early.
+    range: Option<&'a Plan>,
     asked: BTreeSet<ShardId>,
     rows_read: u64,
     /// Of the current step.
@@ -50,7 +57,41 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(selection: &'a Selection) -> Self {
-        Self { selection, asked: BTreeSet::new(), rows_read: 0, work: Work::default() }
+        Self { selection, range: None, asked: BTreeSet::new(), rows_read: 0, work: Work::default() }
+    }
+
+    /// The request for `group`, in a round that asks this many shards.
+    fn request(&self, group: &Group, asked: usize, wanted: Wanted) -> wire::IndexScan {
+        let mut scan = match (self.range, &group.through) {
+            (Some(plan), Some(through)) => {
+                let mut rest = plan.clone();
+                rest.skip_past(through);
+                scan_of(&rest)
+            }
+            _ => self.selection.scan.clone(),
+        };
+        scan.others.clone_from(&group.others);
+        let ranks_only = match wanted {
+            Wanted::Count => {
+                scan.count = true;
+                true
+            }
+            Wanted::Matches { matches, sharing, ranks_only } => {
+                scan.limit = share(matches, group.size(), asked);
+                scan.limit_bytes = part(2 * PAGE_BYTES_MAX, group.size(), sharing).min(PAGE_BYTES_MAX);
+                ranks_only
+            }
+        };
+        if self.range.is_none() {
+            scan.select = Some(Box::new(wire::Select {
+                after: group.through.clone(),
+                ranks_only,
+                rows_max: part(QUERY_ROWS_MAX / ROUNDS, group.size(), asked),
+                bytes_max: part(QUERY_BYTES_MAX / ROUNDS, group.size(), asked),
+                ..self.selection.select.clone()
+            }));
+        }
+        scan
     }
 
     /// Whether rank `one` comes after `other`.
@@ -72,6 +113,32 @@ struct Pending {
     through: Option<Bytes>,
     /// The rank of its last match.
     last: Option<Bytes>,
+}
+
+/// The shards of one request, which have all reported through the same rank.
+struct Group {
+    shard: ShardId,
+    others: Vec<wire::OtherShard>,
+    node: Option<NodeId>,
+    through: Option<Bytes>,
+}
+
+impl Group {
+    fn size(&self) -> usize {
+        1 + self.others.len()
+    }
+}
+
+/// What a round asks for.
+#[derive(Clone, Copy)]
+enum Wanted {
+    Count,
+    /// So many matches from the shards that are asked. The `sharing` ones divide the bytes of a page among them.
+    Matches {
+        matches: u32,
+        sharing: usize,
+        ranks_only: bool,
+    },
 }
 
 /// Consecutive matches.
@@ -111,7 +178,13 @@ impl<C: ReadContext> Reader<'_, C> {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
             Some(UrlPlan::Selection(selection)) => {
-                Ok(self.total(&mut Run::new(selection), false).await?.unwrap_or_default())
+                let Some(ranges) = selection.ranges() else {
+                    return Ok(self.total(&mut Run::new(selection), false).await?.unwrap_or_default());
+                };
+                self.check_nodes()?;
+                let scan =
+                    wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
+                self.sum(self.shards(selection.partition.as_deref())?, scan).await
             }
         }
     }
@@ -157,6 +230,13 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(Ok(selected))
     }
 
+    pub(super) async fn page_of_range(&mut self, plan: &Plan, page_size: u32) -> Result<Found, ForwardError> {
+        let selection = Selection::of_range(plan, scan_of(plan));
+        let mut run = Run { range: Some(plan), ..Run::new(&selection) };
+        let merged = self.merge(&mut run, None, page_size.max(1), false).await?;
+        Ok(Found { documents: merged.documents, next_page_token: merged.after.map(|rank| plan.token(&rank)) })
+    }
+
     async fn page_after(&mut self, run: &mut Run<'_>, after: Option<Bytes>) -> Result<Found, ForwardError> {
         let selection = run.selection;
         let merged = self.merge(run, after, selection.page_size, false).await?;
@@ -166,7 +246,7 @@ impl<C: ReadContext> Reader<'_, C> {
         })
     }
 
-    /// Up to `wanted` matches after a rank. It asks each shard for about twice its share, and again where that runs out.
+    /// Up to `wanted` matches after a rank. It asks each node for its share, and again where that runs out.
     async fn merge(
         &mut self,
         run: &mut Run<'_>,
@@ -196,14 +276,10 @@ impl<C: ReadContext> Reader<'_, C> {
                 _ => true,
             };
             let (due, waiting): (Vec<_>, Vec<_>) = pending.into_iter().partition(is_due);
-            let left = wanted - merged.count;
-            let request = wire::IndexScan {
-                limit: share(left, due.len()),
-                limit_bytes: share(PAGE_BYTES_MAX, if in_turn { 1 } else { due.len() + waiting.len() }),
-                ..selection.scan.clone()
-            };
+            let sharing = if in_turn { 1 } else { due.len() + waiting.len() };
+            let left = Wanted::Matches { matches: wanted - merged.count, sharing, ranks_only };
             pending = waiting;
-            for reply in self.round(run, due, request, ranks_only, &mut pending).await? {
+            for reply in self.round(run, due, left, &mut pending).await? {
                 rows.extend(reply.items.into_iter().map(|item| (item.position, item.document)));
             }
             let frontier = run.frontier(&pending);
@@ -221,7 +297,7 @@ impl<C: ReadContext> Reader<'_, C> {
                     return Ok(merged);
                 }
             }
-            if run.work.is_spent() || (!ranks_only && Instant::now() > half_time) {
+            if run.range.is_none() && (run.work.is_spent() || (!ranks_only && Instant::now() > half_time)) {
                 merged.after = frontier;
                 break;
             }
@@ -245,52 +321,92 @@ impl<C: ReadContext> Reader<'_, C> {
             if bounded && run.work.is_spent() {
                 return Ok(None);
             }
-            let (due, request) =
-                (std::mem::take(&mut pending), wire::IndexScan { count: true, ..selection.scan.clone() });
-            let replies = self.round(run, due, request, true, &mut pending).await?;
+            let due = std::mem::take(&mut pending);
+            let replies = self.round(run, due, Wanted::Count, &mut pending).await?;
             total += replies.iter().map(|reply| reply.count).sum::<u64>();
         }
         Ok(Some(total))
     }
 
-    /// Asks each of `due` once, and adds those that have more to `pending`.
+    /// Gets one reply that covers each of `due`, and adds those that have more to `pending`.
     async fn round(
         &mut self,
         run: &mut Run<'_>,
         due: Vec<Pending>,
-        request: wire::IndexScan,
-        ranks_only: bool,
+        wanted: Wanted,
         pending: &mut Vec<Pending>,
     ) -> Result<Vec<wire::IndexScanReply>, ForwardError> {
-        format::check_nodes_for(self.map.wire(), format::V3)
-            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
-        let part = |bound: u32| bound / ROUNDS / u32::try_from(due.len().max(1)).unwrap_or(u32::MAX);
-        let (rows_max, bytes_max) = (part(QUERY_ROWS_MAX), part(QUERY_BYTES_MAX));
-        let scan = |shard: &Pending| {
-            let after = shard.through.clone();
-            let select =
-                wire::Select { after, ranks_only, rows_max, bytes_max, ..run.selection.select.clone() };
-            (shard.shard, wire::IndexScan { select: Some(Box::new(select)), ..request.clone() })
-        };
-        let scans: Vec<_> = due.iter().map(scan).collect();
-        let mut replies = Vec::with_capacity(scans.len());
-        for (Pending { shard, .. }, (_, reply)) in due.into_iter().zip(self.scatter(&scans).await?) {
-            // A node may have been rolled back since this map.
-            if !reply.selected {
-                let detail = format!("a node of shard {shard} runs a version that is too old for this query");
-                return Err(failure(shard, Why::OutdatedNode, &detail));
-            }
-            run.asked.insert(shard);
-            run.rows_read += reply.rows_read;
-            run.work =
-                Work { rows: run.work.rows + reply.rows_read, bytes: run.work.bytes + reply.bytes_read };
-            if reply.resume.is_some() {
+        if run.range.is_none() {
+            self.check_nodes()?;
+        }
+        let (asked, mut replies) = (due.len(), Vec::new());
+        let mut groups = self.groups(run, due);
+        while !groups.is_empty() {
+            let scans: Vec<_> =
+                groups.iter().map(|group| (group.shard, run.request(group, asked, wanted))).collect();
+            let nodes: Vec<_> = groups.iter().map(|group| group.node).collect();
+            let answered = self.scatter_to(&scans, &nodes).await?;
+            for (group, (shard, mut reply)) in std::mem::take(&mut groups).into_iter().zip(answered) {
                 let last = reply.items.last().map(|item| item.position.clone());
-                pending.push(Pending { shard, through: reply.resume.clone(), last });
+                if run.range.is_none() && !reply.selected {
+                    return Err(too_old(shard));
+                }
+                if reply.more {
+                    let empty = || failure(shard, Why::Internal, "the node reported more rows but sent none");
+                    reply.resume = Some(last.clone().ok_or_else(empty)?);
+                }
+                for other in
+                    std::iter::once(shard).chain(group.others.iter().map(|other| ShardId(other.shard)))
+                {
+                    if other != shard && reply.merged.iter().all(|merged| merged.shard != other.get()) {
+                        let through = group.through.clone();
+                        groups.push(Group { shard: other, others: Vec::new(), node: None, through });
+                        continue;
+                    }
+                    run.asked.insert(other);
+                    if reply.resume.is_some() {
+                        pending.push(Pending {
+                            shard: other,
+                            through: reply.resume.clone(),
+                            last: last.clone(),
+                        });
+                    }
+                }
+                run.rows_read += reply.rows_read;
+                run.work =
+                    Work { rows: run.work.rows + reply.rows_read, bytes: run.work.bytes + reply.bytes_read };
+                replies.push(reply);
             }
-            replies.push(reply);
         }
         Ok(replies)
+    }
+
+    /// Puts together the shards that one node can probably merge.
+    fn groups(&self, run: &Run<'_>, due: Vec<Pending>) -> Vec<Group> {
+        let can_merge = run.selection.index.is_some() && due.len() > 1;
+        let mut groups: Vec<Group> = Vec::new();
+        for Pending { shard, through, .. } in due {
+            let freshness = self.context.freshness(shard);
+            let has_room = |group: &Group, node: NodeId| {
+                group.node == Some(node) && group.through == through && group.size() < SHARDS_MERGED_MAX
+            };
+            let is_asked = |node: NodeId| groups.iter().any(|group| has_room(group, node));
+            let found =
+                if can_merge { self.forwarder.node_for(shard, freshness.as_ref(), is_asked) } else { None };
+            if let Some((node, epoch)) = found
+                && let Some(group) = groups.iter_mut().find(|group| has_room(group, node))
+            {
+                group.others.push(wire::OtherShard { shard: shard.get(), epoch, freshness });
+                continue;
+            }
+            groups.push(Group { shard, others: Vec::new(), node: found.map(|(node, _)| node), through });
+        }
+        groups
+    }
+
+    fn check_nodes(&self) -> Result<(), ForwardError> {
+        format::check_nodes_for(self.map.wire(), format::V3)
+            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))
     }
 
     /// The document with the selection's unique value, if it matches the rest of the filter.
@@ -326,10 +442,16 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
-/// About twice a shard's share of `total`.
-fn share(total: u32, shards: usize) -> u32 {
-    let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
-    total.min((total.saturating_mul(2) / shards).saturating_add(4))
+/// The part of `total` that falls to `some` of `all` shards, rounded up.
+fn part(total: u32, some: usize, all: usize) -> u32 {
+    u32::try_from((u64::from(total) * some as u64).div_ceil(all.max(1) as u64)).unwrap_or(u32::MAX)
+}
+
+/// How many of `total` matches to ask `some` of `all` shards for. Ids are hashed, so they seldom have more than two
+/// standard deviations above their part.
+fn share(total: u32, some: usize, all: usize) -> u32 {
+    let mean = part(total, some, all);
+    total.min(mean.saturating_add(mean.saturating_mul(4).isqrt() + 1))
 }
 
 fn too_much(member: &str, advice: &str) -> FullProblem {

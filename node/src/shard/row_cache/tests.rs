@@ -1,0 +1,91 @@
+//! Scans through the cache, compared with scans of the space.
+
+use borough_proto::ReplicaId;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::store::{Engine as _, MemoryEngine, SpaceId};
+
+struct Fixture {
+    cache: Cache,
+    rows: RowCache,
+    space: VersionedSpace,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let space = MemoryEngine::new().open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
+        Self { cache: Cache::new(8 << 20), rows: RowCache::default(), space: VersionedSpace::new(space) }
+    }
+
+    fn change(&self, key: Bytes, value: Option<Vec<u8>>) {
+        let batch = Batch { changes: vec![(key, value.map(Bytes::from))] };
+        self.rows.before_batch(&self.cache, &self.space, &batch);
+        crate::store::Space::apply(&self.space, batch).unwrap();
+    }
+
+    /// Checks the first `rows` of a scan, and returns how often it has read the engine.
+    fn engine_reads(&self, range: &KeyRange, reverse: bool, rows: usize) -> u64 {
+        let (Self { cache, space, .. }, engine_reads) = (self, &AtomicU64::new(0));
+        let cached = Cached { cache, rows: &self.rows, space, adds_documents: true, engine_reads };
+        let first = |view: &dyn View| -> Vec<_> {
+            view.scan(range.clone(), reverse).take(rows).map(Result::unwrap).collect()
+        };
+        assert_eq!(first(&cached), first(space), "{range:?}, reverse {reverse}");
+        engine_reads.load(Ordering::Relaxed)
+    }
+}
+
+fn row(rest: &[u8]) -> Bytes {
+    [b"v", rest].concat().into()
+}
+
+#[test]
+fn a_range_is_read_from_the_engine_once_until_one_of_its_rows_changes() {
+    let fixture = Fixture::new();
+    for (group, number) in (1..=2).flat_map(|group| (0..50).map(move |number| (group, number))) {
+        fixture.change(row(&[group, number]), Some(vec![number]));
+    }
+    let group = |group: u8| (Bound::Included(row(&[group])), Bound::Excluded(row(&[group + 1])));
+    let reads = |number, rows| fixture.engine_reads(&group(number), true, rows);
+    assert_eq!([reads(1, 5), reads(1, 5), reads(1, 3), reads(1, 7)], [5, 0, 0, 2]);
+    assert_eq!([reads(2, 100), reads(2, 100), reads(3, 1), reads(3, 1)], [51, 0, 1, 0]);
+    let next_page = (Bound::Included(row(&[1])), Bound::Excluded(row(&[1, 45])));
+    assert_eq!([fixture.engine_reads(&next_page, true, 5), reads(1, 10)], [3, 0]);
+    fixture.change(row(&[2, 99]), Some(vec![]));
+    assert_eq!([reads(1, 5), reads(2, 5)], [0, 5]);
+}
+
+#[test]
+fn scans_see_every_change() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let (fixture, mut random) = (Fixture::new(), StdRng::seed_from_u64(seed));
+        // Some keys share more than the longest prefix, and some rows fill an entry.
+        let start = vec![7; if seed % 4 == 0 { PREFIX_BYTES_MAX - 3 } else { 0 }];
+        let value_bytes_max = if seed % 2 == 0 { 4 } else { 2000 };
+        let key = |random: &mut StdRng| {
+            let mut key = start.clone();
+            for _ in 0..random.random_range(0..5_u8) {
+                key.push([0, 1, 2, 255][random.random_range(0..4_usize)]);
+            }
+            row(&key)
+        };
+        for _ in 0..2000 {
+            let (one, other) = (key(&mut random), key(&mut random));
+            if random.random_bool(0.15) {
+                let value = vec![random.random::<u8>(); random.random_range(0..value_bytes_max)];
+                fixture.change(one, random.random_bool(0.7).then_some(value));
+            } else if one != other {
+                let (low, high) = (one.clone().min(other.clone()), one.max(other));
+                let high =
+                    if random.random_bool(0.8) { Bound::Excluded(high) } else { Bound::Included(high) };
+                let (range, reverse) = ((Bound::Included(low), high), random.random_bool(0.2) == (seed < 10));
+                for _ in 0..2 {
+                    fixture.engine_reads(&range, reverse, random.random_range(0..20));
+                }
+            }
+        }
+    }
+}
