@@ -373,18 +373,21 @@ impl Error {
             | Self::Unavailable { refusal, .. }
             | Self::Unauthorized(refusal)
             | Self::NotBorough(refusal)
+            | Self::CollectionNotFound(refusal)
+            | Self::IdempotencyKeyReused(refusal)
             | Self::Forbidden(refusal) => {
                 refusal.problem.outcome = Outcome::Unknown;
             }
-            // Rejected by a proxy, or sent to an unknown path.
-            Self::Invalid(refusal) if !is_from_borough(&refusal.problem) || refusal.problem.status == 404 => {
+            // Rejected by a proxy, sent to an unknown path, or refused by an option that may have been set meanwhile.
+            Self::Invalid(refusal)
+                if !is_from_borough(&refusal.problem) || matches!(refusal.problem.status, 404 | 428) =>
+            {
                 refusal.problem.outcome = Outcome::Unknown;
             }
             Self::Transport { outcome, .. } | Self::DeadlineExceeded { outcome, .. } => {
                 *outcome = Outcome::Unknown
             }
             Self::NotFound(_)
-            | Self::CollectionNotFound(_)
             | Self::PreconditionFailed { .. }
             | Self::AlreadyExists { .. }
             | Self::Conflict(_)
@@ -393,7 +396,6 @@ impl Error {
             | Self::Taken { .. }
             | Self::OutOfBounds { .. }
             | Self::Invalid(_)
-            | Self::IdempotencyKeyReused(_)
             | Self::Unknown(_)
             | Self::Decode { .. }
             | Self::Encode { .. }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::error::Cause;
@@ -22,11 +23,20 @@ pub(crate) struct Answer {
     pub status: u16,
     headers: HeaderMap,
     pub body: Bytes,
+    /// An earlier attempt of the same write may have been applied.
+    pub follows_unknown: bool,
 }
 
 impl Answer {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Whether it claims to be JSON and is not.
+    pub fn is_garbled(&self) -> bool {
+        self.header("content-type") == Some("application/json")
+            && !self.body.is_empty()
+            && serde_json::from_slice::<&RawValue>(&self.body).is_err()
     }
 }
 
@@ -108,5 +118,10 @@ async fn receive(response: legacy::ResponseFuture) -> Result<Answer, Broken> {
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(Answer { status: head.status.as_u16(), headers: head.headers, body: body.freeze() })
+    Ok(Answer {
+        status: head.status.as_u16(),
+        headers: head.headers,
+        body: body.freeze(),
+        follows_unknown: false,
+    })
 }

@@ -29,6 +29,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// Attempts per router that may reach the wrong kind of server before the call fails.
 const WRONG_SERVER_ATTEMPTS: usize = 3;
+/// Garbled responses that a call asks for again. It reports the next one as [`Error::Decode`].
+const GARBLED_MAX: usize = 5;
 
 /// The routers and the connections to them.
 #[derive(Debug)]
@@ -105,6 +107,7 @@ impl Rest {
         let mut untried = self.endpoints.len();
         let mut unknown = false;
         let mut wrong_servers = 0;
+        let mut garbled = 0;
         let mut last = None;
         self.retries.deposit();
         loop {
@@ -119,7 +122,16 @@ impl Rest {
                 self.retries.refund();
             }
             let mut error = match result {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) if repeatable && garbled < GARBLED_MAX && answer.is_garbled() => {
+                    garbled += 1;
+                    unknown |= out.write;
+                    last = None;
+                    continue;
+                }
+                Ok(mut answer) => {
+                    answer.follows_unknown = unknown;
+                    return Ok(answer);
+                }
                 Err(error) => error,
             };
             if unknown {

@@ -28,7 +28,7 @@ pub(crate) use exchange::Rest;
 
 use super::{Action, BatchOp, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule, envelope};
 use crate::document::{Etag, RawDoc, parse_time};
-use crate::error::{Error, Result};
+use crate::error::{Error, Refusal, Result};
 
 /// Everything but RFC 3986's unreserved characters.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -194,7 +194,16 @@ impl Rest {
     ) -> Result<BatchReply> {
         let body = envelope(call, "writes", &writes)?;
         let out = Outgoing::write(Method::POST, format!("/v1/{collection}:batchWrite")).body(JSON, body);
-        decoded(call, &self.exchange(call, &out).await?, Outcome::Unknown)
+        let answer = self.exchange(call, &out).await?;
+        let mut reply: BatchReply = decoded(call, &answer, Outcome::Unknown)?;
+        if answer.follows_unknown {
+            // A shard that refuses an item now may have applied it for the earlier attempt.
+            for problem in reply.items.iter_mut().filter_map(|item| item.problem.as_mut()) {
+                let error = Error::from_refusal(Refusal::new(&call.operation, problem.clone()));
+                problem.outcome = error.after_unknown().outcome();
+            }
+        }
+        Ok(reply)
     }
 
     pub async fn transact(
