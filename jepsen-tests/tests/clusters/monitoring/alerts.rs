@@ -26,14 +26,14 @@ const SHORT_QUEUE: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_LENGTH_MIN", "16");
 
 struct Prometheus {
     _process: Child,
-    _dir: TempDir,
+    dir: TempDir,
     port: Port,
     /// Alerts whose fault has not been tried yet.
     untested: BTreeSet<String>,
 }
 
 impl Prometheus {
-    fn start(targets: &[String]) -> Result<Self> {
+    fn start(routers: &[String]) -> Result<Self> {
         let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
         let rules = read("deploy/monitoring/alerts.yaml")?;
         let rules = SHORTENED.iter().fold(rules, |rules, (long, short)| rules.replace(long, short));
@@ -47,7 +47,11 @@ impl Prometheus {
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": ["alerts.yaml"],
-            "scrape_configs": [{"job_name": "borough", "static_configs": [{"targets": targets}]}],
+            "scrape_configs": [{
+                "job_name": "borough",
+                "static_configs": [{"targets": routers}],
+                "file_sd_configs": [{"files": ["nodes.json"], "refresh_interval": "1s"}],
+            }],
         });
         std::fs::write(dir.path().join("prometheus.yml"), config.to_string())?;
         let process = Command::new("prometheus")
@@ -59,7 +63,16 @@ impl Prometheus {
             .context("start prometheus")?;
         let untested =
             rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
-        Ok(Self { _process: process, _dir: dir, port, untested: untested.collect() })
+        Ok(Self { _process: process, dir, port, untested: untested.collect() })
+    }
+
+    /// Must be called after every restart, because a node's admin port changes.
+    fn scrape_nodes(&self, cluster: &Cluster) -> Result<()> {
+        let nodes = cluster.nodes.iter();
+        let nodes = nodes.map(|node| json!({"targets": [node.admin], "labels": {"instance": node.name()}}));
+        let next = self.dir.path().join("next.json");
+        std::fs::write(&next, nodes.collect::<Value>().to_string())?;
+        Ok(std::fs::rename(next, self.dir.path().join("nodes.json"))?)
     }
 
     async fn query(&self, query: &str) -> Result<Vec<Value>> {
@@ -127,9 +140,8 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     let backups = cluster.dir().join("backups");
     back_up(&cluster, &backups, true).await?;
     let spare = Port::pick()?;
-    let nodes = cluster.nodes.iter().map(|node| node.admin.clone());
-    let targets: Vec<_> = nodes.chain([cluster.router.addr.clone(), spare.addr()]).collect();
-    let mut prometheus = Prometheus::start(&targets)?;
+    let mut prometheus = Prometheus::start(&[cluster.router.addr.clone(), spare.addr()])?;
+    prometheus.scrape_nodes(&cluster)?;
     under_load(&cluster, 4, "10000", healthy(&cluster, &prometheus)).await?;
     slow_disks(&cluster, &mut prometheus).await?;
     careless_router(&cluster, &spare, &mut prometheus).await?;
@@ -230,13 +242,16 @@ async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut
         node.launch().await?;
     }
     cluster.wait_whole(HEAL_LIMIT).await?;
+    prometheus.scrape_nodes(cluster)?;
     prometheus.expect(&["NoRecentBackup"]).await
 }
 
 async fn damaged_replica(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
     let (_, dead) = crate::slow::damage::block_repair(cluster).await?;
+    prometheus.scrape_nodes(cluster)?;
     prometheus.expect(&["DamageFound", "DataAtRisk"]).await?;
     cluster.node_mut(dead)?.launch().await?;
+    prometheus.scrape_nodes(cluster)?;
     cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
 }
 
