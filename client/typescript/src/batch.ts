@@ -1,0 +1,239 @@
+/** Batches of any length, transactions, and `deleteAll`: the calls that cover many documents. */
+
+import type { Call, Core } from "./call.js";
+import { BoroughError, fromProblem, invalid, isFinal } from "./error.js";
+import { isObject, stringifyJson } from "./json.js";
+import { batchText, checkOps, toResult, type Op } from "./op.js";
+import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
+import type { KeyedOptions, ReadOptions } from "./types.js";
+import { expect, isDots, itemsOf, segment } from "./wire.js";
+
+const ITEMS_MAX = 100;
+/** The limit of a request, less room for the envelope. */
+const BYTES_MAX = 8 * 2 ** 20 - 1024;
+const PARALLEL_READS = 4;
+
+/** At least one write of a batch failed. */
+export class BatchError extends BoroughError {
+  override name = "BatchError";
+  /** For each write, in order: its result, or a `BoroughError` with its own outcome. */
+  readonly results: unknown[];
+
+  /** @internal */
+  constructor(call: Call, results: unknown[], errors: BoroughError[]) {
+    const counts = `${errors.length} of ${results.length} writes failed`;
+    const known = errors.length < results.length ? "partial" : "not-applied";
+    super("batch-failed", `${counts}; the first: ${errors[0]?.message}`, {
+      outcome: errors.some((error) => error.outcome === "unknown") ? "unknown" : known,
+      idempotencyKey: call.key,
+      cause: errors[0],
+    });
+    this.results = results;
+  }
+
+  override get retryable(): boolean {
+    return this.results.some((result) => result instanceof BoroughError && result.retryable);
+  }
+}
+
+/** Each operation's result or error. A missing document is no error for a read or a delete. */
+function itemResults(call: Call, ops: readonly Op[], { body }: Reply): unknown[] {
+  const items = itemsOf(body, ops.length);
+  return ops.map((op, position) => {
+    const item = items[position];
+    expect(item);
+    if (item.problem === undefined) return toResult(op, item);
+    const error = fromProblem(call.operation, item.problem);
+    expect(error && error.status === item.status);
+    const optional = op.action === "get" || op.action === "delete";
+    return optional && error.code === "document-not-found" ? toResult(op, item) : error;
+  });
+}
+
+/** The results of a request that is of no use unless all its items succeed. */
+function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
+  const results = itemResults(call, ops, reply);
+  for (const result of results) if (result instanceof BoroughError) throw result;
+  return results;
+}
+
+export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOptions) {
+  checkOps(ops);
+  if (ops.some((op) => op.action !== "get" || op.options.if !== undefined)) {
+    throw invalid("batchGet takes only `get` operations without `if`");
+  }
+  const call = readCall(core, "batchGet", options);
+  const parts: unknown[][] = [];
+  let next = 0;
+  async function readParts(): Promise<void> {
+    while (next * ITEMS_MAX < ops.length) {
+      const number = next++;
+      const part = ops.slice(number * ITEMS_MAX, next * ITEMS_MAX);
+      const keys = part.map((op) => ({ collection: op.collection, ...op.key, ...op.options }));
+      parts[number] = await send(call, {
+        method: "POST",
+        path: "/v1:batchGet",
+        headers: readHeaders(options),
+        body: stringifyJson({ keys }),
+        decode: (reply) => allResults(call, part, reply),
+      });
+    }
+  }
+  try {
+    await Promise.all(Array.from({ length: PARALLEL_READS }, readParts));
+  } finally {
+    next = Infinity;
+  }
+  return parts.flat();
+}
+
+/** The writes of one request. */
+interface Part {
+  collection: string;
+  writes: { op: Op; position: number; text: string }[];
+  bytes: number;
+  documents: Set<string>;
+}
+
+/**
+ * A request never writes a document twice. Otherwise the first write could fail, and its retry then
+ * apply after the second.
+ */
+function split(ops: readonly Op[]): Part[] {
+  const parts: Part[] = [];
+  const open = new Map<string, Part>();
+  const encoder = new TextEncoder();
+  for (const [position, op] of ops.entries()) {
+    const [text, document] = [batchText(op), JSON.stringify(op.key)];
+    const bytes = encoder.encode(text).length + 1;
+    let part = open.get(op.collection);
+    const full = part && (part.writes.length === ITEMS_MAX || part.bytes + bytes > BYTES_MAX);
+    if (!part || full || part.documents.has(document)) {
+      part = { collection: op.collection, writes: [], bytes: 0, documents: new Set() };
+      open.set(op.collection, part);
+      parts.push(part);
+    }
+    part.writes.push({ op, position, text });
+    part.bytes += bytes;
+    part.documents.add(document);
+  }
+  return parts;
+}
+
+/**
+ * Sends one part until no item is worth retrying. A retry repeats the whole request under the same
+ * key, because the cluster recognises an item by that key and its position: the items that were
+ * applied are answered from their stored results, and only the others run again.
+ */
+async function writePart(call: Call, part: Part, key: string | undefined): Promise<unknown[]> {
+  const ops = part.writes.map(({ op }) => op);
+  const request = {
+    method: "POST",
+    path: `/v1/${part.collection}:batchWrite`,
+    body: `{"writes":[${part.writes.map(({ text }) => text).join()}]}`,
+    key,
+    decode: (reply: Reply) => itemResults(call, ops, reply),
+  };
+  const isOpen = (result: unknown) => result instanceof BoroughError && !isFinal(result);
+  const items = ops.map(() => ({ settled: false, unknown: false, result: undefined as unknown }));
+  for (let again = true; again; ) {
+    const answer = await send(call, request).catch((error: unknown) => error as BoroughError);
+    for (const [position, item] of items.entries()) {
+      if (item.settled) continue;
+      item.result = Array.isArray(answer) ? answer[position] : copy(answer);
+      item.settled = !isOpen(item.result);
+      if (item.result instanceof BoroughError) {
+        const { outcome } = call.fail(item.result, item.unknown || call.unknown);
+        item.unknown = outcome === "unknown";
+      }
+    }
+    const retry = ({ result }: { result: unknown }) =>
+      result instanceof BoroughError && result.retryable && result.code !== "internal";
+    again = Array.isArray(answer) && items.some(retry) && (await call.pause());
+  }
+  return items.map(({ result }) => result);
+}
+
+/** Each item needs its own error, because their outcomes can differ. */
+function copy(error: BoroughError): BoroughError {
+  return new BoroughError(error.code, error.message, Object.assign({ cause: error.cause }, error));
+}
+
+/** Returns each write's result or error. */
+export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[]> {
+  checkOps(ops);
+  const results = new Array<unknown>(ops.length);
+  const repeated = call.unknown;
+  let stopped = false;
+  for (const [number, part] of split(ops).entries()) {
+    call.unknown = repeated;
+    const notSent = () => {
+      const message = `${call.operation}: not sent, because an earlier write is unresolved`;
+      return call.fail(new BoroughError("not-sent", message));
+    };
+    const done: unknown[] = stopped
+      ? part.writes.map(notSent)
+      : await writePart(call, part, call.partKey(number));
+    for (const [n, { position }] of part.writes.entries()) results[position] = done[n];
+    // Later writes must not overtake one that is still on its way, or that the caller will repeat.
+    stopped ||= done.some(
+      (result) => result instanceof BoroughError && (result.retryable || result.outcome === "unknown"),
+    );
+  }
+  return results;
+}
+
+export async function batchWrite(core: Core, ops: readonly Op[], options?: KeyedOptions) {
+  const call = writeCall(core, "batchWrite", options);
+  const results = await writeAll(call, ops);
+  const errors = results.filter((result) => result instanceof BoroughError);
+  if (errors.length > 0) throw new BatchError(call, results, errors);
+  return results;
+}
+
+export async function transact(core: Core, ops: readonly Op[], options?: KeyedOptions) {
+  checkOps(ops);
+  const id = ops[0]?.key.id;
+  if (id === undefined) return [];
+  const reads = ops.every((op) => op.action === "get");
+  const call = (reads ? readCall : writeCall)(core, "transact", options);
+  // The route of one partition saves a Raft round, but needs the right to write.
+  const local = !reads && !isDots(id) && ops.every((op) => op.key.id === id);
+  const list = ops.map(({ collection, key, action, value, options }) => ({
+    ...options,
+    collection,
+    id: local ? undefined : key.id,
+    sort: key.sort,
+    [action]: value,
+  }));
+  return send(call, {
+    method: "POST",
+    path: local ? `/v1/partitions/${segment(id)}:transact` : "/v1:transact",
+    body: stringifyJson({ ops: list }),
+    decode: (reply) => allResults(call, ops, reply),
+  });
+}
+
+/** `scope` is a collection, or `partitions` for all of them. */
+export async function deleteAll(core: Core, scope: string, id: string, options?: KeyedOptions) {
+  const path = `/v1/${scope}/${segment(id)}:deleteAll`;
+  const call = writeCall(core, `deleteAll ${scope}`, options);
+  const repeated = call.unknown;
+  const decode = ({ body }: Reply) => {
+    expect(isObject(body) && typeof body.deleted === "number" && typeof body.done === "boolean");
+    return { deleted: body.deleted, done: body.done };
+  };
+  for (let part = 0, total = 0; ; part++) {
+    call.unknown = repeated;
+    try {
+      const step = await send(call, { method: "POST", path, key: call.partKey(part), decode });
+      total += step.deleted;
+      if (step.done) return total;
+    } catch (error) {
+      if (total > 0 && error instanceof BoroughError && error.outcome === "not-applied") {
+        error.outcome = "partial";
+      }
+      throw error;
+    }
+  }
+}

@@ -1,0 +1,111 @@
+/** One call of the user's: its deadline, its idempotency key, and what its attempts may have done. */
+
+import { BoroughError, invalid, isFinal } from "./error.js";
+import type { Seen } from "./session.js";
+import type { Transport } from "./transport.js";
+
+const PAUSE_MIN_MS = 20;
+const PAUSE_MAX_MS = 1000;
+
+/** What the objects of one client or session share. */
+export interface Core {
+  transport: Transport;
+  seen?: Seen;
+}
+
+export function checkTimeout(ms: number): number {
+  // Timers overflow above this.
+  if (typeof ms === "number" && ms > 0 && ms < 2 ** 31) return ms;
+  throw invalid(`${ms} is not a valid timeout in milliseconds`);
+}
+
+/** Resolves after `ms`, or as soon as `signal` aborts. */
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => {
+    const wake = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", wake);
+      resolve();
+    };
+    const timer = setTimeout(wake, signal?.aborted ? 0 : ms);
+    signal?.addEventListener("abort", wake);
+  });
+}
+
+export class Call {
+  /** Whether an attempt of the current write may have taken effect. */
+  unknown = false;
+  #pauses = 0;
+  readonly #deadline: number;
+
+  /** `key` is set for writes only. */
+  constructor(
+    readonly core: Core,
+    readonly operation: string,
+    readonly timeoutMs: number,
+    readonly signal: AbortSignal | undefined,
+    public key?: string,
+  ) {
+    this.#deadline = performance.now() + checkTimeout(timeoutMs);
+  }
+
+  get leftMs(): number {
+    return this.#deadline - performance.now();
+  }
+
+  /** The key of one request of a call that makes several. A repeat of the call gets the same ones. */
+  partKey(part: number): string | undefined {
+    return part === 0 ? this.key : `${this.key}#part${part}`;
+  }
+
+  /** Why the call cannot go on, if it cannot. `cause` is the last attempt's error. */
+  ended(cause?: BoroughError): BoroughError | undefined {
+    if (this.signal?.aborted) {
+      const reason: unknown = this.signal.reason;
+      return new BoroughError("aborted", `${this.operation}: aborted`, { cause: reason });
+    }
+    return this.leftMs < 1 ? this.timeout(cause) : undefined;
+  }
+
+  timeout(cause?: BoroughError): BoroughError {
+    const message = `${this.operation}: no result within ${this.timeoutMs} ms`;
+    return new BoroughError("timeout", message, { cause });
+  }
+
+  /** Backs off before a retry. Returns false at once if the deadline leaves no time for one. */
+  async pause(leastMs = 0): Promise<boolean> {
+    const ceilingMs = Math.min(PAUSE_MIN_MS * 2 ** this.#pauses++, PAUSE_MAX_MS);
+    const ms = leastMs + (ceilingMs * (1 + Math.random())) / 2;
+    if (ms >= this.leftMs) return false;
+    await sleep(ms, this.signal);
+    return true;
+  }
+
+  /** Waits for the user's own code, but not past the end of the call. */
+  async within<R>(work: R | PromiseLike<R>): Promise<R> {
+    const done = new AbortController();
+    const stop = () => done.abort();
+    this.signal?.addEventListener("abort", stop);
+    const ended = sleep(this.signal?.aborted ? 0 : this.leftMs, done.signal).then(() => {
+      throw this.ended() ?? this.timeout();
+    });
+    try {
+      return await Promise.race([work, ended]);
+    } finally {
+      this.signal?.removeEventListener("abort", stop);
+      stop();
+    }
+  }
+
+  /** Turns the last attempt's error into the call's, whose outcome covers all attempts. */
+  fail(error: BoroughError, unknown = this.unknown): BoroughError {
+    if (this.key === undefined) {
+      error.outcome = "not-applied";
+      return error;
+    }
+    error.idempotencyKey = this.key;
+    if (unknown && !isFinal(error)) error.outcome = "unknown";
+    if (error.outcome === "unknown") this.core.transport.doubt(this.key);
+    return error;
+  }
+}

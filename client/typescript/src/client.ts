@@ -1,0 +1,77 @@
+/** The client, and the calls that span collections. */
+
+import { batchGet, batchWrite, deleteAll, transact } from "./batch.js";
+import type { Core } from "./call.js";
+import { Collection } from "./collection.js";
+import type { Op, Results } from "./op.js";
+import { Seen } from "./session.js";
+import { Subscription } from "./subscription.js";
+import { Transport, type ClientOptions } from "./transport.js";
+import type { Data, KeyedOptions, ReadOptions } from "./types.js";
+import { watch, type Watch, type WatchOptions } from "./watch.js";
+import { segment } from "./wire.js";
+
+/** A client of one cluster. It connects when it is first used, and needs no closing. */
+export class Borough {
+  #core: Core;
+
+  constructor(options: ClientOptions = {}) {
+    this.#core = { transport: new Transport(options) };
+  }
+
+  collection<T extends object = Data>(name: string): Collection<T> {
+    return new Collection(this.#core, name);
+  }
+
+  subscription<T extends object = Data>(name: string): Subscription<T> {
+    return new Subscription(this.#core, name);
+  }
+
+  /**
+   * A client whose reads may go to followers, but see at least what it has written or read. Pass an
+   * earlier `sessionToken` to continue that session.
+   */
+  session(token?: string): Borough {
+    // Its own transport is replaced, so that both clients share what they know of the routers.
+    const session = new Borough({ url: "http://localhost" });
+    session.#core = { transport: this.#core.transport, seen: new Seen() };
+    if (token) session.#core.seen?.absorb(token);
+    return session;
+  }
+
+  /** What this session has seen. It is `undefined` outside a session and before its first call. */
+  get sessionToken(): string | undefined {
+    return this.#core.seen?.token;
+  }
+
+  /** Applies up to 100 writes, all or none, or reads up to 100 documents at one moment. */
+  async transact<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
+    return (await transact(this.#core, ops, options)) as Results<Ops>;
+  }
+
+  /** Reads any number of documents from any collections, but not at one moment. */
+  async batchGet<const Ops extends readonly Op[]>(ops: Ops, options?: ReadOptions) {
+    return (await batchGet(this.#core, ops, options)) as Results<Ops>;
+  }
+
+  /**
+   * Applies any number of writes, each by itself, and those to one document in order. If any fails,
+   * it throws a `BatchError` with all results.
+   */
+  async batchWrite<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
+    return (await batchWrite(this.#core, ops, options)) as Results<Ops>;
+  }
+
+  /** Deletes an id's documents in every collection, and returns their number. */
+  async deleteAll(id: string, options?: KeyedOptions): Promise<number> {
+    return deleteAll(this.#core, "partitions", id, options);
+  }
+
+  /** Follows the changes of one id, in every collection that records them. */
+  async watchPartition<T extends object = Data>(
+    id: string,
+    options?: WatchOptions,
+  ): Promise<Watch<T>> {
+    return watch(this.#core, `partitions/${segment(id)}`, options);
+  }
+}

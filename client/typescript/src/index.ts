@@ -1,0 +1,17 @@
+/** The Borough client. It needs only `fetch`, so nothing imported from here may use Node's modules. */
+
+export { BatchError } from "./batch.js";
+export { Borough } from "./client.js";
+export type { Collection, GetOptions, ModifyOptions, Size } from "./collection.js";
+export { BoroughError, isBoroughError } from "./error.js";
+export type { ErrorCode, Outcome, Problem } from "./error.js";
+export { and, gt, gte, has, lt, lte, ne, noneOf, not, oneOf, or } from "./filter.js";
+export type { Condition, Filter, OrderBy, Scalar, Test } from "./filter.js";
+export { parseJson, stringifyJson } from "./json.js";
+export type { Op, OpOptions, Ops, Results } from "./op.js";
+export type { Cursor, ListOptions, Page, PageOptions, QueryOptions } from "./query.js";
+export type { Delivery, LeaseStatus, PullOptions, Subscription } from "./subscription.js";
+export type { ClientOptions, Fetch, FetchResponse, TokenProvider } from "./transport.js";
+export type * from "./types.js";
+export type { Change, ChangeType, Watch, WatchOptions } from "./watch.js";
+export type { Job, WorkerOptions } from "./worker.js";

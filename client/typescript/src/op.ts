@@ -1,0 +1,139 @@
+/** Operations for batches and transactions. Building one sends nothing. */
+
+import { invalid } from "./error.js";
+import { conditionText, type Filter } from "./filter.js";
+import { isObject, stringifyJson } from "./json.js";
+import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
+import type { Preconditions, Projected, Ttl, Written } from "./types.js";
+import { duration, expect, keyOf, splitKey, toDoc, withData } from "./wire.js";
+import type { KeyParts, WireItem } from "./wire.js";
+
+type Action = "get" | "put" | "patch" | "update" | "delete" | "check" | "restore";
+
+/** An operation whose result is an `R`. */
+export class Op<R = unknown> {
+  declare private readonly result: R;
+  /** @internal */
+  constructor(
+    readonly collection: string,
+    readonly key: KeyParts,
+    readonly action: Action,
+    readonly value: unknown,
+    readonly options: Record<string, unknown>,
+  ) {}
+}
+
+/** The results of a list of operations, in its order. */
+export type Results<Ops extends readonly Op[]> = {
+  -readonly [N in keyof Ops]: ResultOf<Ops[N]>;
+};
+type ResultOf<O> = O extends Op<infer R> ? R : never;
+
+/** `if`, `ifExists` and `return` work only in transactions. */
+export interface OpOptions<T> extends Preconditions {
+  /** The document must exist and match. */
+  if?: Filter<T>;
+  /** Skips the operation if there is no document. Its result is then `null`. */
+  ifExists?: boolean;
+  /** The result has the new document as `data`; for a delete, the deleted one. */
+  return?: boolean;
+}
+
+type Returned<T, O> = O extends { return: true } ? Item<T> : unknown;
+type WriteResult<T, O> =
+  | (Written & Returned<T, O>)
+  | (O extends { ifExists: infer E } ? (true extends E ? null : never) : never);
+type OtherResult<T, O> = (KeyParts & { etag?: string } & Returned<T, O>) | null;
+
+export function checkDocument<T>(document: T): T {
+  if (isObject(document) && typeof document.then !== "function") return document;
+  throw invalid("a document must be an object");
+}
+
+/** The body of an `:update`. Unknown members stay in it, so that the router refuses them. */
+export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
+  const { orCreate, ...body } = checkDocument(changes);
+  const { ttlMs, ...start } = orCreate ?? {};
+  return {
+    ...body,
+    if: "if" in body ? conditionText(body.if) : undefined,
+    orCreate: orCreate && { ...start, ttl: duration(ttlMs) },
+  };
+}
+
+export class Ops<T> {
+  readonly #collection: string;
+
+  /** @internal */
+  constructor(collection: string) {
+    this.#collection = collection;
+  }
+
+  /** A read for `batchGet` or a transaction of reads. Only `batchGet` takes `fields`, and only a transaction `if`. */
+  get<const F extends Fields<T> | undefined = undefined>(
+    key: Key,
+    options: { fields?: F; if?: Filter<T> } = {},
+  ): Op<Doc<Projected<T, F>> | null> {
+    return this.#op(key, "get", true, options);
+  }
+
+  put<const O extends OpOptions<T> & Ttl = object>(key: Key, document: T, options?: O) {
+    return this.#op<WriteResult<T, O>>(key, "put", checkDocument(document), options);
+  }
+
+  patch<const O extends OpOptions<T> & Ttl = object>(key: Key, patch: Patch<T>, options?: O) {
+    return this.#op<WriteResult<T, O>>(key, "patch", checkDocument(patch), options);
+  }
+
+  update<const O extends OpOptions<T> & Ttl = object>(key: Key, changes: Changes<T>, options?: O) {
+    return this.#op<WriteResult<T, O>>(key, "update", changesBody(changes), options);
+  }
+
+  /** In a batch, a missing document gives `null`. In a transaction, that needs `ifExists`. */
+  delete<const O extends OpOptions<T> = object>(key: Key, options?: O) {
+    return this.#op<OtherResult<T, O>>(key, "delete", true, options);
+  }
+
+  /** Changes nothing, but fails the transaction unless its options hold. */
+  check<const O extends OpOptions<T> = object>(key: Key, options?: O) {
+    return this.#op<OtherResult<T, O>>(key, "check", true, options);
+  }
+
+  #op<R>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<R> {
+    const { ttlMs, ifAbsent, ...rest } = all;
+    const condition = "if" in rest ? conditionText(rest.if) : undefined;
+    const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: duration(ttlMs) };
+    return new Op(this.#collection, splitKey(key), action, value, options);
+  }
+}
+
+export function checkOps(ops: readonly Op[]): void {
+  if (!ops.every((op) => op instanceof Op)) throw invalid("build operations with `collection.op`");
+}
+
+/** The operation as an element of a `:batchWrite`. */
+export function batchText({ action, key, value, options }: Op): string {
+  if (action === "get" || action === "check") throw invalid(`a batch of writes cannot ${action}`);
+  for (const name of ["if", "ifExists", "return"]) {
+    if (options[name]) throw invalid(`the option \`${name}\` needs a transaction`);
+  }
+  if (action === "restore") return stringifyJson({ restore: { record: value, ...options } });
+  const members = { put: { document: value }, patch: { merge: value }, update: value, delete: {} };
+  const { ifMatch, ifAbsent, ttl } = options;
+  const write = { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key };
+  // A stray `sort` among an update's changes must not name another document.
+  return stringifyJson({ [action]: { ...write, sort: key.sort } });
+}
+
+/** The result of an item that succeeded, or found no document. */
+export function toResult(op: Op, item: WireItem): unknown {
+  const { id, sort, status = 0, etag, document } = item;
+  expect(id === op.key.id && sort === op.key.sort);
+  if (status === 404) return null;
+  expect(status >= 200 && status < 300 && (document === undefined || isObject(document)));
+  if (op.action === "get") return toDoc(item);
+  const stores = op.action !== "delete" && op.action !== "check";
+  expect(!stores || typeof etag === "string");
+  const result = { ...keyOf(item), ...(etag && { etag }), ...(stores && { created: status === 201 }) };
+  return op.options.return ? withData(result, document) : result;
+}

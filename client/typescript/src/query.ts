@@ -1,0 +1,160 @@
+/** Queries and listings, and iterating over their pages. */
+
+import type { Core } from "./call.js";
+import { invalid } from "./error.js";
+import { filterText, orderText, type Filter, type OrderBy } from "./filter.js";
+import { stringifyJson } from "./json.js";
+import { readCall, readHeaders, send } from "./transport.js";
+import type { Doc, Item, ReadOptions } from "./types.js";
+import { expect, itemsOf, queryString, segment, toDoc, toItem, type WireItem } from "./wire.js";
+
+const PAGE_SIZE_MAX = 1000;
+
+/** The deadline applies to each page. */
+export interface PageOptions extends ReadOptions {
+  /** Only the items of this id, in a sorted collection. */
+  partition?: string;
+  /** The most items in all. */
+  limit?: number | undefined;
+  /** The most items in one request, up to 1,000. Default: `limit`, or 100. */
+  pageSize?: number | undefined;
+  /** Continues after the page that had this `nextPageToken`. */
+  pageToken?: string | undefined;
+}
+
+/** `start`, `end` and `reverse` need a `partition`. */
+export interface ListOptions extends PageOptions {
+  /** The first sort key. */
+  start?: string | undefined;
+  /** The sort key to stop before. */
+  end?: string | undefined;
+  reverse?: boolean | undefined;
+}
+
+export interface QueryOptions<T, F> extends PageOptions {
+  where?: Filter<T>;
+  orderBy?: OrderBy<T>;
+  /** Returns only these fields. */
+  fields?: F;
+  /** Leaves out this many matches. */
+  skip?: number | undefined;
+  /** The first page also counts the matches of all pages. */
+  totalSize?: boolean;
+  /** Reads the whole collection instead of an index. */
+  scan?: boolean;
+  /** Pages also have a `plan`. */
+  explain?: boolean;
+}
+
+export interface Page<I> {
+  items: I[];
+  /** Absent on the last page. Other pages may be short, or even empty. */
+  nextPageToken?: string;
+  totalSize?: number;
+  plan?: { index?: string; shards: number; rowsRead: number };
+}
+
+type Load<I> = (size: number | undefined, token: string | undefined, first: boolean) => Promise<Page<I>>;
+
+/** Results that are read page by page, when they are needed. Each use starts from the beginning. */
+export class Cursor<I> implements AsyncIterable<I> {
+  readonly #load: Load<I>;
+  readonly #options: PageOptions;
+
+  /** @internal */
+  constructor(load: Load<I>, options: PageOptions) {
+    const { limit = 0 } = options;
+    if (!(Number.isInteger(limit) && limit >= 0)) throw invalid("limit must be a whole number");
+    this.#load = load;
+    this.#options = options;
+  }
+
+  async *pages(): AsyncGenerator<Page<I>, void> {
+    const { limit, pageSize = limit && Math.min(limit, PAGE_SIZE_MAX) } = this.#options;
+    let { pageToken: token } = this.#options;
+    for (let left = limit ?? Infinity, first = true; ; first = false) {
+      // A page must have room for one item, and even a limit of 0 may want `totalSize`.
+      const size = left === 0 ? 1 : pageSize && Math.min(pageSize, left);
+      const page = await this.#load(size, token, first);
+      if (left === 0) page.items = [];
+      left -= page.items.length;
+      token = page.nextPageToken;
+      yield page;
+      if (token === undefined || left <= 0) return;
+    }
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<I, void> {
+    for await (const page of this.pages()) yield* page.items;
+  }
+
+  /** One page: up to `limit` items if that is set, and otherwise the result of one request. */
+  async page(): Promise<Page<I>> {
+    let whole: Page<I> = { items: [] };
+    for await (const page of this.pages()) {
+      delete whole.nextPageToken;
+      whole = { ...whole, ...page, items: whole.items.concat(page.items) };
+      if (this.#options.limit === undefined) break;
+    }
+    return whole;
+  }
+
+  async toArray(): Promise<I[]> {
+    const pages: I[][] = [];
+    for await (const page of this.pages()) pages.push(page.items);
+    return pages.flat();
+  }
+
+  /** The first item, or `null` if there is none. */
+  async first(): Promise<I | null> {
+    const limit = Math.min(this.#options.limit ?? 1, 1);
+    for await (const item of new Cursor(this.#load, { ...this.#options, limit })) return item;
+    return null;
+  }
+}
+
+function toPage<I>(body: unknown, convert: (item: WireItem) => I): Page<I> {
+  const page = { ...(body as Page<I>), items: itemsOf(body).map(convert) };
+  expect(page.nextPageToken === undefined || typeof page.nextPageToken === "string");
+  return page;
+}
+
+/** A `partition` that is present but undefined must not widen the call to the whole collection. */
+function scope(collection: string, options: PageOptions): string {
+  if (!("partition" in options)) return `/v1/${collection}`;
+  return `/v1/${collection}/${segment(options.partition as string)}`;
+}
+
+export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
+  const { start, end, reverse } = options;
+  const path = scope(collection, options) + ("partition" in options ? ":list" : "");
+  const fixed = { keys: true, start, end, reverse: reverse || undefined };
+  const load: Load<Item<T>> = (pageSize, pageToken) =>
+    send(readCall(core, `list ${collection}`, options), {
+      method: "GET",
+      path: path + queryString({ ...fixed, pageSize, pageToken }),
+      headers: readHeaders(options),
+      decode: ({ body }) => toPage(body, toItem<T>),
+    });
+  return new Cursor(load, options);
+}
+
+export function query<T, R>(
+  core: Core,
+  collection: string,
+  options: QueryOptions<T, unknown>,
+): Cursor<Doc<R>> {
+  const { where, orderBy, fields, skip, totalSize, scan, explain } = options;
+  const path = `${scope(collection, options)}:query`;
+  const order = orderText(orderBy);
+  const fixed = { filter: filterText(where), orderBy: order, fields, skip, scan, explain };
+  const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
+    send(readCall(core, `query ${collection}`, options), {
+      method: "POST",
+      path,
+      headers: readHeaders(options),
+      body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
+      decode: ({ body }) => toPage(body, toDoc<R>),
+    });
+  return new Cursor(load, options);
+}

@@ -1,0 +1,304 @@
+/**
+ * Sends a request to the routers until it succeeds, is refused for good, or its call ends.
+ *
+ * Every attempt of a write has the same idempotency key. Only a router can say that a write failed or
+ * that a document is missing: its successes have a `Borough-Node` header, and its errors a problem type.
+ */
+
+import { Call, checkTimeout, type Core } from "./call.js";
+import { BoroughError, fromProblem, invalid } from "./error.js";
+import { parseJson, randomId } from "./json.js";
+import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
+
+/** The part of `fetch` that the client uses. */
+export type Fetch = (
+  url: string,
+  init: {
+    method: string;
+    headers: Record<string, string>;
+    body: string | undefined;
+    signal: AbortSignal;
+    redirect: "manual";
+  },
+) => Promise<FetchResponse>;
+
+export interface FetchResponse {
+  status: number;
+  headers: { get(name: string): string | null };
+  arrayBuffer(): Promise<ArrayBuffer | Uint8Array>;
+}
+
+/** Called before every attempt, so it should cache. `refresh` says that the last token got 401. */
+export type TokenProvider = (state: {
+  refresh: boolean;
+}) => string | undefined | Promise<string | undefined>;
+
+export interface ClientOptions {
+  /** One router or several. Default: `BOROUGH_ROUTER` where there is an environment, else `http://127.0.0.1:8080`. */
+  url?: string | readonly string[] | undefined;
+  /** A bearer token. Without `url`, the default is `BOROUGH_TOKEN`. */
+  token?: string | TokenProvider | undefined;
+  /** The deadline of each call, with all its attempts. Default: 10,000. */
+  timeoutMs?: number | undefined;
+  /** Replaces the global `fetch`, for example with `nodeFetch({ ca })` from `borough-client/node`. */
+  fetch?: Fetch | undefined;
+}
+
+export interface Reply {
+  status: number;
+  headers: FetchResponse["headers"];
+  /** `undefined` if the response is empty. */
+  body: unknown;
+}
+
+export interface Request<R> {
+  method: string;
+  path: string;
+  body?: string;
+  headers?: Record<string, string>;
+  /** Replaces the call's idempotency key. */
+  key?: string;
+  /** Anything it throws, other than a `BoroughError`, means that the response was damaged. */
+  decode: (reply: Reply) => R;
+}
+
+interface Router {
+  url: string;
+  shunnedUntil: number;
+}
+
+const SHUN_MS = 5000;
+const ATTEMPT_MIN_MS = 100;
+const ROUTER_TIMEOUT_MAX_MS = 60_000;
+/** Attempts for each router that may reach the wrong kind of server before the call fails. */
+const WRONG_SERVER_ATTEMPTS = 3;
+const DOUBTED_KEYS_MAX = 10_000;
+const HEADER_VALUE = /^[!-~]+(?: +[!-~]+)*$/;
+/** Node's codes for failures before a request is sent. Browsers give none. */
+const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
+const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
+
+const utf8 = new TextDecoder("utf-8", { fatal: true });
+
+export function checkHeader(name: string, value: string): string {
+  if (typeof value === "string" && HEADER_VALUE.test(value)) return value;
+  throw invalid(`${name} must be printable ASCII, and not empty`);
+}
+
+export function readCall(core: Core, operation: string, options: CallOptions = {}): Call {
+  return new Call(core, operation, options.timeoutMs ?? core.transport.timeoutMs, options.signal);
+}
+
+export function writeCall(core: Core, operation: string, options: KeyedOptions = {}): Call {
+  const { idempotencyKey: given } = options;
+  const call = readCall(core, operation, options);
+  call.key = given === undefined ? randomId() : checkHeader("idempotencyKey", given);
+  call.unknown = given !== undefined && core.transport.doubts(given);
+  return call;
+}
+
+export function readHeaders({ maxStaleMs }: ReadOptions = {}): Record<string, string> {
+  if (maxStaleMs === undefined) return {};
+  if (!(maxStaleMs >= 0)) throw invalid("maxStaleMs must not be negative");
+  const bound = maxStaleMs === Infinity ? "" : `=${Math.floor(maxStaleMs / 1000)}`;
+  return { "cache-control": `max-stale${bound}` };
+}
+
+export function send<R>(call: Call, request: Request<R>): Promise<R> {
+  return call.core.transport.send(call, request);
+}
+
+function environment(name: string): string | undefined {
+  const { process } = globalThis as { process?: { env?: Record<string, string | undefined> } };
+  return process?.env?.[name] || undefined;
+}
+
+function checkUrl(text: string): string {
+  if (/^https?:\/\/[^/@?#\s]+(\/[^?#\s]*)?$/i.test(text)) {
+    try {
+      return new URL(text).href.replace(/\/+$/, "");
+    } catch {
+      // Reported below.
+    }
+  }
+  // It may contain a password, so the message does not quote it.
+  throw invalid("a router's URL must be http:// or https://, without credentials or a query");
+}
+
+/** The system's code of a failed `fetch`, which wraps it. */
+function systemCode(error: unknown): string {
+  const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
+  const found = cause?.code ?? code;
+  return typeof found === "string" ? found : "";
+}
+
+export class Transport {
+  readonly timeoutMs: number;
+  readonly #routers: Router[];
+  readonly #token: ClientOptions["token"];
+  readonly #fetch: Fetch;
+  /** Keys of writes that ended as unknown. A repeat that is refused does not settle them. */
+  readonly #doubted = new Set<string>();
+  #turn = 0;
+
+  constructor({ url, token, timeoutMs = 10_000, fetch }: ClientOptions) {
+    const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
+    this.#routers = [urls].flat().map((url) => ({ url: checkUrl(url.trim()), shunnedUntil: 0 }));
+    if (this.#routers.length === 0) throw invalid("url must name at least one router");
+    this.#turn = Math.floor(Math.random() * this.#routers.length);
+    // The environment's token belongs to the environment's router.
+    this.#token = token ?? (url === undefined ? environment("BOROUGH_TOKEN") : undefined);
+    if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
+    this.timeoutMs = checkTimeout(timeoutMs);
+    this.#fetch = fetch ?? ((url, init) => globalThis.fetch(url, init));
+  }
+
+  doubt(key: string): void {
+    const [oldest = ""] = this.#doubted.add(key);
+    if (this.#doubted.size > DOUBTED_KEYS_MAX) this.#doubted.delete(oldest);
+  }
+
+  doubts(key: string): boolean {
+    return this.#doubted.has(key);
+  }
+
+  async send<R>(call: Call, request: Request<R>): Promise<R> {
+    const routers = this.#routers.length;
+    let [wrongServers, refresh, refreshed] = [0, false, false];
+    let last: BoroughError | undefined;
+    for (let attempt = 1; ; attempt++) {
+      let token = this.#token;
+      if (typeof token === "function") token = await provide(call, token, refresh);
+      const ended = call.ended(last);
+      if (ended) throw call.fail(ended);
+      const router = this.#pick();
+      try {
+        return await this.#attempt(call, request, router, token);
+      } catch (error) {
+        last = error as BoroughError;
+      }
+      call.unknown ||= last.outcome === "unknown";
+      const { code, status = 0, retryAfterMs } = last;
+      const routerFailed = ["connection", "not-borough", "bad-response"].includes(code);
+      if (routerFailed) router.shunnedUntil = performance.now() + SHUN_MS;
+      if (call.signal?.aborted || (code === "connection" && call.leftMs < 1)) continue;
+
+      refresh = status === 401 && typeof this.#token === "function" && !refreshed;
+      refreshed ||= refresh;
+      if (refresh) continue;
+      const wrongServer = code === "not-borough" && (status < 400 || status === 404);
+      if (wrongServer || NO_TLS.test(systemCode(last.cause))) wrongServers++;
+      // The same bug would answer a write in the same way.
+      const broken = code === "internal" && call.key !== undefined;
+      if (!last.retryable || broken || wrongServers >= WRONG_SERVER_ATTEMPTS * routers) {
+        throw call.fail(last);
+      }
+      if (routerFailed && attempt < routers) continue;
+      if (!(await call.pause(retryAfterMs))) throw call.fail(last);
+    }
+  }
+
+  /** The next router in turn that has not failed lately, or else the one that failed longest ago. */
+  #pick(): Router {
+    const routers = this.#routers;
+    const now = performance.now();
+    for (let left = routers.length; left > 0; left--) {
+      const router = routers[this.#turn++ % routers.length];
+      if (router && router.shunnedUntil <= now) return router;
+    }
+    return routers.reduce((a, b) => (a.shunnedUntil <= b.shunnedUntil ? a : b));
+  }
+
+  /** Throws only `BoroughError`s, whose outcome is that of this attempt. */
+  async #attempt<R>(call: Call, request: Request<R>, router: Router, token?: string): Promise<R> {
+    const { leftMs, signal, core } = call;
+    // With another router to turn to, one that hangs must not use up the deadline.
+    const shareMs = this.#routers.length > 1 ? Math.max(leftMs / 2, ATTEMPT_MIN_MS) : leftMs;
+    const budgetMs = Math.min(shareMs, leftMs);
+    // The router gets a little less, so that its own, more telling error arrives in time.
+    const routerMs = Math.min(budgetMs - Math.min(budgetMs / 20, 50), ROUTER_TIMEOUT_MAX_MS);
+    const headers: Record<string, string> = {
+      ...request.headers,
+      "borough-timeout-ms": String(Math.max(Math.floor(routerMs), 1)),
+    };
+    const key = request.key ?? call.key;
+    if (key !== undefined) headers["idempotency-key"] = key;
+    if (request.body !== undefined) headers["content-type"] = "application/json";
+    if (token !== undefined) headers.authorization = `Bearer ${token}`;
+    if (core.seen?.token) headers["borough-session"] = core.seen.token;
+
+    const controller = new AbortController();
+    const abort = () => controller.abort();
+    const timer = setTimeout(abort, Math.ceil(budgetMs) + 1);
+    signal?.addEventListener("abort", abort);
+    let response: FetchResponse | undefined, bytes: ArrayBuffer | Uint8Array;
+    try {
+      // Browsers refuse a `fetch` that is called as a method of another object.
+      const fetch = this.#fetch;
+      response = await fetch(router.url + request.path, {
+        method: request.method,
+        headers,
+        body: request.body,
+        signal: controller.signal,
+        redirect: "manual",
+      });
+      bytes = await response.arrayBuffer();
+    } catch (cause) {
+      const code = systemCode(cause);
+      const unsent = !response && (NO_CONNECTION.test(code) || NO_TLS.test(code));
+      const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})`;
+      const outcome = unsent ? "not-applied" : "unknown";
+      throw new BoroughError("connection", message, { cause, outcome });
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", abort);
+    }
+    return interpret(call, request, router.url, response, bytes);
+  }
+}
+
+async function provide(call: Call, provider: TokenProvider, refresh: boolean) {
+  try {
+    const token = await call.within(provider({ refresh }));
+    return token === undefined ? token : checkHeader("token", token.trim());
+  } catch (cause) {
+    const message = `${call.operation}: cannot get a token: ${String(cause)}`;
+    throw call.fail(call.ended() ?? new BoroughError("token", message, { cause }));
+  }
+}
+
+function interpret<R>(
+  call: Call,
+  request: Request<R>,
+  url: string,
+  { status, headers }: FetchResponse,
+  bytes: ArrayBuffer | Uint8Array,
+): R {
+  const fromRouter = (headers.get("borough-node") ?? headers.get("borough-shard")) !== null;
+  const session = call.core.seen && headers.get("borough-session");
+  if (session) call.core.seen?.absorb(session);
+  let error: BoroughError | undefined, cause: unknown;
+  try {
+    const empty = bytes.byteLength === 0 && headers.get("content-type") === null;
+    const body = empty ? undefined : parseJson(utf8.decode(bytes));
+    if (fromRouter && status >= 200 && status < 300) {
+      return request.decode({ status, headers, body });
+    }
+    error = fromProblem(call.operation, body);
+    if (error?.status !== status) error = undefined;
+  } catch (thrown) {
+    if (thrown instanceof BoroughError) error = thrown;
+    else cause = thrown;
+  }
+  // Whatever stands in front of a router may have forwarded the request.
+  const what = fromRouter ? "a damaged response" : "a response that is not from a Borough router";
+  error ??= new BoroughError(
+    fromRouter ? "bad-response" : "not-borough",
+    `${call.operation}: ${url} sent ${what} (status ${status})`,
+    { status, cause, outcome: "unknown" },
+  );
+  const [requestId, seconds] = [headers.get("x-request-id"), Number(headers.get("retry-after"))];
+  if (requestId) error.requestId = requestId;
+  if (seconds > 0) error.retryAfterMs = seconds * 1000;
+  throw error;
+}

@@ -1,0 +1,129 @@
+/** The types of keys, documents and options that several calls share. */
+
+import type { Filter } from "./filter.js";
+
+/** An id, or an id and a sort key in a sorted collection. */
+export type Key = string | readonly [id: string, sort: string];
+
+/** The type of an untyped collection's documents. */
+export type Data = Record<string, unknown>;
+
+/** A document with its key. */
+export interface Item<T> {
+  id: string;
+  sort?: string;
+  data: T;
+}
+
+/** A document with its key and version. */
+export interface Doc<T> extends Item<T> {
+  etag: string;
+  /** Only calls on a single document report this. */
+  expires?: Date;
+}
+
+/** The result of a write. */
+export interface Written {
+  id: string;
+  sort?: string;
+  etag: string;
+  /** Whether there was no document before. */
+  created: boolean;
+  /** Only calls on a single document report this. */
+  expires?: Date;
+}
+
+export interface CallOptions {
+  /** The deadline for the whole call, with all its attempts. Default: the client's. */
+  timeoutMs?: number | undefined;
+  /** Ends the call with the code `aborted`. A write that was already sent may still apply. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface ReadOptions extends CallOptions {
+  /** Lets followers serve a state that is at most this old. It is rounded down to seconds. */
+  maxStaleMs?: number | undefined;
+}
+
+export interface KeyedOptions extends CallOptions {
+  /** Makes a repeat of this call take no further effect. Default: a new random key. */
+  idempotencyKey?: string | undefined;
+}
+
+export interface Preconditions {
+  /** Write only if the document has this ETag. With `"*"`, it must exist. */
+  ifMatch?: string | undefined;
+  /** Write only if there is no such document. */
+  ifAbsent?: boolean | undefined;
+}
+
+export interface Ttl {
+  /** The document expires this long from now. */
+  ttlMs?: number | undefined;
+}
+
+export type WriteOptions = KeyedOptions & Preconditions & Ttl;
+
+type Known<T> = Extract<keyof T, string>;
+
+/** The field paths of `T`, such as `address.city`, down to four levels. */
+export type Path<T, Depth extends unknown[] = []> = T extends readonly unknown[] | Date
+  ? never
+  : T extends object
+    ? Depth["length"] extends 4
+      ? never
+      : { [K in Known<T>]: K | `${K}.${Path<NonNullable<T[K]>, [...Depth, K]>}` }[Known<T>]
+    : never;
+
+/** The type at a field path. */
+export type At<T, P> = T extends object
+  ? P extends keyof T
+    ? T[P]
+    : P extends `${infer Head extends Known<T>}.${infer Rest}`
+      ? At<T[Head], Rest>
+      : never
+  : never;
+
+/** Paths to the members that a projection keeps. */
+export type Fields<T> = readonly (Path<T> | "id" | "sort")[];
+
+/** What is left of `T` when only these fields are read. */
+export type Projected<T, F> = F extends readonly (infer P)[]
+  ? Pick<T, P & keyof T> & {
+      [K in P extends `${infer Head extends Known<T>}.${string}` ? Head : never]?: Partial<T[K]>;
+    }
+  : T;
+
+/** A JSON merge patch (RFC 7396): objects are merged, and `null` removes a field. */
+export type Patch<T> = T extends readonly unknown[] | Date
+  ? T
+  : T extends object
+    ? { [K in keyof T]?: Patch<T[K]> | null | undefined }
+    : T;
+
+type Amounts<T> = {
+  [P in Path<T> as number extends At<T, P> ? P : bigint extends At<T, P> ? P : never]?:
+    | number
+    | bigint;
+};
+type Elements<T> = {
+  [P in Path<T>]?: unknown extends At<T, P>
+    ? readonly unknown[]
+    : Readonly<Extract<At<T, P>, readonly unknown[]>>;
+};
+
+/** Changes that the cluster applies to one document in one atomic step. */
+export interface Changes<T> {
+  merge?: Patch<T>;
+  add?: Amounts<T>;
+  /** Bounds on the results of `add`. Past them, the code is `out-of-bounds`. */
+  atLeast?: Amounts<T>;
+  atMost?: Amounts<T>;
+  append?: Elements<T>;
+  addToSet?: Elements<T>;
+  remove?: Elements<T>;
+  /** Unless the stored document matches, the code is `precondition-failed`. */
+  if?: Filter<T>;
+  /** What the changes apply to if there is no document, and its TTL. */
+  orCreate?: { document?: Partial<T> } & Ttl;
+}

@@ -1,0 +1,113 @@
+/** Checks what goes into a request's path, and the shape of what comes back. */
+
+import { BoroughError, invalid } from "./error.js";
+import { isObject } from "./json.js";
+import type { Doc, Item, Key } from "./types.js";
+
+export interface KeyParts {
+  id: string;
+  sort?: string;
+}
+
+export function checkCollection(name: string): string {
+  if (typeof name === "string" && /^[a-z][a-z0-9_-]{0,63}$/.test(name) && name !== "partitions") {
+    return name;
+  }
+  throw invalid(`${JSON.stringify(name)} is not a valid collection name`);
+}
+
+function checkText(text: unknown): string {
+  if (typeof text !== "string") throw invalid(`a key must be a string, not ${typeof text}`);
+  if (/\p{Surrogate}/u.test(text)) throw invalid("a key must not contain a lone surrogate");
+  return text;
+}
+
+function checkKey(text: unknown): string {
+  if (text === "") throw invalid("a key must not be empty");
+  return checkText(text);
+}
+
+export function splitKey(key: Key): KeyParts {
+  if (!Array.isArray(key)) return { id: checkKey(key) };
+  if ((key as unknown[]).length !== 2) throw invalid("a key must be an id or [id, sort]");
+  return { id: checkKey(key[0]), sort: checkKey(key[1]) };
+}
+
+/** URLs drop these segments, however they are encoded, so the request would name something else. */
+export function isDots(key: string): boolean {
+  return key === "." || key === "..";
+}
+
+export function segment(key: string): string {
+  if (isDots(key)) throw invalid(`the key "${key}" works only in batches and transactions`);
+  return encodeURIComponent(checkKey(key));
+}
+
+export function queryString(parameters: Record<string, string | number | boolean | undefined>) {
+  let text = "";
+  for (const [name, value] of Object.entries(parameters)) {
+    if (value === undefined) continue;
+    text += `${text ? "&" : "?"}${name}=${encodeURIComponent(checkText(String(value)))}`;
+  }
+  return text;
+}
+
+/** Rounds up to a whole millisecond, so that a short duration never becomes none. */
+export function duration(ms: number | undefined): string | undefined {
+  if (ms === undefined) return undefined;
+  if (!(Number.isFinite(ms) && ms >= 0)) throw invalid(`${ms} is not a number of milliseconds`);
+  return `${Math.ceil(ms) / 1000}s`;
+}
+
+/** Throws unless a response has the expected shape. The transport then sends the request again. */
+export function expect(condition: unknown): asserts condition {
+  if (!condition) throw new TypeError("unexpected content");
+}
+
+/** An element of a page, a batch or a transaction. */
+export interface WireItem extends KeyParts {
+  status?: number;
+  etag?: string;
+  document?: unknown;
+  problem?: unknown;
+}
+
+export interface WirePage<I = WireItem> {
+  items: I[];
+  nextPageToken?: string;
+}
+
+/** The `items` of a response. Where they are matched by position, `count` is their number. */
+export function itemsOf<I = WireItem>(body: unknown, count?: number): I[] {
+  expect(isObject(body) && Array.isArray(body.items) && body.items.every(isObject));
+  expect(count === undefined || body.items.length === count);
+  return body.items as I[];
+}
+
+export function keyOf({ id, sort }: KeyParts): KeyParts {
+  expect(typeof id === "string");
+  return sort === undefined ? { id } : { id, sort };
+}
+
+export function toItem<T>(item: WireItem): Item<T> {
+  expect(isObject(item.document));
+  return { ...keyOf(item), data: item.document as T };
+}
+
+export function toDoc<T>(item: WireItem): Doc<T> {
+  expect(typeof item.etag === "string");
+  return { ...toItem<T>(item), etag: item.etag };
+}
+
+/** A write that returned no document still succeeded, so only reading its `data` fails. */
+export function withData<W extends object>(written: W, data: unknown): W & { data: never } {
+  const missing = () => {
+    const message =
+      "the write was applied, but returned no document: the token cannot read, " +
+      "or the cluster no longer has the document that it stored for retries";
+    throw new BoroughError("body-dropped", message, { outcome: "applied" });
+  };
+  if (data === undefined) Object.defineProperty(written, "data", { get: missing });
+  else Object.assign(written, { data });
+  return written as W & { data: never };
+}

@@ -1,0 +1,120 @@
+/** Watches and workers. */
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import type { Change, Job } from "borough-client";
+import { startCluster } from "borough-client/testing";
+import { fails, faulty, lostReply, pass, refusal, rewritten, schema, until } from "./faults.js";
+
+const cluster = await startCluster({ schema });
+after(() => cluster.stop());
+const db = cluster.client;
+const [posts, jobs] = [db.collection("posts"), db.collection<{ n: number }>("jobs")];
+const work = db.subscription<{ n: number }>("work");
+
+async function take<T>(watch: AsyncIterable<Change<T>>, count: number): Promise<Change<T>[]> {
+  const changes = [];
+  for await (const change of watch) if (changes.push(change) === count) break;
+  return changes;
+}
+
+test("a watch misses nothing through faults, and resumes at its token", async () => {
+  const faults = [pass, lostReply, rewritten(() => "{}"), refusal("overloaded", 503, false), pass];
+  const watch = await faulty(cluster.url, () => faults.shift())
+    .collection("posts")
+    .watch({ pageSize: 2 });
+  for (let n = 0; n < 6; n++) await posts.put(["a", "1"], { n });
+  const changes = [...(await take(watch, 3)), ...(await take(watch, 3))];
+  const numbers = changes.map(({ data }) => data?.n);
+  assert.deepEqual(numbers, [0, 1, 2, 3, 4, 5]);
+
+  await posts.delete(["a", "1"]);
+  const [last] = await take(await posts.watch({ token: watch.token }), 1);
+  const { type, collection, id, sort, data, previous } = last ?? assert.fail();
+  assert.deepEqual([type, collection, id, sort, data], ["deleted", "posts", "a", "1", null]);
+  assert.equal(previous?.n, 5);
+});
+
+test("a watch can start with the documents, follow one id, and be stopped", async () => {
+  const controller = new AbortController();
+  const own = await db.watchPartition("b", { signal: controller.signal });
+  await db.batchWrite([posts.op.put(["c", "1"], {}), posts.op.put(["b", "1"], { big: 2n ** 64n })]);
+  const copy = await take(await posts.watch({ from: "documents" }), 3);
+  const types = copy.map(({ type }) => type);
+  assert.deepEqual(types, ["current", "current", "complete"]);
+
+  const seen = [];
+  for await (const batch of own.batches()) {
+    seen.push(...batch.map(({ data }) => data?.big));
+    if (batch.length > 0) setTimeout(() => controller.abort(), 50);
+  }
+  assert.deepEqual(seen, [2n ** 64n]);
+  await fails(db.collection("docs").watch(), "changes-not-recorded");
+});
+
+test("leases are released, extended and acknowledged", async () => {
+  const pull = async () => {
+    for (;;) for (const delivery of await work.pull({ waitMs: 1000, leaseMs: 600_000 })) return delivery;
+  };
+  await jobs.put("manual", { n: 1 });
+  const first = await pull();
+  assert.deepEqual(await work.release([first.ackId], { delayMs: 1 }), ["ok"]);
+  const second = await pull();
+  assert.deepEqual([second.attempt, second.eventId, second.data?.n], [2, first.eventId, 1]);
+  const both = [first.ackId, second.ackId];
+  assert.deepEqual(await work.extendLease(both, 600_000), ["expired", "ok"]);
+  const faults = [lostReply];
+  const unlucky = faulty(cluster.url, () => faults.shift()).subscription("work");
+  assert.deepEqual(await unlucky.acknowledge([second.ackId]), ["unknown"]);
+  assert.deepEqual(await work.acknowledge([second.ackId]), ["expired"]);
+  await fails(db.subscription("nothing").run(() => undefined), "not-found");
+});
+
+test("a worker keeps the order of each id, retries failures and bounds its concurrency", async () => {
+  for (let n = 0; n < 3; n++) {
+    await db.batchWrite(["a", "b", "c", "d", "e"].map((id) => jobs.op.put(id, { n })));
+  }
+  const done = new Map<string, unknown[]>();
+  const [stop, errors] = [new AbortController(), [] as unknown[]];
+  let [running, most] = [0, 0];
+  const handler = async (job: Job<{ n: number }>) => {
+    most = Math.max(most, ++running);
+    await jobs.get(job.id);
+    running--;
+    if (job.id === "a") job.retryAfter(1);
+    if (job.data?.n === 1 && job.attempt === 1) throw new Error("first attempt");
+    done.set(job.id, [...(done.get(job.id) ?? []), job.data?.n]);
+  };
+  const onError = (error: unknown) => void errors.push(error);
+  const worker = work.run(handler, { concurrency: 3, signal: stop.signal, onError });
+  await until(() => [...done.values()].flat().length === 15);
+  stop.abort();
+  await worker;
+  assert.deepEqual([...done.values()], Array(5).fill([0, 1, 2]));
+  assert.ok(most <= 3 && errors.length >= 5, `${most} at once, ${errors.length} errors`);
+  assert.match(await cluster.run("subscription", "show", "work"), /"events":0/);
+});
+
+test("a worker extends its leases, learns of a lost one, and finishes its jobs when stopped", async () => {
+  let extensions = 0;
+  const counting = faulty(cluster.url, (_, url) => void (url.endsWith(":extendLease") && extensions++));
+  const stop = new AbortController();
+  const attempts: number[] = [];
+  const handler = async (job: Job<object>) => {
+    if (attempts.push(job.attempt) === 1) {
+      await work.release([job.ackId]);
+      await until(() => job.signal.aborted);
+      return;
+    }
+    const before = extensions;
+    await until(() => extensions >= before + 4 || job.signal.aborted);
+    stop.abort();
+    await jobs.get(job.id);
+    attempts.push(0);
+  };
+  await jobs.put("slow", { n: 1 });
+  const options = { concurrency: 1, leaseMs: 1500, signal: stop.signal, onError: () => undefined };
+  await counting.subscription("work").run(handler, options);
+  assert.ok(extensions > 0);
+  assert.equal(attempts.at(-1), 0);
+});

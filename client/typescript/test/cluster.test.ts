@@ -1,0 +1,65 @@
+/** The test fixture, TLS and tokens. */
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync } from "node:fs";
+import { test } from "node:test";
+import { Borough } from "borough-client";
+import { nodeFetch } from "borough-client/node";
+import { startCluster } from "borough-client/testing";
+import { fails, schema, until } from "./faults.js";
+
+function isGone(directory: string): boolean {
+  const processes = execFileSync("ps", ["-A", "-ww", "-o", "args"], { encoding: "utf8" });
+  return !processes.includes(directory) && !existsSync(directory);
+}
+
+test("a secure cluster needs its CA and a token, which a provider can renew", async (t) => {
+  const cluster = await startCluster({ secure: true });
+  t.after(() => cluster.stop());
+  const { url, ca, token } = cluster;
+  const [fetch, timeoutMs] = [nodeFetch({ ca }), 30_000];
+  const users = (options: object) => new Borough({ url, timeoutMs, ...options }).collection("users");
+  await fails(users({ token }).put("1", {}), "connection");
+  await fails(users({ token, fetch: nodeFetch() }).put("1", {}), "connection");
+  await fails(users({ fetch }).put("1", {}), "unauthorized");
+  await fails(users({ fetch, token: () => "wrong" }).put("1", {}), "unauthorized");
+  await fails(users({ fetch, token: () => Promise.reject(new Error("no")) }).put("1", {}), "token");
+  const renewing = ({ refresh }: { refresh: boolean }) => Promise.resolve(refresh ? token : "old");
+  await users({ fetch, token: renewing }).put("1", { n: 1 });
+
+  const writer = (await cluster.run("token", "create", "writer", "--right", "write")).trim();
+  const blind = await users({ fetch, token: writer }).patch("1", { n: 2 });
+  assert.equal(blind.etag, (await cluster.client.collection("users").get("1"))?.etag);
+  assert.throws(() => blind.data, { outcome: "applied" });
+
+  await cluster.apply(schema, { prefix: "t1-" });
+  await cluster.client.collection("t1-docs").put("1", {});
+  assert.ok(!isGone(cluster.directory));
+  await cluster.stop();
+  assert.ok(isGone(cluster.directory));
+});
+
+test("a cluster is removed when its test is killed, or forgets it", async () => {
+  const start = `
+    import { startCluster } from "borough-client/testing";
+    console.log((await startCluster()).directory);`;
+  const endings = ["", 'process.kill(-process.pid, "SIGKILL");'].map(async (ending) => {
+    const child = spawn(process.execPath, ["--input-type=module", "-e", start + ending], {
+      detached: true,
+      stdio: ["ignore", "pipe", "inherit"],
+    });
+    let directory = "";
+    child.stdout.on("data", (chunk: Buffer) => (directory += chunk.toString()));
+    await once(child, "close");
+    assert.match(directory, /borough-test-/);
+    await until(() => isGone(directory.trim()));
+  });
+  await Promise.all(endings);
+});
+
+test("a cluster that cannot start says why", async () => {
+  await assert.rejects(startCluster({ binary: "./missing" }), /ENOENT.*BOROUGH_BIN/s);
+  await assert.rejects(startCluster({ nodes: 0 }), /--nodes/);
+});

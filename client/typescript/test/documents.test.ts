@@ -1,0 +1,249 @@
+/** Documents, queries, batches and transactions, without faults. */
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { and, BatchError, gt, gte, has, lt, ne, noneOf, not, oneOf, or } from "borough-client";
+import { parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
+import { startCluster } from "borough-client/testing";
+import { fails, faulty, schema } from "./faults.js";
+
+const cluster = await startCluster({ schema, shards: 4 });
+after(() => cluster.stop());
+const db = cluster.client;
+const [docs, posts] = [db.collection("docs"), db.collection("posts")];
+const range = (length: number) => Array.from({ length }, (_, n) => n);
+
+test("a document is written, read under conditions and deleted", async () => {
+  const first = await docs.put("a", { n: 1, gone: true }, { ifAbsent: true, ttlMs: 600_000.4 });
+  assert.ok(first.created && first.expires);
+  await fails(docs.put("a", {}, { ifAbsent: true }), "precondition-failed");
+  const second = await docs.patch("a", { gone: null }, { ifMatch: first.etag });
+  const { etag, expires } = second;
+  assert.deepEqual(await docs.get("a"), { id: "a", etag, expires, data: { id: "a", n: 1 } });
+  assert.equal((await docs.get("a", { refreshAheadMs: 700_000 }))?.refresh, true);
+  assert.ok(await docs.get("a", { maxStaleMs: 0 }));
+  assert.ok((await docs.size({ partition: "a" })).bytes > 0);
+
+  await fails(docs.delete("a", { ifMatch: first.etag }), "precondition-failed");
+  assert.deepEqual([await docs.delete("a"), await docs.delete("a")], [true, false]);
+  assert.equal(await docs.get("a"), null);
+  await fails(docs.patch("a", {}), "document-not-found");
+  await fails(db.collection("nothing").get("a"), "collection-not-found");
+});
+
+test("create reports its key, and errors name their field and index", async () => {
+  const users = db.collection("users");
+  const made = await users.create({ email: "ada@example.com", sort: "a field" });
+  assert.deepEqual([made.data.id, made.sort], [made.id, undefined]);
+  assert.equal((await posts.create({ id: "made", sort: "x/y" })).sort, "x/y");
+  await fails(users.create({ id: made.id }), "already-exists");
+  const taken = await fails(users.create({ email: "ada@example.com" }), "unique-violation");
+  assert.deepEqual([taken.field, taken.index, taken.status], ["email", "byEmail", 409]);
+});
+
+test("odd keys reach their own document or are refused", async () => {
+  for (const key of ["a/b", "a:update", "?x=1#y", "%2e", "...", " + ", "é😀", "\\", "\n"]) {
+    await posts.put([key, key], { key });
+    assert.equal((await posts.get([key, key]))?.data.key, key);
+    const items = await posts.list({ partition: key, start: key }).toArray();
+    assert.deepEqual(items, [{ id: key, sort: key, data: { id: key, sort: key, key } }]);
+  }
+  const offline = faulty(cluster.url, () => assert.fail("a request was sent"));
+  const collection = offline.collection("posts");
+  for (const key of [".", "..", "", "\ud800", undefined, 7, {}] as string[]) {
+    await fails(collection.get(key), "invalid-argument");
+    await fails(collection.delete(["a", key]), "invalid-argument");
+    await fails(collection.deleteAll(key), "invalid-argument");
+    await fails(offline.watchPartition(key), "invalid-argument");
+    assert.throws(() => collection.list({ partition: key }), { code: "invalid-argument" });
+  }
+  for (const name of [".", "..", "", "partitions", "a/b", "a:count", "a\n"]) {
+    assert.throws(() => offline.collection(name), { code: "invalid-argument" });
+  }
+  await fails(posts.get("a/b"), "invalid-argument");
+  await db.transact([docs.op.put(".", { dot: 1 })]);
+  assert.equal((await docs.batchGet([".", ".."]))[0]?.data.dot, 1);
+});
+
+test("large numbers and odd members survive, also through an update", async () => {
+  const text =
+    '{"id":"big","__proto__":{"admin":-9007199254740993},"safe":9007199254740991,"float":1e+21,' +
+    '"list":[123456789012345678901234567890,0.1234567890123456],"text":"\\":12345678901234567890\\\\"}';
+  const data = parseJson(text) as Record<string, unknown>;
+  assert.deepEqual(data.list, [123456789012345678901234567890n, 0.1234567890123456]);
+  assert.equal(data.admin, undefined);
+  assert.equal(stringifyJson(data), text);
+  await docs.put("big", data);
+  await docs.update("big", (current) => current);
+  assert.equal((await cluster.run("get", "docs", "big")).trim(), text);
+
+  await docs.put("sum", { n: 2n ** 63n, double: 2 ** 60, escapes: '"'.repeat(400_000) });
+  const sum = await docs.update("sum", { add: { n: 1n }, if: { n: 2n ** 63n } });
+  assert.deepEqual([sum.data.n, sum.data.double], [2n ** 63n + 1n, 2 ** 60]);
+  await fails(docs.update("sum", { if: { n: 2n ** 63n } }), "precondition-failed");
+  for (const lost of [NaN, Infinity, new Map(), new Date(NaN)]) {
+    await fails(docs.patch("sum", { n: lost }), "invalid-argument");
+  }
+});
+
+test("concurrent updates with a function all count, and keep the expiry time", async () => {
+  const cache = db.collection<{ n: number }>("cache");
+  const increment = ({ n }: { n: number }) => ({ n: n + 1 });
+  await fails(cache.update("n", increment), "document-not-found");
+  await Promise.all(range(8).map(() => cache.update("n", increment, { orCreate: { n: 0 } })));
+  const before = await cache.get("n");
+  assert.equal(before?.data.n, 8);
+  const updated = await cache.update("n", increment);
+  assert.deepEqual(await cache.get("n"), { ...before, etag: updated.etag, data: { id: "n", n: 9 } });
+  assert.notDeepEqual((await cache.update("n", increment, { ttlMs: 9e6 })).expires, before.expires);
+  const never = () => new Promise<never>(() => undefined);
+  await fails(cache.update("n", never, { signal: AbortSignal.timeout(200) }), "aborted");
+});
+
+test("updates apply their changes within bounds", async () => {
+  const hit = { add: { hits: 1 }, atMost: { hits: 1 }, addToSet: { tags: ["a"] } };
+  const first = await docs.update("limit", { ...hit, orCreate: { ttlMs: 600_000 } });
+  assert.deepEqual(first.data, { id: "limit", hits: 1, tags: ["a"] });
+  assert.ok(first.created && first.expires);
+  assert.equal((await fails(docs.update("limit", hit), "out-of-bounds")).field, "hits");
+  await fails(docs.update("limit", { hits: 5 } as object), "bad-request");
+  await fails(docs.update("limit", { if: undefined }), "invalid-argument");
+  await fails(docs.delete("limit", { if: { hits: 2 } } as object), "invalid-argument");
+});
+
+interface Product {
+  shop: string;
+  price: number;
+  tags: string[];
+  maker?: { city: string };
+}
+
+test("queries filter, order, project, count and page", async () => {
+  const products = db.collection<Product>("products");
+  const product = (n: number) => ({ shop: "ab"[n % 2] ?? "", price: n, tags: [`t${n % 10}`] });
+  await db.batchWrite(range(250).map((n) => products.op.put(`p${n}`, product(n))));
+  const prices = async (where: Filter<Product>) => {
+    const found = await products.query({ where, scan: true }).toArray();
+    return found.map(({ data }) => data.price).sort((a, b) => a - b);
+  };
+  assert.deepEqual(await prices(and({ price: gte(3) }, { price: lt(8), shop: ne("a") })), [3, 5, 7]);
+  assert.deepEqual(await prices(or({ price: 1 }, { price: gt(247), shop: "a" })), [1, 248]);
+  assert.deepEqual(await prices(and({ price: lt(3) }, not({ price: 1, shop: "b" }))), [0, 2]);
+  assert.deepEqual(await prices({ price: lt(2), shop: noneOf(["a"]), "maker.city": null }), [1]);
+  assert.deepEqual([await prices(or()), await prices({ shop: oneOf([]) })], [[], []]);
+  assert.equal((await prices(or({}, { price: 1 }))).length, 250);
+  assert.equal(await products.count({ tags: has("t3") }), 25);
+  assert.equal(await products.count(and({ shop: oneOf(["a"]) }, { price: lt(10) })), 5);
+
+  const ordered = { where: { shop: oneOf(["a", "b"]) }, orderBy: { price: "desc" } } as const;
+  const options = { ...ordered, fields: ["price"], skip: 2, pageSize: 2, totalSize: true } as const;
+  const page = await products.query({ ...options, limit: 3, explain: true }).page();
+  const shown = page.items.map(({ data }) => data);
+  assert.deepEqual(shown, [{ price: 247 }, { price: 246 }, { price: 245 }]);
+  assert.deepEqual([page.totalSize, page.plan?.index], [250, "byPrice"]);
+  const next = await products.query({ ...options, pageToken: page.nextPageToken }).first();
+  assert.deepEqual(next?.data, { price: 244 });
+  const none = await products.query({ ...options, limit: 0 }).page();
+  assert.deepEqual(none, { items: [], totalSize: 250 });
+  assert.equal((await products.list().toArray()).length, 250);
+  await fails(products.query({ where: { price: 1 } }).page(), "no-index");
+});
+
+test("no field name or value can change a filter", async () => {
+  const attacks = ['" OR id != "', "a OR b", "NOT", "x:y", "(", "\\", "__proto__", "'", "\u2028"];
+  const partition = "attacks";
+  await db.batchWrite(attacks.map((text) => posts.op.put([partition, text], { [text]: text })));
+  for (const text of attacks) {
+    const found = await posts.query({ partition, where: { [text]: text } }).toArray();
+    assert.deepEqual([found.length, found[0]?.sort], [1, text]);
+  }
+  const bad = [{ a: undefined }, { a: { text: " != 1" } }, { a: [] }, { a: NaN }, "a != 1", [], null];
+  for (const where of [...bad, new Map(), { terms: ["a != 1"] }] as Filter<object>[]) {
+    assert.throws(() => posts.query({ where }), { code: "invalid-argument" });
+  }
+  await fails(posts.query({ partition, where: { a: "\ud800" } }).page(), "bad-request");
+});
+
+test("batches of any length keep their order and report each item", async () => {
+  assert.deepEqual([await db.batchWrite([]), await db.batchGet([]), await db.transact([])], [[], [], []]);
+  const sort = (n: number) => ["many", `${1000 + n}`] as const;
+  await db.batchWrite(range(1100).map((n) => posts.op.put(sort(n), { n })));
+  const read = await posts.batchGet(range(1101).map(sort), { fields: ["n"] });
+  const numbers = read.map((doc) => doc?.data.n);
+  assert.deepEqual(numbers, [...range(1100), undefined]);
+  assert.equal((await posts.list({ partition: "many", reverse: true }).first())?.sort, "2099");
+  assert.equal(await posts.deleteAll("many"), 1100);
+
+  const text = "é".repeat(500_000);
+  await db.batchWrite(range(9).map((n) => docs.op.put(`large${n}`, { text })));
+
+  const error = await fails(
+    db.batchWrite([
+      docs.op.put("order", { log: [] }),
+      docs.op.put("order", {}, { ifAbsent: true }),
+      posts.op.put(["order", "1"], {}),
+      docs.op.update("order", { append: { log: [1] } }),
+      docs.op.delete("absent"),
+    ]),
+    "batch-failed",
+    "partial",
+  );
+  assert.ok(error instanceof BatchError && !error.retryable);
+  assert.equal((error.results[1] as BoroughError).code, "precondition-failed");
+  assert.equal(error.results[4], null);
+  const [doc, post] = await db.batchGet([docs.op.get("order"), posts.op.get(["order", "1"])]);
+  assert.deepEqual([doc?.data.log, post?.sort], [[1], "1"]);
+  await fails(db.batchWrite([docs.op.delete("order", { if: { log: 1 } })]), "invalid-argument");
+  assert.equal(await db.deleteAll("order"), 2);
+});
+
+test("a transaction applies all its operations or none", async () => {
+  const accounts = db.collection<{ balance: number }>("docs");
+  await db.transact([accounts.op.put("x", { balance: 10 }), accounts.op.put("y", { balance: 0 })]);
+  const transfer = () =>
+    db.transact([
+      accounts.op.update("y", { add: { balance: 10 } }, { return: true }),
+      accounts.op.update("x", { add: { balance: -10 }, atLeast: { balance: 0 } }),
+      accounts.op.patch("z", {}, { ifExists: true }),
+      accounts.op.check("w", { ifAbsent: true }),
+    ]);
+  const [credited, debited, skipped] = await transfer();
+  assert.deepEqual([credited.data.balance, debited.created, skipped], [10, false, null]);
+  assert.equal((await fails(transfer(), "out-of-bounds")).op, 1);
+  const [y, z] = await db.transact([accounts.op.get("y"), accounts.op.get("z")]);
+  assert.deepEqual([y?.data.balance, z], [10, null]);
+  const [gone] = await db.transact([accounts.op.delete("y", { if: { balance: 10 }, return: true })]);
+  assert.equal(gone?.data.balance, 10);
+});
+
+test("a session merges concurrent responses into the token that a router would make", async () => {
+  const session = db.session();
+  const ids = range(20).map((n) => `session${n}`);
+  await Promise.all(ids.map((id) => session.collection("docs").put(id, {})));
+  const token = session.sessionToken ?? "";
+  const read = await fetch(`${cluster.url}/v1/docs/session0`, { headers: { "borough-session": token } });
+  assert.equal(read.status, 200);
+  const all = db.session();
+  await all.collection("docs").batchGet(ids);
+  assert.equal(all.sessionToken?.length, token.length);
+  for (const given of [token, "not a token\n"]) {
+    assert.ok((await db.session(given).collection("docs").batchGet(ids)).every(Boolean));
+  }
+  assert.equal(db.sessionToken, undefined);
+});
+
+test("types reject wrong fields and values", () => {
+  const products = db.collection<Product>("products");
+  // @ts-expect-error There is no such field.
+  products.query({ where: { prize: 1 } });
+  // @ts-expect-error The field is a number.
+  products.query({ where: or({ price: gt("1") }) });
+  // @ts-expect-error The field is no array.
+  products.query({ where: { shop: has("a") } });
+  // @ts-expect-error Only numbers can be added to.
+  products.op.update("a", { add: { shop: 1 } });
+  // @ts-expect-error A document must be complete.
+  products.op.put("a", { shop: "a" });
+  // @ts-expect-error A patch is an object.
+  assert.throws(() => products.op.patch("a", 1));
+});

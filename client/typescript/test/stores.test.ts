@@ -1,0 +1,122 @@
+/** The stores for `express-session` and `express-rate-limit`, inside Express. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import type { AddressInfo } from "node:net";
+import { after, test, type TestContext } from "node:test";
+import { promisify } from "node:util";
+import { BoroughRateLimitStore } from "borough-client/express-rate-limit";
+import { BoroughSessionStore } from "borough-client/express-session";
+import { startCluster } from "borough-client/testing";
+import express, { type Express } from "express";
+import { rateLimit } from "express-rate-limit";
+import session, { type SessionData } from "express-session";
+import { faulty, refusal, schema, until } from "./faults.js";
+
+declare module "express-session" {
+  interface SessionData {
+    views: number;
+    note?: string;
+  }
+}
+
+const cluster = await startCluster({ schema });
+after(() => cluster.stop());
+const { client } = cluster;
+const ODD_KEYS = [".", "..", "a/b:c", "x".repeat(2000)];
+
+async function serve(t: TestContext, app: Express) {
+  const server = app.set("env", "test").listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  const { port } = server.address() as AddressInfo;
+  return async (path: string, headers: Record<string, string> = {}) => {
+    const response = await fetch(`http://127.0.0.1:${port}${path}`, { headers });
+    return { status: response.status, headers: response.headers, text: await response.text() };
+  };
+}
+
+function sessionApp(store: BoroughSessionStore): Express {
+  const genid = (request: express.Request) => request.get("x-id") ?? "";
+  const cookie = { maxAge: 600_000 };
+  return express()
+    .use(session({ store, genid, cookie, secret: "s", resave: false, saveUninitialized: false }))
+    .get("/view", ({ session }, response) => {
+      session.note = "\ud800\0";
+      response.json((session.views = (session.views ?? 0) + 1));
+    })
+    .get("/peek", ({ session }, response) => void response.json(session.views ?? 0))
+    .get("/logout", ({ session }, response) => void session.destroy(() => response.end()));
+}
+
+test("sessions with any id are shared by servers, renewed and destroyed", async (t) => {
+  const store = new BoroughSessionStore({ client });
+  const [one, two] = [await serve(t, sessionApp(store)), await serve(t, sessionApp(store))];
+  const expiry = async () => {
+    const { id } = (await client.collection("sessions").list().first()) ?? assert.fail();
+    return Number((await client.collection("sessions").get(id))?.expires);
+  };
+  let cookie = "";
+  for (const id of ODD_KEYS) {
+    cookie = (await one("/view", { "x-id": id })).headers.get("set-cookie")?.split(";")[0] ?? "";
+    assert.equal((await two("/view", { cookie })).text, "2");
+    const before = await expiry();
+    assert.ok(before <= Date.now() + 601_000);
+    await until(async () => (await one("/peek", { cookie })).text === "2" && (await expiry()) > before);
+    await two("/logout", { cookie });
+    assert.equal((await one("/peek", { cookie, "x-id": "new" })).text, "0");
+  }
+
+  const down = faulty(cluster.url, () => refusal("unavailable", 503, true));
+  const broken = await serve(t, sessionApp(new BoroughSessionStore({ client: down })));
+  assert.ok((await broken("/peek", { cookie })).status >= 500);
+});
+
+test("the session store expires, lists and clears, and a touch revives nothing", async () => {
+  const store = new BoroughSessionStore({ client });
+  const set = promisify(store.set.bind(store));
+  const get = promisify(store.get.bind(store));
+  const length = promisify(store.length.bind(store));
+  const data = (expires?: Date) => ({ cookie: { expires }, views: 1 }) as SessionData;
+  await set("short", data(new Date(Date.now() + 200)));
+  await set("past", data(new Date(0)));
+  await promisify(store.touch.bind(store))("absent", data());
+  await until(async () => (await get("short")) === null);
+  assert.equal(await length(), 0);
+
+  for (const id of ["", "\ud800", "\ud801"]) await set(id, data());
+  assert.deepEqual(await promisify(store.all.bind(store))(), Array(3).fill({ cookie: {}, views: 1 }));
+  await promisify(store.clear.bind(store))();
+  assert.equal(await length(), 0);
+});
+
+test("servers that share a limit admit exactly that many hits for any key", async (t) => {
+  const limited = (prefix: string, options: object = {}) => {
+    const store = new BoroughRateLimitStore({ client, prefix });
+    const keyGenerator = (request: express.Request) => request.get("x-key") ?? "";
+    const limiter = rateLimit({ store, keyGenerator, limit: 5, windowMs: 600_000, ...options });
+    return { store, app: express().use(limiter, (_, response) => void response.end()) };
+  };
+  const [a, b] = [limited("api"), limited("api")];
+  const servers = [await serve(t, a.app), await serve(t, b.app)];
+  for (const key of ["", ...ODD_KEYS]) {
+    const hits = servers.flatMap((get) => Array.from({ length: 6 }, () => get("/", { "x-key": key })));
+    const statuses = (await Promise.all(hits)).map(({ status }) => status).sort();
+    assert.deepEqual(statuses, [...Array<number>(5).fill(200), ...Array<number>(7).fill(429)]);
+  }
+  const counter = await a.store.get(".");
+  assert.ok(counter?.totalHits === 12 && Number(counter.resetTime) > Date.now());
+  await a.store.resetKey(".");
+  await a.store.decrement(".");
+  assert.equal(await b.store.get("."), undefined);
+
+  const failures = limited("login", { skipSuccessfulRequests: true });
+  assert.equal((await (await serve(t, failures.app))("/", { "x-key": ".." })).status, 200);
+  await until(async () => (await failures.store.get(".."))?.totalHits === 0);
+  await a.store.resetAll();
+  assert.equal(await client.collection("rate-limits").count(), 1);
+
+  const short = await serve(t, limited("short", { limit: 1, windowMs: 200 }).app);
+  await short("/");
+  await until(async () => (await short("/")).status === 200);
+});
