@@ -1,0 +1,106 @@
+"""The client for Borough, a replicated JSON document store. Start with `Client` or `AsyncClient`."""
+
+from ._async.client import AsyncClient
+from ._async.collection import AsyncCollection
+from ._async.pages import AsyncPages, AsyncQuery
+from ._async.subscription import AsyncSubscription
+from ._async.watch import AsyncWatch
+from ._errors import (
+    AlreadyExists,
+    BatchError,
+    BodyDropped,
+    BoroughError,
+    CollectionNotFound,
+    Conflict,
+    ConnectionFailed,
+    DeadlineExceeded,
+    DecodeError,
+    DocumentNotFound,
+    Forbidden,
+    IdempotencyKeyReused,
+    InvalidRequest,
+    NoIndex,
+    NotBorough,
+    NotFound,
+    Outcome,
+    OutcomeUnknown,
+    OutOfBounds,
+    PositionExpired,
+    PreconditionFailed,
+    QuotaExceeded,
+    RateLimited,
+    RetryAfter,
+    TooLarge,
+    Unauthorized,
+    Unavailable,
+    UniqueViolation,
+)
+from ._filters import Condition, Field, Order
+from ._json import Json
+from ._ops import Op, Ops, Ref
+from ._results import Change, Document, Item, Job, Page, Size, Written
+from ._sync.client import Client
+from ._sync.collection import Collection
+from ._sync.pages import Pages, Query
+from ._sync.subscription import Subscription
+from ._sync.watch import Watch
+from ._wire import Duration, Key
+
+__all__ = [
+    "AlreadyExists",
+    "AsyncClient",
+    "AsyncCollection",
+    "AsyncPages",
+    "AsyncQuery",
+    "AsyncSubscription",
+    "AsyncWatch",
+    "BatchError",
+    "BodyDropped",
+    "BoroughError",
+    "Change",
+    "Client",
+    "Collection",
+    "CollectionNotFound",
+    "Condition",
+    "Conflict",
+    "ConnectionFailed",
+    "DeadlineExceeded",
+    "DecodeError",
+    "Document",
+    "DocumentNotFound",
+    "Duration",
+    "Field",
+    "Forbidden",
+    "IdempotencyKeyReused",
+    "InvalidRequest",
+    "Item",
+    "Job",
+    "Json",
+    "Key",
+    "NoIndex",
+    "NotBorough",
+    "NotFound",
+    "Op",
+    "Ops",
+    "Order",
+    "OutOfBounds",
+    "Outcome",
+    "OutcomeUnknown",
+    "Page",
+    "Pages",
+    "PositionExpired",
+    "PreconditionFailed",
+    "Query",
+    "QuotaExceeded",
+    "RateLimited",
+    "Ref",
+    "RetryAfter",
+    "Size",
+    "Subscription",
+    "TooLarge",
+    "Unauthorized",
+    "Unavailable",
+    "UniqueViolation",
+    "Watch",
+    "Written",
+]

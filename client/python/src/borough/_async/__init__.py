@@ -1,0 +1,1 @@
+"""The asyncio client, from which `scripts/generate.py` derives the synchronous one."""

@@ -1,0 +1,321 @@
+"""The calls on one collection."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+
+from .. import _errors as errors
+from .. import _requests as requests
+from .. import _wire as wire
+from .._call import Reply, Request, backoff, in_time
+from .._filters import OrderBy, Where, filter_text, order_text
+from .._json import PLAIN, Codec, ExactFloat, Json, encoded, expect, join, parser
+from .._ops import Changes, Numbers, Op, Ops, Ref
+from .._results import Document, Item, Size, Written, typed
+from .._wire import Duration, Key
+from .pages import AsyncListing, AsyncPages, AsyncQuery, Paging
+from .runtime import Deferred, resolve, sleep
+from .sender import Sender
+from .watch import AsyncWatch, Images
+
+if TYPE_CHECKING:
+    import builtins
+
+    from typing_extensions import Unpack
+
+T = TypeVar("T")
+
+
+class AsyncCollection(Generic[T]):
+    """The documents of one collection. A key is an id, or `(id, sort)` in a sorted collection.
+
+    Common arguments:
+        timeout: The deadline of the call, including its retries.
+        max_stale: Lets any replica that is at most this stale serve the read.
+        idempotency_key: Repeating the write with this key returns the first result and changes nothing.
+        if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
+        ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
+    """
+
+    def __init__(self, sender: Sender, name: str, codec: Codec[T]) -> None:
+        self.name = name
+        self.ops = Ops(name, codec)
+        """Makes writes for the client's `transact` and `batch_write`."""
+        self._sender, self._codec = sender, codec
+
+    def ref(self, key: Key, *, fields: Iterable[str] | None = None, where: Where | None = None) -> Ref:
+        """Names a document for the client's `batch_get`, which takes `fields`, or `snapshot`, which takes `where`."""
+        codec = self._codec if fields is None else PLAIN
+        return Ref(self.name, *wire.split(key), wire.names(fields), filter_text(where), codec)
+
+    async def get(
+        self,
+        key: Key,
+        *,
+        max_stale: Duration | None = None,
+        refresh_ahead: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Document[T] | None:
+        """Reads a document. `None` means that Borough itself says there is none.
+
+        Once the document expires within `refresh_ahead`, one reader gets it with `refresh` set.
+        """
+        query = wire.query_string(refreshAhead=wire.duration_text(refresh_ahead))
+        try:
+            document = await self._sender.send(requests.get(self.name, key, query, wire.freshness(max_stale)), timeout)
+        except errors.DocumentNotFound:
+            return None
+        return typed(document, self._codec)
+
+    async def batch_get(
+        self, keys: Iterable[Key], *, max_stale: Duration | None = None, timeout: Duration | None = None
+    ) -> builtins.list[Document[T] | None]:
+        """Reads any number of documents, in the order given."""
+        if isinstance(keys, str):
+            raise errors.InvalidRequest("batch_get takes a list of keys, not one string")
+        return await self._sender.batch_get([self.ref(key) for key in keys], max_stale, timeout)
+
+    async def create(
+        self,
+        value: T,
+        *,
+        ttl: Duration | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Written[T]:
+        """Stores a new document under its `id` field, or under a generated id. Raises `AlreadyExists`."""
+        request = requests.create(self.name, self._codec, value, ttl)
+        return await self._sender.write(request, self._sender.settings.deadline(timeout), idempotency_key)
+
+    async def put(
+        self,
+        key: Key,
+        value: T,
+        *,
+        ttl: Duration | None = None,
+        if_match: str | None = None,
+        if_absent: bool = False,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Written[T]:
+        """Creates or replaces a document. With `if_absent`, an existing one raises `AlreadyExists`."""
+        op = self.ops.put(key, value, ttl=ttl, if_match=if_match, if_absent=if_absent)
+        return await self._write(op, idempotency_key, timeout)
+
+    async def patch(
+        self,
+        key: Key,
+        merge: Mapping[str, Any],
+        *,
+        ttl: Duration | None = None,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Written[T]:
+        """Applies a merge patch, in which `None` removes a field. Raises `DocumentNotFound`."""
+        return await self._write(self.ops.patch(key, merge, ttl=ttl, if_match=if_match), idempotency_key, timeout)
+
+    async def add(
+        self,
+        key: Key,
+        amounts: Numbers,
+        *,
+        at_least: Numbers | None = None,
+        at_most: Numbers | None = None,
+        ttl: Duration | None = None,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Written[T]:
+        """Adds to counters exactly, within inclusive bounds. Raises `OutOfBounds` or `DocumentNotFound`."""
+        op = self.ops.add(key, amounts, at_least=at_least, at_most=at_most, ttl=ttl, if_match=if_match)
+        return await self._write(op, idempotency_key, timeout)
+
+    async def edit(
+        self,
+        key: Key,
+        *,
+        ttl: Duration | None = None,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+        **changes: Unpack[Changes],
+    ) -> Written[T]:
+        """Changes a document in one atomic write, without reading it first.
+
+        The changes are `merge`, `add` (with `at_least` and `at_most`), `append`, `add_to_set` and `remove`. A stored
+        document must match `where`. If there is none, they apply to `or_create`, which lives for `create_ttl`.
+        """
+        return await self._write(self.ops.edit(key, ttl=ttl, if_match=if_match, **changes), idempotency_key, timeout)
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Deletes a document, and returns whether there was one."""
+        try:
+            await self._write(self.ops.delete(key, if_match=if_match), idempotency_key, timeout)
+        except errors.DocumentNotFound:
+            return False
+        return True
+
+    async def _write(self, op: Op, idempotency_key: str | None, timeout: Duration | None) -> Written[T]:
+        return await self._sender.write(requests.write(op), self._sender.settings.deadline(timeout), idempotency_key)
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[T], Deferred[T]],
+        *,
+        default: T | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Written[T]:
+        """Replaces a document with `change(document)`, and starts over if another writer came first.
+
+        `change` can run several times, but at most one of its results is stored. A missing document counts as
+        `default`, or raises `DocumentNotFound`. After `OutcomeUnknown`, another call could apply the change twice.
+        """
+        deadline, conflicts = self._sender.settings.deadline(timeout), 0
+        while True:
+            try:
+                current = await self._read_exactly(key, deadline)
+                value = self._codec.decode(current.data, current.id)
+            except errors.DocumentNotFound:
+                if default is None:
+                    raise
+                current, value = None, copy.deepcopy(default)
+            body = self._codec.encode(await resolve(change(value)), exact=True)
+            try:
+                return await self._replace(key, current, body, ttl, deadline)
+            except errors.PreconditionFailed:
+                conflicts += 1
+                pause = backoff(conflicts, first=0.005, most=0.2)
+                if not in_time(pause, deadline):
+                    raise
+            except errors.OutcomeUnknown as error:
+                # The caller cannot send the same bytes again.
+                error.idempotency_key, error.retryable = None, False
+                raise
+            await sleep(pause)
+
+    async def _read_exactly(self, key: Key, deadline: float) -> Document[Json]:
+        """Reads the latest version, with numbers that keep their digits if they are written back."""
+        request = requests.get(self.name, key, "", {"cache-control": "no-cache"})
+        if self._sender.settings.parse is parser(float):
+            read = request.read
+            request.read = lambda reply: read(dataclasses.replace(reply, parse=parser(ExactFloat)))
+        return await self._sender.run(self._sender.call(request, deadline))
+
+    async def _replace(
+        self, key: Key, current: Document[Json] | None, body: bytes, ttl: Duration | None, deadline: float
+    ) -> Written[T]:
+        etag = current.etag if current else None
+        if current is None or current.expires is None or ttl is not None:
+            op = self.ops._op(key, "put", {"document": body}, ttl, etag, current is None)
+            return await self._sender.write(requests.write(op), deadline, None)
+        # A put would remove the expiry time, which only a restore can keep exactly.
+        record = encoded(id=current.id, sort=current.sort, expires=current.expires.isoformat()) | {"document": body}
+        op = self.ops._op(key, "restore", {"record": join(record)}, None, etag)
+        try:
+            [written] = await self._sender.batch_write([op], lambda: deadline, None)
+        except errors.BatchError as error:
+            failure = expect(errors.BoroughError, error.results[0])
+            raise failure from failure.__cause__
+        document = self._sender.settings.parse(body.decode())
+        return dataclasses.replace(written, expires=current.expires, _document=document)
+
+    async def delete_all(self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None) -> int:
+        """Deletes all items of an id, in atomic steps of up to 1,000, and returns their number."""
+        return await self._sender.delete_all(wire.partition_path(self.name, id), timeout, idempotency_key)
+
+    def query(
+        self,
+        where: Where | None = None,
+        *,
+        order_by: OrderBy | None = None,
+        partition: str | None = None,
+        limit: int | None = None,
+        skip: int | None = None,
+        page_size: int | None = None,
+        scan: bool = False,
+        max_stale: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncQuery[T]:
+        """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
+
+        Nothing is sent until you read the result. `timeout` covers each page.
+        """
+        paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
+        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        return AsyncQuery(paging, members, self._codec)
+
+    def list(
+        self,
+        partition: str | None = None,
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        page_size: int | None = None,
+        max_stale: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncPages[Item[T]]:
+        """All documents, or the items of one id with sort keys from `start` up to but excluding `end`."""
+        path = self._path(partition) + ("" if partition is None else ":list")
+        paging = Paging(self._sender, path, limit, page_size, wire.freshness(max_stale), timeout)
+        return AsyncListing(paging, {"start": start, "end": end, "reverse": "true" if reverse else None}, self._codec)
+
+    async def count(
+        self, where: Where | None = None, *, max_stale: Duration | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Counts exactly. One index must serve all of `where`; for other conditions, use a query's `count`."""
+        target = f"/v1/{self.name}:count" + wire.query_string(filter=filter_text(where))
+
+        def read(reply: Reply) -> int:
+            return expect(int, reply.json()["count"])
+
+        request = Request(f"count {self.name}", "GET", target, read, headers=wire.freshness(max_stale))
+        return await self._sender.send(request, timeout)
+
+    async def size(self, partition: str | None = None, *, timeout: Duration | None = None) -> Size:
+        """The stored bytes of the collection or of one id."""
+
+        def read(reply: Reply) -> Size:
+            size = reply.json()
+            return Size(expect(int, size["bytes"]), size.get("maxBytes"))
+
+        request = Request(f"size of {self.name}", "GET", f"{self._path(partition)}:size", read)
+        return await self._sender.send(request, timeout)
+
+    async def watch(
+        self,
+        *,
+        start: Literal["now", "oldest", "documents"] = "now",
+        token: str | None = None,
+        images: Images | None = None,
+        slice: tuple[int, int] | None = None,
+        page_size: int | None = None,
+    ) -> AsyncWatch[T]:
+        """Starts following the changes. No write after this call returns is missed.
+
+        Args:
+            start: With `documents`, all documents come first, followed by a `complete` event.
+            token: An earlier watch's `token`. It overrides `start`.
+            images: Asks for fewer documents than are recorded.
+            slice: `(k, n)` follows part k of n equal parts of the ids, counting from 1.
+        """
+        part = None if slice is None else f"{slice[0]}/{slice[1]}"
+        parameters = {"from": start, "images": images, "slice": part, "pageSize": page_size}
+        return await AsyncWatch(self._sender, self._path(None), parameters, token, self._codec)._start()
+
+    def _path(self, partition: str | None) -> str:
+        return f"/v1/{self.name}" if partition is None else wire.partition_path(self.name, partition)

@@ -1,0 +1,131 @@
+"""Listings and queries, which fetch their pages as they are read."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from .._call import Reply, Request
+from .._errors import InvalidRequest
+from .._json import PLAIN, Codec, Json, encoded, expect, join
+from .._results import Document, Item, Page, read_document, typed
+from .._wire import Duration, query_string
+from .sender import Sender
+
+T = TypeVar("T")
+
+_PAGE_SIZE_MAX = 1000
+
+
+@dataclass(frozen=True)
+class Paging:
+    sender: Sender
+    path: str
+    limit: int | None
+    page_size: int | None
+    headers: Mapping[str, str]
+    timeout: Duration | None
+
+    def __post_init__(self) -> None:
+        if self.limit is not None and self.limit < 0:
+            raise InvalidRequest("`limit` must not be below zero")
+
+    def size(self, limit: int | None) -> int | None:
+        if limit is None:
+            return self.page_size
+        return min(limit, _PAGE_SIZE_MAX if self.page_size is None else self.page_size)
+
+    async def fetch(self, suffix: str, body: bytes | None, read_item: Callable[[Json], T], total: bool) -> Page[T]:
+        def read(reply: Reply) -> Page[T]:
+            page = reply.json()
+            items = [read_item(item) for item in expect(list, page["items"])]
+            total_size = expect(int, page["totalSize"]) if total else None
+            return Page(items, page.get("nextPageToken"), total_size, page.get("plan"))
+
+        method, operation = ("POST", "query") if body else ("GET", "list")
+        request = Request(f"{operation} {self.path[4:]}", method, self.path + suffix, read, body, self.headers)
+        return await self.sender.send(request, self.timeout)
+
+
+class AsyncPages(ABC, Generic[T]):
+    """Results in pages. Iterate over it for all of them; each iteration starts from the beginning."""
+
+    _paging: Paging
+
+    @abstractmethod
+    async def _fetch(self, token: str | None, size: int | None) -> Page[T]: ...
+
+    async def page(self, token: str | None = None) -> Page[T]:
+        """The first page, or the one after the page whose `next_page_token` this is."""
+        return await self._fetch(token, self._paging.size(self._paging.limit))
+
+    def pages(self, token: str | None = None) -> AsyncIterator[Page[T]]:
+        """Each page, up to `limit` results in all."""
+        return self._pages(token, self._paging.limit)
+
+    async def _pages(self, token: str | None, left: int | None) -> AsyncIterator[Page[T]]:
+        while left != 0:
+            page = await self._fetch(token, self._paging.size(left))
+            token, left = page.next_page_token, None if left is None else left - len(page.items)
+            yield page
+            if token is None:
+                return
+
+    async def __aiter__(self) -> AsyncIterator[T]:
+        async for page in self.pages():
+            for item in page.items:
+                yield item
+
+    async def all(self) -> list[T]:
+        """All results, up to `limit`."""
+        return [item async for item in self]
+
+    async def first(self) -> T | None:
+        """The first result, if there is one."""
+        found = [item async for page in self._pages(None, 0 if self._paging.limit == 0 else 1) for item in page.items]
+        return found[0] if found else None
+
+
+class AsyncListing(AsyncPages[Item[T]]):
+    def __init__(self, paging: Paging, parameters: Mapping[str, str | None], codec: Codec[T]) -> None:
+        self._paging, self._parameters, self._codec = paging, parameters, codec
+
+    async def _fetch(self, token: str | None, size: int | None) -> Page[Item[T]]:
+        def read(item: Json) -> Item[Json]:
+            return Item(expect(str, item["id"]), item.get("sort"), expect(dict, item["document"]))
+
+        query = query_string(keys="true", pageToken=token, pageSize=size, **self._parameters)
+        page = await self._paging.fetch(query, None, read, False)
+        items = [Item(item.id, item.sort, self._codec.decode(item.data, item.id)) for item in page.items]
+        return Page(items, page.next_page_token)
+
+
+class AsyncQuery(AsyncPages[Document[T]]):
+    """The results of a query."""
+
+    def __init__(self, paging: Paging, members: dict[str, bytes], codec: Codec[T]) -> None:
+        self._paging, self._members, self._codec = paging, members, codec
+
+    def select(self, *fields: str) -> AsyncQuery[Json]:
+        """The same query, but only these fields of each document. Without any, it returns keys and ETags."""
+        return AsyncQuery(self._paging, self._members | encoded(fields=fields), PLAIN)
+
+    async def page(
+        self, token: str | None = None, *, total_size: bool = False, explain: bool = False
+    ) -> Page[Document[T]]:
+        """One page. `total_size` also counts the matches of all pages, and `explain` adds the `plan`."""
+        return await self._fetch(token, self._paging.size(self._paging.limit), totalSize=total_size, explain=explain)
+
+    async def count(self) -> int:
+        """The number of matches, whatever `skip` and `limit` are. It can read about 100,000 rows."""
+        members = {name: value for name, value in self._members.items() if name != "skip"}
+        page = await AsyncQuery(self._paging, members, PLAIN).select()._fetch(None, 1, totalSize=True)
+        return expect(int, page.total_size)
+
+    async def _fetch(self, token: str | None, size: int | None, **options: Any) -> Page[Document[T]]:
+        body = join(self._members | encoded(pageToken=token, pageSize=size, **options))
+        page = await self._paging.fetch(":query", body, read_document, options.get("totalSize", False))
+        items = [typed(document, self._codec) for document in page.items]
+        return Page(items, page.next_page_token, page.total_size, page.plan)

@@ -1,0 +1,110 @@
+"""Runs requests, and the calls that take several."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from .. import _batch as batch
+from .. import _errors as errors
+from .. import _requests as requests
+from .._call import Broken, Call, IdempotencyKey, Request, Settings
+from .._errors import BoroughError
+from .._ops import Op, Ref
+from .._results import Document, Written, typed
+from .._session import Session
+from .._wire import BATCH_ITEMS_MAX, Duration, freshness
+from .runtime import Connections, Deferred, resolve, sleep
+
+R = TypeVar("R")
+Token = str | Callable[[], Deferred[str]]
+
+
+@dataclass
+class Sender:
+    settings: Settings
+    connections: Connections
+    token: Token | None = field(repr=False)
+    session: Session | None = None
+
+    def call(self, request: Request[R], deadline: float, key: IdempotencyKey | None = None) -> Call[R]:
+        return Call(self.settings, self.session, request, deadline, key)
+
+    async def run(self, call: Call[R]) -> R:
+        while True:
+            try:
+                request = call.begin(await self._token(call))
+                try:
+                    response, body = await self.connections.send(
+                        call.router, request, call.attempt_deadline, call.request.background
+                    )
+                except Broken as cause:
+                    raise call.broken(cause) from cause.__cause__
+                return call.received(response, body)
+            except BoroughError as error:
+                pause = call.pause(error, renews_token=callable(self.token))
+            await sleep(pause)
+
+    async def _token(self, call: Call[Any]) -> str | None:
+        if not callable(self.token):
+            return self.token
+        try:
+            token: str = await resolve(self.token(), call.deadline)
+        except Exception as error:
+            message = f"{call.request.operation}: the token provider failed: {error!r}"
+            raise errors.Unauthorized(message, retryable=True) from error
+        return token
+
+    async def send(self, request: Request[R], timeout: Duration | None) -> R:
+        return await self.run(self.call(request, self.settings.deadline(timeout) + request.wait))
+
+    async def write(self, request: Request[R], deadline: float, idempotency_key: str | None) -> R:
+        with self.settings.keyed(idempotency_key) as key:
+            return await self.run(self.call(request, deadline, key))
+
+    async def batch_get(
+        self, refs: Sequence[Ref], max_stale: Duration | None, timeout: Duration | None
+    ) -> list[Document[Any] | None]:
+        deadline, found = self.settings.deadlines(timeout), []
+        for start in range(0, len(refs), BATCH_ITEMS_MAX):
+            reads = batch.Reads(refs[start : start + BATCH_ITEMS_MAX], freshness(max_stale))
+            call = self.call(reads.request, deadline())
+            found += await self.run(call)
+        return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
+
+    async def batch_write(
+        self, ops: Sequence[Op], deadline: Callable[[], float], idempotency_key: str | None
+    ) -> list[Written[Any]]:
+        parts = batch.split(ops)
+        results: dict[int, batch.Result] = {}
+        with self.settings.keyed(idempotency_key) as key:
+            stopped = False
+            for number, writes in enumerate(parts):
+                failure: BoroughError | None = None
+                call = self.call(writes.request(), deadline(), key.part(number))
+                if stopped:
+                    failure = errors.Unavailable(f"{writes.operation}: not sent, because an earlier write failed")
+                else:
+                    try:
+                        await self.run(call)
+                    except BoroughError as error:
+                        failure = error
+                latest = writes.results(key, failure, call.in_doubt)
+                results |= latest
+                # Later writes must not overtake one that is still in flight, or that a repeat would apply.
+                stopped = any(isinstance(result, BoroughError) and result.retryable for result in latest.values())
+            return batch.conclude([results[position] for position in range(len(ops))])
+
+    async def delete_all(self, path: str, timeout: Duration | None, idempotency_key: str | None) -> int:
+        deadline, total, number, done = self.settings.deadlines(timeout), 0, 0, False
+        with self.settings.keyed(idempotency_key) as key:
+            while not done:
+                try:
+                    deleted, done = await self.run(self.call(requests.delete_all(path), deadline(), key.part(number)))
+                except BoroughError as error:
+                    if total and error.outcome == "not-applied":
+                        raise errors.unknown(error, key.text) from error
+                    raise
+                total, number = total + deleted, number + 1
+        return total

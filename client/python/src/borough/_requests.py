@@ -1,0 +1,142 @@
+"""The requests for documents and transactions, each with the function that reads its response."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+from . import _wire as wire
+from ._call import Reply, Request
+from ._errors import InvalidRequest, TooLarge
+from ._json import Codec, Json, encoded, expect, join
+from ._ops import Op, Ref
+from ._results import Document, Written, read_document
+
+T = TypeVar("T")
+
+_ROUTES = {
+    "put": ("PUT", ""),
+    "patch": ("PATCH", ""),
+    "delete": ("DELETE", ""),
+    "add": ("POST", ":add"),
+    "update": ("POST", ":update"),
+}
+
+
+def bounded(operation: str, body: bytes, limit: int) -> bytes:
+    """A router that refuses a body midway may break the connection, which would hide the refusal."""
+    if len(body) > limit:
+        message = f"{operation}: the request has {len(body)} bytes; the limit is {limit}"
+        raise TooLarge(message, type="too-large", limit=limit)
+    return body
+
+
+def get(collection: str, key: wire.Key, query: str, headers: Mapping[str, str]) -> Request[Document[Json]]:
+    id, sort = wire.split(key)
+    path = wire.document_path(collection, id, sort)
+    operation = f"get {path[4:]}"
+
+    def read(reply: Reply) -> Document[Json]:
+        data, headers = expect(dict, reply.json()), reply.headers
+        if sort is None and "etag" not in headers and "items" in data and "id" not in data:
+            raise InvalidRequest(f"{operation}: the collection is sorted, so its keys are (id, sort)")
+        expires = wire.read_time(headers.get("borough-expires"))
+        return Document(id, sort, data, wire.read_etag(headers["etag"]), expires, "borough-refresh" in headers)
+
+    return Request(operation, "GET", path + query, read, headers=headers)
+
+
+def _written(reply: Reply, id: str, sort: str | None, document: Json | None, codec: Codec[T]) -> Written[T]:
+    etag, expires = wire.read_etag(reply.headers["etag"]), wire.read_time(reply.headers.get("borough-expires"))
+    return Written(id, sort, etag, reply.status == 201, False, expires, document, codec)
+
+
+def write(op: Op) -> Request[Written[Any]]:
+    method, suffix = _ROUTES[op.action]
+    path = wire.document_path(op.collection, op.id, op.sort)
+    operation = f"{op.action} {path[4:]}"
+    body = join(op._members) if suffix else next(iter(op._members.values()), None)
+    headers = {"if-none-match": "*"} if op._options["ifAbsent"] else {}
+    if op._options["ifMatch"]:
+        headers["if-match"] = op._options["ifMatch"]
+
+    def read(reply: Reply) -> Written[Any]:
+        if op.action == "delete":
+            return Written(op.id, op.sort, "", False, False, None, None, op._codec)
+        withheld = not reply.body and ("borough-body" in reply.headers or "content-type" not in reply.headers)
+        return _written(reply, op.id, op.sort, None if withheld else expect(dict, reply.json()), op._codec)
+
+    target = path + suffix + wire.query_string(ttl=op._options["ttl"])
+    body = body and bounded(operation, body, wire.DOCUMENT_BYTES_MAX)
+    return Request(operation, method, target, read, body, headers, True, lambda _: op._options["ifAbsent"])
+
+
+def create(collection: str, codec: Codec[T], value: T, ttl: wire.Duration | None) -> Request[Written[T]]:
+    operation = f"create in {collection}"
+
+    def read(reply: Reply) -> Written[T]:
+        document = expect(dict, reply.json())
+        if "location" not in reply.headers:
+            # A key is `.` or `..`. Unless the id is, the collection must be sorted.
+            sort = document.get("sort")
+            return _written(reply, str(document["id"]), None if sort is None else str(sort), document, codec)
+        id, *rest = map(unquote, reply.headers["location"].rpartition(f"/v1/{collection}/")[2].split("/"))
+        return _written(reply, id, rest[0] if rest else None, document, codec)
+
+    body = bounded(operation, codec.encode(value), wire.DOCUMENT_BYTES_MAX)
+    target = f"/v1/{collection}" + wire.query_string(ttl=wire.duration_text(ttl))
+    return Request(operation, "POST", target, read, body, write=True)
+
+
+def delete_all(path: str) -> Request[tuple[int, bool]]:
+    def read(reply: Reply) -> tuple[int, bool]:
+        step = reply.json()
+        return expect(int, step["deleted"]), expect(bool, step["done"])
+
+    return Request(f"delete all of {path[4:]}", "POST", f"{path}:deleteAll", read, b"{}", write=True)
+
+
+def envelope(operation: str, name: str, parts: Sequence[bytes]) -> bytes:
+    return bounded(operation, join({name: b"[" + b",".join(parts) + b"]"}), wire.BATCH_BYTES_MAX)
+
+
+def items(reply: Reply, asked: Sequence[Op | Ref]) -> list[Json]:
+    """Results are matched by position, so their keys must be those of the request."""
+    found: list[Json] = reply.json()["items"]
+    if [(item["id"], item.get("sort")) for item in found] != [(one.id, one.sort) for one in asked]:
+        raise ValueError("the items are not those of the request")
+    return found
+
+
+def written_item(op: Op, item: Json) -> Written[Any]:
+    if (status := item["status"]) not in (200, 201, 204, 404):
+        raise ValueError(f"an item has status {status!r}")
+    has_version = status in (200, 201) and (op.action != "check" or "etag" in item)
+    etag = wire.read_etag(item["etag"]) if has_version else ""
+    return Written(op.id, op.sort, etag, status == 201, status == 404, None, item.get("document"), op._codec)
+
+
+def transact(ops: Sequence[Op]) -> Request[list[Written[Any]]]:
+    # The route for one partition saves a Raft round.
+    local = all(op.id == ops[0].id for op in ops) and ops[0].id not in (".", "..")
+    return Request(
+        "transact",
+        "POST",
+        (wire.partition_path("partitions", ops[0].id) if local else "/v1") + ":transact",
+        lambda reply: list(map(written_item, ops, items(reply, ops))),
+        envelope("transact", "ops", [op._in_transaction(with_id=not local) for op in ops]),
+        write=True,
+        if_absent=lambda position: position is not None and ops[position]._options["ifAbsent"],
+    )
+
+
+def snapshot(refs: Sequence[Ref]) -> Request[list[Document[Json] | None]]:
+    if any(ref._fields is not None for ref in refs):
+        raise InvalidRequest("a snapshot reads whole documents; `fields` needs batch_get")
+    ops = [encoded(collection=ref.collection, id=ref.id, sort=ref.sort, get=True, **{"if": ref._where}) for ref in refs]
+
+    def read(reply: Reply) -> list[Document[Json] | None]:
+        return [None if item["status"] == 404 else read_document(item) for item in items(reply, refs)]
+
+    return Request("snapshot", "POST", "/v1:transact", read, envelope("snapshot", "ops", list(map(join, ops))))

@@ -1,0 +1,129 @@
+"""Checks and encodes the parts of requests: names, keys, versions and durations."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable
+from datetime import datetime, timedelta, timezone
+from urllib.parse import quote, urlencode
+
+from ._errors import InvalidRequest
+
+Key = str | tuple[str, str]
+"""An id, or an id and a sort key."""
+Duration = float | timedelta
+"""A number counts seconds."""
+
+BATCH_ITEMS_MAX = 100
+BATCH_BYTES_MAX = 8 << 20
+DOCUMENT_BYTES_MAX = 1 << 20
+EVENTS_MAX = 1000
+
+_COLLECTION = re.compile(r"[a-z][a-z0-9_-]{0,63}")
+_ETAG = re.compile(r'"[!#-~]+"')
+_HEADER = re.compile(r"[!-~]([ -~]*[!-~])?")
+_TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z")
+
+
+def collection_name(name: str) -> str:
+    if not isinstance(name, str) or not _COLLECTION.fullmatch(name) or name == "partitions":
+        raise InvalidRequest(f"{name!r} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter")
+    return name
+
+
+def _key_part(text: str, field: str, bytes_max: int) -> str:
+    try:
+        if isinstance(text, str) and 0 < len(text.encode()) <= bytes_max:
+            return text
+    except UnicodeEncodeError:
+        pass
+    message = f"{field} must be a string of 1 to {bytes_max} bytes of UTF-8, not {text!r:.80}"
+    raise InvalidRequest(message, type="bad-id", field=field)
+
+
+def split(key: Key) -> tuple[str, str | None]:
+    if isinstance(key, tuple) and len(key) == 2:
+        return _key_part(key[0], "id", 256), _key_part(key[1], "sort", 1024)
+    return _key_part(key, "id", 256), None
+
+
+def segment(text: str) -> str:
+    if text in (".", ".."):
+        # URL parsers and proxies resolve these, even if they are percent-encoded.
+        raise InvalidRequest(f"{text!r} cannot be a key in a URL; use batch_get or batch_write", type="bad-id")
+    return quote(text, safe="")
+
+
+def partition_path(collection: str, id: str) -> str:
+    return f"/v1/{collection}/{segment(_key_part(id, 'id', 256))}"
+
+
+def document_path(collection: str, id: str, sort: str | None) -> str:
+    path = f"/v1/{collection}/{segment(id)}"
+    return path if sort is None else f"{path}/{segment(sort)}"
+
+
+def query_string(**parameters: str | int | None) -> str:
+    present = {name: value for name, value in parameters.items() if value is not None}
+    try:
+        return "?" + urlencode(present, quote_via=quote) if present else ""
+    except UnicodeEncodeError as error:
+        raise InvalidRequest(f"a parameter is not valid Unicode: {error}") from error
+
+
+def names(fields: Iterable[str] | None) -> list[str] | None:
+    if isinstance(fields, str):
+        raise InvalidRequest("`fields` takes a list of field paths, not one string")
+    return None if fields is None else list(fields)
+
+
+def header_value(name: str, value: str) -> str:
+    if not isinstance(value, str) or not _HEADER.fullmatch(value):
+        # The value may be a secret.
+        raise InvalidRequest(f"{name} must be printable ASCII, and not empty")
+    return value
+
+
+def precondition(if_match: str | None) -> str | None:
+    if if_match is not None and not (isinstance(if_match, str) and (if_match == "*" or _ETAG.fullmatch(if_match))):
+        raise InvalidRequest(f'`if_match` takes an ETag with its quotes, or "*", not {if_match!r:.80}')
+    return if_match
+
+
+def read_etag(text: str) -> str:
+    # A proxy that compresses responses weakens the tag, which still names the version.
+    etag = text.removeprefix("W/")
+    if not _ETAG.fullmatch(etag):
+        raise ValueError(f"{text!r} is not an ETag")
+    return etag
+
+
+def seconds(duration: Duration) -> float:
+    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(value, (int, float)) or not 0 <= value < 1e12:
+        raise InvalidRequest(f"{duration!r} is not a duration; use seconds or a timedelta, not below zero")
+    return value
+
+
+def duration_text(duration: Duration | None) -> str | None:
+    """Rounds to milliseconds, but never down to zero."""
+    if duration is None:
+        return None
+    value = seconds(duration)
+    whole, fraction = divmod(round(value * 1000) or math.ceil(value), 1000)
+    return f"{whole}.{fraction:03}s" if fraction else f"{whole}s"
+
+
+def freshness(max_stale: Duration | None) -> dict[str, str]:
+    return {} if max_stale is None else {"cache-control": f"max-stale={int(seconds(max_stale))}"}
+
+
+def read_time(text: str | None) -> datetime | None:
+    if text is None:
+        return None
+    # Python 3.10 parses neither `Z` nor every number of decimals.
+    if not (match := _TIME.fullmatch(text)):
+        raise ValueError(f"{text!r} is not a time")
+    microsecond = int((match[2] or "").ljust(6, "0")[:6])
+    return datetime.fromisoformat(match[1]).replace(microsecond=microsecond, tzinfo=timezone.utc)

@@ -1,0 +1,170 @@
+"""Watches and workers."""
+
+import asyncio
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pydantic
+import pytest
+
+import borough
+from blocking import Blocking, until
+from proxy import bare, drop, forward
+
+
+def take(watch, count):
+    return list(itertools.islice(watch, count))
+
+
+def test_a_watch_reports_changes_and_resumes(db, docs, id):
+    class Counter(pydantic.BaseModel):
+        n: int
+
+    watch, partition = db.collection("docs", Counter).watch(), db.watch_partition(id)
+    start = watch.token
+    docs.put(id, {"n": 1})
+    etag = docs.patch(id, {"n": None}).etag
+    docs.delete(id)
+    created, merged, deleted = take(watch, 3)
+    assert (created.kind, created.collection, created.id, created.document) == ("created", "docs", id, Counter(n=1))
+    assert (merged.kind, merged.etag, merged.previous) == ("merged", etag, Counter(n=1))
+    with pytest.raises(borough.DecodeError):
+        _ = merged.document
+    assert (deleted.kind, deleted.document, created.sequence < deleted.sequence) == ("deleted", None, True)
+    assert [change.event_id for change in take(partition, 3)] == [created.event_id, merged.event_id, deleted.event_id]
+    assert docs.watch(token=watch.token).poll(0) == []
+
+    again = docs.watch(token=start, images="none")
+    assert (next(again).document, again.token) == (None, start)
+    assert [change.kind for change in again.poll()] == ["merged", "deleted"]
+    again.close()
+    assert list(again) == []
+
+
+def test_a_watch_can_start_with_the_documents(db, docs, id):
+    docs.put(id, {})
+    listed = []
+    for part in (1, 2):
+        watch = docs.watch(start="documents", slice=(part, 2), page_size=1000, images="none")
+        listed += [change.id for change in itertools.takewhile(lambda change: change.kind != "complete", watch)]
+    assert id in listed and len(listed) == docs.count()
+    with pytest.raises(borough.Conflict):
+        db.collection("items").watch()
+
+
+@pytest.fixture
+def queue(cluster, id):
+    """The name of a new collection and of its subscription."""
+    name = f"q{id}"
+    cluster.run("collection", "create", name, "--sort-key")
+    cluster.run("subscription", "create", name, "--collection", name)
+    yield name
+    cluster.run("collection", "delete", name)
+
+
+@contextmanager
+def running(db, queue, handler, **options):
+    """Runs a worker, whose handler can block."""
+    is_async = isinstance(db, Blocking)
+    stop = asyncio.Event() if is_async else threading.Event()
+    handle = (lambda job: asyncio.to_thread(handler, job)) if is_async else handler
+
+    def halt():
+        db.loop.call_soon_threadsafe(stop.set) if is_async else stop.set()
+
+    with ThreadPoolExecutor(1) as thread:
+        worker = thread.submit(db.subscription(queue).run, handle, stop=stop, **options)
+        try:
+            yield halt
+        finally:
+            halt()
+        worker.result(60)
+
+
+def backlog(cluster, queue):
+    return '"events":0' not in cluster.run("subscription", "show", queue).replace(" ", "")
+
+
+def test_jobs_can_be_pulled_by_hand(db, queue):
+    jobs = db.subscription(queue)
+    db.collection(queue).put(("a", "1"), {"n": 1})
+    [job] = until(lambda: jobs.pull(wait=5, lease=600))
+    assert (job.key, job.attempt, job.document["n"]) == (("a", "1"), 1, 1)
+    assert jobs.extend_lease([job], 900) == jobs.release([job], delay=0.01) == [True]
+    [again] = until(lambda: jobs.pull(wait=5, lease=600))
+    assert (again.attempt, jobs.acknowledge([job, again]), jobs.acknowledge([])) == (2, [False, True], [])
+    with pytest.raises(borough.NotFound):
+        db.subscription("missing").run(print)
+
+
+def test_a_worker_retries_failures_in_order_through_faults(connect, cluster, proxy, queue):
+    db, done, faults = connect(proxy.url), [], [drop, bare(502)]
+
+    def handle(job):
+        if job.sort == "1" and job.attempt == 1:
+            raise borough.RetryAfter(0.05) if job.id == "a" else ValueError("planted")
+        done.append(job.key)
+
+    keys = [(id, sort) for id in "ab" for sort in "012"]
+    db.batch_write(db.collection(queue).ops.put(key, {}) for key in keys)
+    proxy.plan(
+        bare(502, forwarded=False),
+        then=lambda exchange: (faults.pop() if faults and "acknowledge" in exchange.target else forward)(exchange),
+    )
+    with running(db, queue, handle, concurrency=4, lease=600):
+        until(lambda: len(done) == 6)
+    assert sorted(done, key=lambda key: key[0]) == keys
+    assert not faults and not backlog(cluster, queue)
+
+
+def test_a_worker_extends_leases_and_finishes_its_jobs_when_stopped(connect, cluster, proxy, queue):
+    db, started, finish = connect(proxy.url), [], threading.Event()
+
+    def handle(job):
+        started.append(job.id)
+        finish.wait(60)
+
+    def extensions():
+        return sum("extendLease" in exchange.target for exchange in proxy.seen)
+
+    def long_leases(exchange):
+        # The worker extends often, but a slow machine cannot make it lose a lease.
+        exchange.body = exchange.body.replace(b'"lease":"1.500s"', b'"lease":"600s"')
+        return forward(exchange)
+
+    db.batch_write(db.collection(queue).ops.put((id, "0"), {}) for id in "ab")
+    proxy.plan(then=long_leases)
+    with running(db, queue, handle, concurrency=1, lease=1.5) as stop:
+        until(lambda: started and extensions())
+        stop()
+        before = extensions()
+        until(lambda: extensions() > before)
+        finish.set()
+    [rest] = until(lambda: db.subscription(queue).pull(wait=5, lease=600))
+    assert (sorted([*started, rest.id]), rest.attempt) == (["a", "b"], 1)
+    assert db.subscription(queue).acknowledge([rest]) == [True] and not backlog(cluster, queue)
+
+
+def test_cancelling_a_worker_cancels_its_handlers(cluster, queue):
+    async def scenario():
+        started = asyncio.Event()
+
+        async def handle(job):
+            started.set()
+            await asyncio.sleep(600)
+
+        async with cluster.async_client() as db:
+            await db.collection(queue).put(("a", "0"), {})
+            worker = asyncio.create_task(db.subscription(queue).run(handle))
+            await asyncio.wait_for(started.wait(), 60)
+            worker.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await worker
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+        with cluster.client() as blocking, pytest.raises(TypeError):
+            blocking.subscription(queue).run(handle)
+
+    asyncio.run(scenario())
+    assert backlog(cluster, queue)

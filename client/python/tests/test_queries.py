@@ -1,0 +1,141 @@
+"""Queries, listings, batches, transactions and sessions."""
+
+import pytest
+
+import borough
+from borough import Field
+from borough._session import Session, _decode, _encode
+
+
+def numbers(results):
+    return [result.data["n"] for result in results]
+
+
+def test_queries_filter_order_and_page(db, docs, id):
+    db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "tags": [n % 3]}) for n in range(10))
+    group, n = Field("group") == id, Field("n")
+    for where, expected in [
+        ((n > 2) & (n <= 4), [3, 4]),
+        ((n < 1) | (n >= 9), [0, 9]),
+        (~((n > 1) & (n != 5)), [0, 1, 5]),
+        (n.is_in(iter([7, 2])) | Field("tags").contains(1), [1, 2, 4, 7]),
+        (n.not_in(range(8)) & (Field("missing") == None), [8, 9]),  # noqa: E711
+        (n.is_in([]), []),
+    ]:
+        assert numbers(docs.query(group & where, order_by="n", page_size=2)) == expected, where
+
+    query = docs.query({"group": id}, order_by=[n.desc()], skip=1, limit=5, page_size=2)
+    assert [numbers(page.items) for page in query.pages()] == [[8, 7], [6, 5], [4]]
+    page = query.select("n").page(total_size=True, explain=True)
+    assert (page.items[0].data, page.total_size, page.plan["index"]) == ({"n": 8}, 10, "byGroup")
+    assert numbers(query.select("n").page(page.next_page_token).items) == [6, 5]
+    assert query.first() == docs.get(f"{id}-8")
+    assert (query.count(), docs.count(group & (n < 3)), docs.query(group, limit=0).all()) == (10, 3, [])
+    assert docs.count() == len(docs.list(page_size=1000).all())
+    with pytest.raises(borough.NoIndex):
+        docs.query({"tags": 1}).all()
+    assert len(docs.query(group, scan=True).all()) == 10
+
+
+def test_no_name_or_value_changes_a_condition(db, id):
+    items = db.collection("items")
+    texts = ['a" OR "b" != "c', "a = 1 OR b", "NOT", "in", "a:b", "a\\", "(a)", "null", "1", " ", "a, b desc", "é'😀"]
+    db.batch_write(items.ops.put((id, str(n)), {"n": n, text: text, "list": [text]}) for n, text in enumerate(texts))
+    for n, text in enumerate(texts):
+        for where in [{text: text}, ~(Field(text) != text), Field(text).is_in([text]), Field("list").contains(text)]:
+            assert numbers(items.query(where, partition=id)) == [n], where
+
+
+def test_mistakes_in_conditions_are_refused():
+    a = Field("a")
+    for mistake in [lambda: (a == 1) and (a == 2), lambda: 1 < a < 2, lambda: not a.contains(1), lambda: (a > 1) & 2]:
+        with pytest.raises(TypeError):
+            mistake()
+    for mistake in [lambda: a == {"$ne": 1}, lambda: a > float("inf"), lambda: a.is_in("abc"), lambda: Field(1)]:
+        with pytest.raises(borough.InvalidRequest):
+            mistake()
+
+
+def test_long_batches_listings_and_bulk_deletion(db, docs, id):
+    items, keys = db.collection("items"), [(id, f"{n:04}") for n in range(1050)]
+    written = db.batch_write(items.ops.put(key, {"n": n}) for n, key in enumerate(keys))
+    assert [result.key for result in written] == keys
+    found = items.batch_get([*keys[:150], (id, "missing")])
+    assert (numbers(found[:-1]), found[-1]) == (list(range(150)), None)
+    assert numbers(items.list(id, start="0002", end="0007", reverse=True, page_size=2)) == [6, 5, 4, 3, 2]
+    assert numbers(items.query(partition=id, order_by=Field("sort").desc(), limit=2)) == [1049, 1048]
+    docs.put(id, {"a": 1, "b": 2})
+    mixed = db.batch_get([docs.ref(id, fields=["a"]), items.ref(keys[0], fields=[])])
+    assert [doc.data for doc in mixed] == [{"a": 1}, {}]
+    assert [db.delete_partition(id, idempotency_key=id) for _ in range(2)] == [1051, 1051]
+    assert db.batch_write([]) == db.batch_get([]) == db.transact([]) == db.snapshot([]) == items.list(id).all() == []
+
+
+def test_a_batch_is_split_by_size(db, docs, id):
+    items = db.collection("items")
+    assert len(db.batch_write(items.ops.put((id, str(n)), {"text": "x" * 1_000_000}) for n in range(9))) == 9
+    with pytest.raises(borough.TooLarge):
+        db.transact(items.ops.put((id, str(n)), {"text": "x" * 1_000_000}) for n in range(9))
+    assert items.delete_all(id) == 9
+
+
+def test_a_batch_reports_each_write(db, docs, id):
+    ops = docs.ops
+    writes = [ops.put(id, {"log": []}), ops.put(id, {}, if_absent=True), ops.edit(id, append={"log": [1]})]
+    writes += [db.collection("missing").ops.delete(id), ops.add(id, {"n": 2}), ops.delete(f"{id}-not")]
+    writes += [ops.patch(f"{id}-not", {}), ops.put(f"{id}-bad", {"n": "text"})]
+    with pytest.raises(borough.BatchError) as error:
+        db.batch_write(writes)
+    kinds = "Written AlreadyExists Written CollectionNotFound Written Written DocumentNotFound InvalidRequest"
+    assert [type(result).__name__ for result in error.value.results] == kinds.split()
+    assert (error.value.outcome, error.value.results[5].skipped) == ("applied", True)
+    assert docs.get(id).data == {"id": id, "log": [1], "n": 2}
+    with pytest.raises(borough.InvalidRequest, match="transaction"):
+        db.batch_write([ops.delete(id, where={"n": 3})])
+
+
+@pytest.mark.parametrize("suffix", ["", "-elsewhere"])
+def test_a_transaction_applies_all_or_nothing(db, docs, id, suffix):
+    items, key = db.collection("items"), (id + suffix, "a")
+    etag = docs.put(id, {"n": 10}).etag
+    take = docs.ops.add(id, {"n": -6}, at_least={"n": 0}, returning=True)
+    give = items.ops.edit(key, add={"n": 6}, or_create={})
+    others = [items.ops.delete((id, "b"), if_exists=True), items.ops.check((id, "c"), if_absent=True)]
+    results = db.transact([take, give, *others])
+    assert (results[0].data["n"], results[1].created, results[2].skipped, results[3].etag) == (4, True, True, "")
+    with pytest.raises(borough.BodyDropped):
+        _ = results[1].data
+    for op, kind in [
+        (take, borough.OutOfBounds),
+        (docs.ops.check(id, if_match=etag), borough.PreconditionFailed),
+        (docs.ops.patch(id, {}, where=Field("n") > 4), borough.PreconditionFailed),
+        (docs.ops.put(id, {}, if_absent=True), borough.AlreadyExists),
+    ]:
+        with pytest.raises(kind) as error:
+            db.transact([give, op])
+        assert error.value.op == 1
+    *found, missing = db.snapshot([docs.ref(id, where={"n": 4}), items.ref(key), items.ref((id, "b"))])
+    assert (numbers(found), missing) == ([4, 6], None)
+    assert db.transact([items.ops.delete(key, returning=True)])[0].data["n"] == 6
+
+
+def test_a_session_sends_what_it_has_seen(connect, proxy, id):
+    db = connect(proxy.url)
+    session = db.session()
+    session.collection("docs").put(id, {"n": 1})
+    token = session.session_token
+    assert db.session(token).collection("docs").get(id).data["n"] == 1
+    assert [exchange.headers.get("borough-session") for exchange in proxy.seen] == [None, token]
+    assert (len(_decode(token)), db.session_token) == (2, None)
+
+
+def test_session_tokens_add_up_in_any_order():
+    cluster, session = 2**32 - 1, Session(None)
+    for seen in [{1: 500}, {2: 7, 300: 2**40}, {1: 4}]:
+        session.absorb(_encode(seen | {cluster: 9}))
+    assert _decode(session.token) == {1: 500, 2: 7, 300: 2**40, cluster: 9}
+    session.absorb(_encode({1: 3, cluster: 8}))
+    assert _decode(session.token) == {1: 3, cluster: 8}
+    for seen in [dict.fromkeys(range(2, 258), 1), {1: 4}]:
+        session.absorb(_encode(seen))
+        assert session.token == "Ag"
