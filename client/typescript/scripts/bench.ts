@@ -1,5 +1,5 @@
 /**
- * Prints the client's size, and its time for a call next to that of a bare `fetch` with keep-alive.
+ * Prints the client's size, and its CPU time and latency next to those of a bare `fetch` with keep-alive.
  * Usage: `npm run bench -- [ROUNDS [CALLS]]`. It starts its own cluster.
  */
 
@@ -15,22 +15,33 @@ const document = { name: "Ada Lovelace", tags: ["a", "b"], visits: 7, text: "x".
 
 const median = (values: number[]) => values.sort((a, b) => a - b)[values.length >> 1] ?? NaN;
 
+/** Microseconds for one call. The CPU time is only this process's. */
+type Sample = Record<"cpu" | "latency", number>;
+
+async function measure(call: () => Promise<unknown>): Promise<Sample> {
+  const [start, used] = [performance.now(), process.cpuUsage()];
+  for (let n = 0; n < calls; n++) await call();
+  const { user, system } = process.cpuUsage(used);
+  return { cpu: (user + system) / calls, latency: ((performance.now() - start) * 1000) / calls };
+}
+
 /** The variants take turns, and start each round in another order, so that drift affects all alike. */
 async function compare(title: string, variants: Record<string, () => Promise<unknown>>) {
-  const runs = Object.entries(variants).map(([name, call]) => ({ name, call, times: [] as number[] }));
+  const runs = Object.entries(variants).map(([name, call]) => ({ name, call, samples: [] as Sample[] }));
   for (let round = 0; round < WARM_UP_ROUNDS + rounds; round++) {
     const first = round % runs.length;
-    for (const { call, times } of [...runs.slice(first), ...runs.slice(0, first)]) {
-      const start = performance.now();
-      for (let n = 0; n < calls; n++) await call();
-      if (round >= WARM_UP_ROUNDS) times.push(((performance.now() - start) * 1000) / calls);
+    for (const { call, samples } of [...runs.slice(first), ...runs.slice(0, first)]) {
+      const sample = await measure(call);
+      if (round >= WARM_UP_ROUNDS) samples.push(sample);
     }
   }
-  const bare = median(runs[0]?.times ?? []);
-  for (const { name, times } of runs) {
-    const micros = median(times);
-    const figures = `${micros.toFixed(0).padStart(6)} µs  ${(micros / bare).toFixed(2)} x`;
-    console.log(`${title}  ${name.padEnd(22)}${figures}`);
+  for (const { name, samples } of runs) {
+    const figures = (["cpu", "latency"] as const).map((kind) => {
+      const middle = (samples: Sample[] = []) => median(samples.map((sample) => sample[kind]));
+      const [micros, bare] = [middle(samples), middle(runs[0]?.samples)];
+      return `${kind} ${micros.toFixed(0).padStart(5)} µs ${(micros / bare).toFixed(2)} x`;
+    });
+    console.log(`${title}  ${name.padEnd(23)}${figures.join("   ")}`);
   }
 }
 

@@ -120,6 +120,13 @@ function split(ops: readonly Op[]): Part[] {
   return parts;
 }
 
+/** What the attempts so far have shown of one write. */
+interface Progress {
+  settled: boolean;
+  unknown: boolean;
+  result: unknown;
+}
+
 /**
  * Sends one part until no item is worth retrying. A retry repeats the whole request under the same
  * key, because the cluster recognises an item by that key and its position: the items that were
@@ -135,7 +142,7 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
     decode: (reply: Reply) => itemResults(call, ops, reply),
   };
   const isOpen = (result: unknown) => result instanceof BoroughError && !isFinal(result);
-  const items = ops.map(() => ({ settled: false, unknown: false, result: undefined as unknown }));
+  const items = ops.map((): Progress => ({ settled: false, unknown: false, result: undefined }));
   for (let again = true; again; ) {
     const answer = await send(call, request).catch((error: unknown) => error as BoroughError);
     for (const [position, item] of items.entries()) {

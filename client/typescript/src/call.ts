@@ -6,6 +6,8 @@ import type { Transport } from "./transport.js";
 
 const PAUSE_MIN_MS = 20;
 const PAUSE_MAX_MS = 1000;
+/** A key has at most 256 bytes, and this leaves room for the number of a part. */
+const KEY_PREFIX_MAX = 240;
 
 /** What the objects of one client or session share. */
 export interface Core {
@@ -55,6 +57,9 @@ export class Call {
 
   /** The key of one request of a call that makes several. A repeat of the call gets the same ones. */
   partKey(part: number): string | undefined {
+    if (this.key !== undefined && this.key.length > KEY_PREFIX_MAX) {
+      throw invalid(`${this.operation}: idempotencyKey must have at most ${KEY_PREFIX_MAX} characters`);
+    }
     return part === 0 ? this.key : `${this.key}#part${part}`;
   }
 

@@ -79,7 +79,12 @@ export class BoroughError extends Error {
 }
 
 /** Whether `error` is a {@link BoroughError}, and has one of the `codes` if any are given. */
-export function isBoroughError(error: unknown, ...codes: ErrorCode[]): error is BoroughError {
+export function isBoroughError(error: unknown): error is BoroughError;
+export function isBoroughError<Code extends ErrorCode>(
+  error: unknown,
+  ...codes: Code[]
+): error is BoroughError & { code: Code };
+export function isBoroughError(error: unknown, ...codes: ErrorCode[]): boolean {
   return error instanceof BoroughError && (codes.length === 0 || codes.includes(error.code));
 }
 

@@ -11,14 +11,15 @@ export type Scalar = string | number | bigint | boolean | null;
 
 /** A test of one field whose value is a `V`. */
 export class Test<V> {
-  declare private readonly value: V;
+  // Declaration files omit the types of private members, so these markers are protected.
+  declare protected readonly value: V;
   /** @internal */
   constructor(readonly text: string) {}
 }
 
 /** The result of {@link and}, {@link or} or {@link not}. */
 export class Condition<T> {
-  declare private readonly document: (document: T) => void;
+  declare protected readonly document: (document: T) => void;
   /** @internal All of `terms` must hold. */
   constructor(readonly terms: string[]) {}
 }

@@ -12,7 +12,7 @@ type Action = "get" | "put" | "patch" | "update" | "delete" | "check" | "restore
 
 /** An operation whose result is an `R`. */
 export class Op<R = unknown> {
-  declare private readonly result: R;
+  declare protected readonly result: R;
   /** @internal */
   constructor(
     readonly collection: string,

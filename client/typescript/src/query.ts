@@ -76,7 +76,11 @@ export class Cursor<I> implements AsyncIterable<I> {
       // A page must have room for one item, and even a limit of 0 may want `totalSize`.
       const size = left === 0 ? 1 : pageSize && Math.min(pageSize, left);
       const page = await this.#load(size, token, first);
-      if (left === 0) page.items = [];
+      if (left === 0) {
+        page.items = [];
+        // It would continue after an item that the caller never got.
+        delete page.nextPageToken;
+      }
       left -= page.items.length;
       token = page.nextPageToken;
       yield page;

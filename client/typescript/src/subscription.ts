@@ -28,6 +28,13 @@ export interface PullOptions extends CallOptions {
   waitMs?: number;
 }
 
+/** What the attempts so far have shown of one lease. */
+interface Progress {
+  ackId: string;
+  status: LeaseStatus;
+  doubt: boolean;
+}
+
 export class Subscription<T> {
   readonly #core: Core;
   readonly name: string;
@@ -81,7 +88,7 @@ export class Subscription<T> {
 
   async #leases(method: string, all: readonly string[], members: object, options?: CallOptions) {
     const call = readCall(this.#core, `${method} ${this.name}`, options);
-    const leases = all.map((ackId) => ({ ackId, status: "unknown" as LeaseStatus, doubt: false }));
+    const leases = all.map((ackId): Progress => ({ ackId, status: "unknown", doubt: false }));
     for (let open = leases; open.length > 0; ) {
       const part = open.slice(0, EVENTS_MAX);
       const ackIds = part.map(({ ackId }) => ackId);

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync } from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { Borough } from "borough-client";
 import { nodeFetch } from "borough-client/node";
@@ -62,4 +64,27 @@ test("a cluster is removed when its test is killed, or forgets it", async () => 
 test("a cluster that cannot start says why", async () => {
   await assert.rejects(startCluster({ binary: "./missing" }), /ENOENT.*BOROUGH_BIN/s);
   await assert.rejects(startCluster({ nodes: 0 }), /--nodes/);
+});
+
+test("the executable is the option, BOROUGH_BIN, the package borough-server, or on the PATH", async (t) => {
+  const [project, cwd, env] = [mkdtempSync(join(tmpdir(), "project-")), process.cwd(), process.env];
+  t.after(() => {
+    process.chdir(cwd);
+    process.env = env;
+    rmSync(project, { recursive: true });
+  });
+  const plant = (folder: string, says: string) => {
+    const path = join(project, folder, "borough");
+    mkdirSync(dirname(path), { recursive: true });
+    writeFileSync(path, `#!/bin/sh\necho ${says} >&2\n`, { mode: 0o755 });
+    return path;
+  };
+  process.chdir(project);
+  process.env = { PATH: dirname(plant("path", "from-path")) };
+  await assert.rejects(startCluster(), /from-path/);
+  plant("node_modules/borough-server/bin", "from-package");
+  await assert.rejects(startCluster(), /from-package/);
+  process.env.BOROUGH_BIN = plant("variable", "from-variable");
+  await assert.rejects(startCluster(), /from-variable/);
+  await assert.rejects(startCluster({ binary: plant("option", "from-option") }), /from-option/);
 });

@@ -106,7 +106,7 @@ test("updates apply their changes within bounds", async () => {
   assert.deepEqual(first.data, { id: "limit", hits: 1, tags: ["a"] });
   assert.ok(first.created && first.expires);
   assert.equal((await fails(docs.update("limit", hit), "out-of-bounds")).field, "hits");
-  await fails(docs.update("limit", { hits: 5 } as object), "bad-request");
+  await fails(docs.update("limit", { hits: 5 } as object), "malformed-json");
   await fails(docs.update("limit", { if: undefined }), "invalid-argument");
   await fails(docs.delete("limit", { if: { hits: 2 } } as object), "invalid-argument");
 });
@@ -161,7 +161,7 @@ test("no field name or value can change a filter", async () => {
   for (const where of [...bad, new Map(), { terms: ["a != 1"] }] as Filter<object>[]) {
     assert.throws(() => posts.query({ where }), { code: "invalid-argument" });
   }
-  await fails(posts.query({ partition, where: { a: "\ud800" } }).page(), "bad-request");
+  await fails(posts.query({ partition, where: { a: "\ud800" } }).page(), "bad-parameter");
 });
 
 test("batches of any length keep their order and report each item", async () => {
@@ -194,6 +194,9 @@ test("batches of any length keep their order and report each item", async () => 
   const [doc, post] = await db.batchGet([docs.op.get("order"), posts.op.get(["order", "1"])]);
   assert.deepEqual([doc?.data.log, post?.sort], [[1], "1"]);
   await fails(db.batchWrite([docs.op.delete("order", { if: { log: 1 } })]), "invalid-argument");
+  const long = { idempotencyKey: "k".repeat(256) };
+  const deletes = [docs.op.delete("order"), posts.op.delete(["order", "1"])];
+  await fails(db.batchWrite(deletes, long), "invalid-argument");
   assert.equal(await db.deleteAll("order"), 2);
 });
 

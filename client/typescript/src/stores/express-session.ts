@@ -1,7 +1,7 @@
 /** `borough-client/express-session`: a store for the sessions of `express-session`. */
 
 import session, { type SessionData } from "express-session";
-import { isBoroughError, type Borough, type Collection } from "../index.js";
+import { isBoroughError, type Borough, type Collection, type Item } from "../index.js";
 import { hashKey } from "./key.js";
 
 const DAY_MS = 24 * 60 * 60 * 1000;
@@ -16,6 +16,13 @@ export interface SessionStoreOptions {
   disableTouch?: boolean;
 }
 
+/** The session is JSON text, because a document cannot hold every string, such as half an emoji. */
+interface Stored {
+  session: string;
+}
+
+const parse = ({ data }: Item<Stored>) => JSON.parse(data.session) as SessionData;
+
 type Callback<R> = (error: unknown, result?: R) => void;
 
 /** The callback runs outside the promise, so that what it throws does not call it again. */
@@ -28,7 +35,7 @@ function settle<R>(work: Promise<R>, callback?: Callback<R>): void {
 
 export class BoroughSessionStore extends session.Store {
   readonly #client: Borough;
-  readonly #sessions: Collection<{ session: SessionData }>;
+  readonly #sessions: Collection<Stored>;
   readonly #ttlMs: number;
   readonly #disableTouch: boolean;
 
@@ -41,7 +48,7 @@ export class BoroughSessionStore extends session.Store {
   }
 
   get(sid: string, callback: Callback<SessionData | null>): void {
-    const found = this.#sessions.get(hashKey(sid)).then((doc) => doc?.data.session ?? null);
+    const found = this.#sessions.get(hashKey(sid)).then((doc) => doc && parse(doc));
     settle(found, callback);
   }
 
@@ -61,7 +68,7 @@ export class BoroughSessionStore extends session.Store {
 
   override all(callback: Callback<SessionData[]>): void {
     const items = this.#sessions.list().toArray();
-    const sessions = items.then((items) => items.map(({ data }) => data.session));
+    const sessions = items.then((items) => items.map(parse));
     settle(sessions, callback);
   }
 
@@ -80,8 +87,7 @@ export class BoroughSessionStore extends session.Store {
 
   async #set(id: string, data: SessionData): Promise<void> {
     const ttlMs = this.#lifetimeMs(data);
-    // Other stores accept whatever `JSON.stringify` does.
-    const session = JSON.parse(JSON.stringify(data)) as SessionData;
+    const session = JSON.stringify(data);
     await (ttlMs > 0 ? this.#sessions.put(id, { session }, { ttlMs }) : this.#sessions.delete(id));
   }
 
