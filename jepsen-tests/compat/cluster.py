@@ -51,19 +51,30 @@ def environment(**settings: str) -> dict[str, str]:
 @contextlib.contextmanager
 def dev(borough: Path, directory: Path, engine: str = "sled", options: Sequence[str] = ()) -> Iterator[str]:
     """Runs the cluster in `directory`, or a new one there, and yields its router's URL."""
-    log = directory.with_suffix(".out")
+    command = [borough, "dev", "--data-dir", directory, "--port", "0", *options]
+    with server(command, directory.with_suffix(".out"), "ready", environment(BOROUGH_ENGINE=engine)) as url:
+        yield url
+
+
+@contextlib.contextmanager
+def router(borough: Path, directory: Path, options: Sequence[str] = ()) -> Iterator[str]:
+    """Runs another router for the cluster in `directory`, and yields its URL."""
+    nodes = ",".join(node["addr"] for node in json.loads((directory / "dev.json").read_text())["nodes"])
+    command = [borough, "router", "--listen", "127.0.0.1:0", "--nodes", nodes, "--set", "drain-delay=0s", *options]
+    with server(command, directory.with_suffix(".router"), "listening", environment()) as url:
+        yield url
+
+
+@contextlib.contextmanager
+def server(command: Sequence[object], log: Path, word: str, env: dict[str, str]) -> Iterator[str]:
+    """Yields the URL that the command prints after `word`."""
     with log.open("w") as output:
-        process = subprocess.Popen(
-            [borough, "dev", "--data-dir", directory, "--port", "0", *options],
-            stdout=output,
-            stderr=output,
-            env=environment(BOROUGH_ENGINE=engine),
-        )
+        process = subprocess.Popen(list(map(str, command)), stdout=output, stderr=output, env=env)
     try:
         deadline = time.monotonic() + START_SECONDS
-        while not (ready := re.search(r"^ready: (\S+)\n", log.read_text(), re.MULTILINE)):
+        while not (ready := re.search(rf"^{word}: (\S+)\n", log.read_text(), re.MULTILINE)):
             if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the cluster did not become ready:\n{log.read_text()}")
+                raise RuntimeError(f"the server did not become ready:\n{log.read_text()}")
             time.sleep(0.1)
         yield ready[1]
     finally:

@@ -1,0 +1,195 @@
+"""Makes the scenarios' calls with the Python client: the synchronous one, or with `--asyncio` the other.
+
+README.md in the folder above describes the protocol. Both clients have the same methods, so one function makes the
+calls of either. For the synchronous client it runs in a thread of its own, and never has anything to await.
+"""
+
+import asyncio
+import functools
+import inspect
+import json
+import logging
+import operator
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Awaitable
+from typing import Any, TypeVar, cast
+
+import borough
+
+T = TypeVar("T")
+Call = dict[str, Any]
+Client = borough.Client | borough.AsyncClient
+
+TESTS = {
+    "=": operator.eq,
+    "!=": operator.ne,
+    ">=": operator.ge,
+    "in": borough.Field.is_in,
+    "contains": borough.Field.contains,
+}
+IS_ASYNC = "--asyncio" in sys.argv
+output = threading.Lock()
+
+
+async def done(result: T | Awaitable[T]) -> T:
+    return cast(T, await result if inspect.isawaitable(result) else result)
+
+
+@functools.cache
+def connect(text: str) -> Client:
+    settings = json.loads(text)
+    kind = borough.AsyncClient if IS_ASYNC else borough.Client
+    client = kind(settings["routers"], token=settings.get("token"), timeout=settings["deadline_ms"] / 1000)
+    return client.session(settings["session"] or None) if "session" in settings else client
+
+
+def found(document: borough.Document[Any] | borough.Written[Any] | None) -> Any:
+    return document and {"etag": document.etag, "document": document.data}
+
+
+def arguments(write: Call) -> dict[str, Any]:
+    """The arguments after the key, which a collection and its `ops` share."""
+    names = {"document": "value"} | {name: name for name in ("merge", "append", "or_create", "if_match", "if_absent")}
+    values = {name: write[member] for member, name in names.items() if member in write}
+    if "amount" in write:
+        values["amounts" if write["op"] == "add" else "add"] = {write["field"]: write["amount"]}
+    if "at_least" in write:
+        values["at_least"] = {write["field"]: write["at_least"]}
+    return values
+
+
+def operations(client: Client, call: Call) -> list[borough.Op]:
+    def operation(write: Call) -> Any:
+        ops = client.collection(write.get("collection") or call["collection"]).ops
+        return getattr(ops, write["op"])(write.get("id") or call["id"], **arguments(write))
+
+    return [operation(write) for write in call["writes"]]
+
+
+def where(call: Call) -> Any:
+    conditions = [cast(Any, TESTS[name])(borough.Field(field), value) for field, name, value in call.get("where", [])]
+    return functools.reduce(operator.and_, conditions) if conditions else None
+
+
+async def run(client: Client, call: Call) -> Any:
+    documents: Any = client.collection(call.get("collection", "unused"))
+    key = (call["id"], call["sort"]) if "sort" in call else call.get("id")
+    timeout = call["deadline_ms"] / 1000 if "deadline_ms" in call else None
+    keyed: dict[str, Any] = {"timeout": timeout, "idempotency_key": call.get("key")}
+    match call["op"]:
+        case "get":
+            return found(await done(documents.get(key, timeout=timeout)))
+        case "put":
+            written = await done(documents.put(key, **arguments(call), **keyed))
+            return {"created": written.created, "etag": written.etag}
+        case "create":
+            return {"id": (await done(documents.create(call["document"], **keyed))).id}
+        case "patch" | "add" | "edit":
+            return found(await done(getattr(documents, call["op"])(key, **arguments(call), **keyed)))
+        case "delete" | "delete_all":
+            return await done(getattr(documents, call["op"])(key, **arguments(call), **keyed))
+        case "modify":
+            field = call["field"]
+            update = documents.update(key, lambda old: old | {field: old.get(field, 0) + 1}, timeout=timeout)
+            return found(await done(update))
+        case "batch_get":
+            return [found(document) for document in await done(documents.batch_get(call["ids"], timeout=timeout))]
+        case "batch_write":
+            try:
+                results: Any = await done(client.batch_write(operations(client, call), **keyed))
+            except borough.BatchError as error:
+                results = error.results
+            return [failure(result) if isinstance(result, Exception) else {"ok": True} for result in results]
+        case "transact":
+            return len(await done(client.transact(operations(client, call), **keyed)))
+        case "snapshot":
+            return [found(document) for document in await done(client.snapshot(map(documents.ref, call["ids"])))]
+        case "list":
+            listing = documents.list(key, reverse=call.get("descending", False), page_size=call.get("page_size"))
+            return [item.data for item in await done(listing.all())]
+        case "query":
+            order = borough.Field(call["order_by"]).desc() if call.get("descending") else call.get("order_by")
+            query = documents.query(where(call), order_by=order, page_size=call.get("page_size"))
+            return [item.data for item in await done(query.all())]
+        case "count":
+            return await done(documents.count(where(call)))
+        case "session_token":
+            return client.session_token
+        case "watch":
+            watch = await done(documents.watch(start=call.get("from", "now"), token=call.get("token")))
+            changes = [await anext(watch) if IS_ASYNC else next(watch) for _ in range(call["count"])]
+            events = [{"type": change.kind, "id": change.id, "document": change.document} for change in changes]
+            return {"events": events, "token": watch.token}
+        case "work":
+            return await work(client, call)
+    raise ValueError(f"unknown call {call['op']}")
+
+
+async def work(client: Client, call: Call) -> list[Any]:
+    started: set[str] = set()
+    handled: list[Any] = []
+    stop: Any = asyncio.Event() if IS_ASYNC else threading.Event()
+
+    def begin(job: borough.Job[Any]) -> float:
+        if job.attempt > call.get("failures", 0):
+            started.add(job.id)
+            if len(started) == call["count"]:
+                stop.set()
+        return float(call.get("handle_ms", 0) / 1000)
+
+    def end(job: borough.Job[Any]) -> None:
+        handled.append({"id": job.id, "attempt": job.attempt})
+        if job.attempt <= call.get("failures", 0):
+            raise RuntimeError("this attempt is meant to fail")
+
+    def handle(job: borough.Job[Any]) -> None:
+        time.sleep(begin(job))
+        end(job)
+
+    async def handle_async(job: borough.Job[Any]) -> None:
+        await asyncio.sleep(begin(job))
+        end(job)
+
+    subscription = client.subscription(call["subscription"])
+    await done(subscription.run(handle_async if IS_ASYNC else handle, lease=call["lease_ms"] / 1000, stop=stop))
+    return handled
+
+
+def failure(error: Exception) -> Any:
+    """Any other error than the client's own has no outcome, and so matches no expectation."""
+    if not isinstance(error, borough.BoroughError):
+        return {"crash": "".join(traceback.format_exception(error))}
+    members = {name: getattr(error, name) for name in ("outcome", "type", "field", "op")}
+    return {"error": members | {"key": error.idempotency_key, "message": str(error)}}
+
+
+async def answer(line: str) -> None:
+    request = json.loads(line)
+    try:
+        result = {"ok": await run(connect(json.dumps(request["client"])), request["call"])}
+    except Exception as error:  # noqa: BLE001 - the scenario reports it
+        result = failure(error)
+    with output:
+        print(json.dumps({"number": request["number"], "result": result}), flush=True)
+
+
+def answer_in_thread(line: str) -> None:
+    # One step runs the whole coroutine, because nothing in it suspends.
+    next(answer(line).__await__(), None)
+
+
+async def main() -> None:
+    logging.disable()
+    async with asyncio.TaskGroup() as tasks:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            if IS_ASYNC:
+                tasks.create_task(answer(line))
+            else:
+                threading.Thread(target=answer_in_thread, args=[line], daemon=True).start()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

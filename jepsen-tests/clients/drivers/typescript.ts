@@ -1,0 +1,193 @@
+/** Makes the scenarios' calls with the TypeScript client. `README.md` in the folder above describes the protocol. */
+
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import * as borough from "../../../client/typescript/dist/index.js";
+import type { Changes, Data, Filter, Op, Scalar } from "../../../client/typescript/dist/index.js";
+
+interface Settings {
+  routers: string[];
+  deadline_ms: number;
+  token?: string;
+  session?: string;
+}
+
+interface Call {
+  op: string;
+  collection?: string;
+  id?: string;
+  sort?: string;
+  deadline_ms?: number;
+  key?: string;
+  if_match?: string;
+  if_absent?: boolean;
+  document: Data;
+  merge?: Data;
+  field?: string;
+  amount: number | bigint;
+  at_least?: number;
+  append?: Record<string, unknown[]>;
+  or_create?: Data;
+  ids: string[];
+  writes: Call[];
+  where?: [field: string, operator: string, value: Scalar][];
+  order_by?: string;
+  descending?: boolean;
+  page_size?: number;
+  from?: "oldest" | "documents";
+  token?: string;
+  count: number;
+  subscription: string;
+  lease_ms: number;
+  handle_ms?: number;
+  failures?: number;
+}
+
+const clients = new Map<string, borough.Borough>();
+
+function connect(settings: Settings): borough.Borough {
+  const name = JSON.stringify(settings);
+  let client = clients.get(name);
+  if (!client) {
+    const { routers: url, deadline_ms: timeoutMs, token, session } = settings;
+    client = new borough.Borough({ url, timeoutMs, token });
+    if (session !== undefined) client = client.session(session);
+    clients.set(name, client);
+  }
+  return client;
+}
+
+function found(document: borough.Doc<Data> | null) {
+  return document && { etag: document.etag, document: document.data };
+}
+
+function changes({ merge, field, amount, at_least, append, or_create }: Call): Changes<Data> {
+  return {
+    merge,
+    append,
+    add: field === undefined ? undefined : { [field]: amount },
+    atLeast: field === undefined || at_least === undefined ? undefined : { [field]: at_least },
+    orCreate: or_create && { document: or_create },
+  };
+}
+
+function operations(client: borough.Borough, call: Call): Op[] {
+  return call.writes.map((write) => {
+    const { op } = client.collection(write.collection ?? call.collection ?? "");
+    const id = write.id ?? call.id ?? "";
+    const options = { ifMatch: write.if_match, ifAbsent: write.if_absent };
+    if (write.op === "put") return op.put(id, write.document, options);
+    if (write.op === "patch") return op.patch(id, write.merge ?? {}, options);
+    if (write.op === "delete") return op.delete(id, options);
+    return op.update(id, changes(write), options);
+  });
+}
+
+function filter({ where = [] }: Call): Filter<Data> {
+  const tests: Record<string, (value: Scalar) => unknown> = {
+    "=": (value) => value,
+    "!=": borough.ne,
+    ">=": borough.gte,
+    in: (values) => borough.oneOf(values as unknown as Scalar[]),
+    contains: borough.has,
+  };
+  const terms = where.map(([field, operator, value]) => ({ [field]: tests[operator]?.(value) }));
+  return borough.and<Data>(...(terms as Filter<Data>[]));
+}
+
+async function run(client: borough.Borough, call: Call): Promise<unknown> {
+  const { id = "", sort, field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
+  const key = sort === undefined ? id : ([id, sort] as const);
+  const keyed = { timeoutMs, idempotencyKey: call.key };
+  const options = { ...keyed, ifMatch: call.if_match, ifAbsent: call.if_absent };
+  const documents = client.collection(call.collection ?? "unused");
+  switch (call.op) {
+    case "get":
+      return found(await documents.get(key, { timeoutMs }));
+    case "put":
+      return documents.put(key, call.document, options);
+    case "create":
+      return documents.create(call.document, keyed);
+    case "patch":
+      return found(await documents.patch(key, call.merge ?? {}, options));
+    case "add":
+    case "edit":
+      return found(await documents.update(key, changes(call), options));
+    case "delete":
+      return documents.delete(key, options);
+    case "delete_all":
+      return documents.deleteAll(id, keyed);
+    case "modify": {
+      const increment = (old: Data) => ({ ...old, [field]: Number(old[field] ?? 0) + 1 });
+      return found(await documents.update(key, increment, { timeoutMs }));
+    }
+    case "batch_get":
+      return (await documents.batchGet(call.ids, { timeoutMs })).map(found);
+    case "batch_write": {
+      const results = await client.batchWrite(operations(client, call), keyed).catch((error: unknown) => {
+        if (error instanceof borough.BatchError) return error.results;
+        throw error;
+      });
+      return results.map((result) => (result instanceof Error ? failure(result) : { ok: true }));
+    }
+    case "transact":
+      return (await client.transact(operations(client, call), keyed)).length;
+    case "snapshot":
+      return (await client.transact(call.ids.map((id) => documents.op.get(id)))).map(found);
+    case "list": {
+      const partition = call.id === undefined ? {} : { partition: id, reverse: call.descending };
+      return (await documents.list({ ...partition, pageSize }).toArray()).map(({ data }) => data);
+    }
+    case "query": {
+      const direction = call.descending ? "desc" : "asc";
+      const orderBy = call.order_by === undefined ? {} : ({ [call.order_by]: direction } as const);
+      const matches = await documents.query({ where: filter(call), orderBy, pageSize }).toArray();
+      return matches.map(({ data }) => data);
+    }
+    case "count":
+      return documents.count(filter(call));
+    case "session_token":
+      return client.sessionToken;
+    case "watch": {
+      const watch = await documents.watch({ from: call.from, token: call.token, pageSize });
+      const events = [];
+      for await (const { type, id, data } of watch) {
+        if (events.push({ type, id, document: data }) === call.count) break;
+      }
+      return { events, token: watch.token };
+    }
+    case "work":
+      return work(client, call);
+    default:
+      throw new Error(`unknown call ${call.op}`);
+  }
+}
+
+async function work(client: borough.Borough, call: Call): Promise<unknown> {
+  const [started, stop] = [new Set<string>(), new AbortController()];
+  const handled: { id: string; attempt: number }[] = [];
+  async function handle({ id, attempt }: borough.Job<Data>): Promise<void> {
+    const succeeds = attempt > (call.failures ?? 0);
+    if (succeeds && started.add(id).size === call.count) stop.abort();
+    await sleep(call.handle_ms ?? 0);
+    handled.push({ id, attempt });
+    if (!succeeds) throw new Error("this attempt is meant to fail");
+  }
+  const options = { leaseMs: call.lease_ms, signal: stop.signal, onError: () => undefined };
+  await client.subscription(call.subscription).run(handle, options);
+  return handled;
+}
+
+/** Any other error than the client's own has no outcome, and so matches no expectation. */
+function failure(error: unknown) {
+  if (!borough.isBoroughError(error)) return { crash: error instanceof Error ? error.stack : String(error) };
+  const { outcome, field = null, op = null, idempotencyKey: key = null, message } = error;
+  return { error: { outcome, type: error.problem ? error.code : null, field, op, key, message } };
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const { number, client, call } = borough.parseJson(line) as { number: number; client: Settings; call: Call };
+  void run(connect(client), call)
+    .then((ok) => ({ ok }), failure)
+    .then((result) => process.stdout.write(`${borough.stringifyJson({ number, result })}\n`));
+}
