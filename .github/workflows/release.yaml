@@ -32,11 +32,22 @@ jobs:
       - name: Check that the tag matches the version
         run: test "$(target/release/borough --version)" = "borough ${GITHUB_REF_NAME#v}"
       - run: .ci/first-command target/release/borough dev
-      - run: deploy/package/build target/release/borough dist
+      - run: deploy/package/build target/release/borough dist archive deb wheel npm
       - uses: actions/upload-artifact@v5
         with:
           name: ${{ matrix.runner }}
           path: dist
+
+  clients:
+    needs: check
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-node@v5
+        with: {node-version: 22}
+      - run: deploy/package/build-clients dist
+      - uses: actions/upload-artifact@v5
+        with: {name: clients, path: dist}
 
   image:
     needs: packages
@@ -62,7 +73,7 @@ jobs:
           --tag "ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_REF_NAME-$ARCH" .
 
   publish:
-    needs: image
+    needs: [image, clients]
     runs-on: ubuntu-24.04
     permissions: {contents: write, packages: write}
     env:

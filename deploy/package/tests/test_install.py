@@ -17,7 +17,7 @@ from machines import Machine, NetworkTest
 @cache
 def packages() -> Path:
     folder = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
-    run(REPOSITORY / "deploy/package/build", BINARY, folder)
+    run(REPOSITORY / "deploy/package/build", BINARY, folder, "archive", "deb")
     return folder
 
 

@@ -1,0 +1,184 @@
+"""Builds the packages and uses them as an application would: outside the checkout, without Rust or `borough` on the PATH.
+
+Each client starts a cluster with its test fixture, and runs the README's first write against it.
+"""
+
+import argparse
+import functools
+import http.server
+import json
+import os
+import queue
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from pathlib import Path
+
+from cluster import call, dev, environment, router
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parents[1]
+COMMAND_SECONDS = 600
+BROWSER_SECONDS = 120
+TOOLS = ("node", "npm", "git", "sh", "env", "uname")
+
+NODE_FIXTURE = """
+import { startCluster } from "borough-client/testing";
+const cluster = await startCluster();
+process.env.BOROUGH_ROUTER = cluster.url;
+await import("./first-write.mjs");
+console.log(await cluster.run("get", "users", "42"));
+await cluster.stop();
+"""
+PYTHON_FIXTURE = """
+import os, runpy
+from borough.testing import Cluster
+with Cluster() as cluster:
+    os.environ["BOROUGH_ROUTER"] = cluster.url
+    runpy.run_path("first_write.py")
+    print(cluster.run("get", "users", "42"))
+"""
+PAGE = """<!doctype html>
+<script type="importmap">{"imports": {"borough-client": "/node_modules/borough-client/dist/index.js"}}</script>
+<script type="module">
+  const report = (body) => fetch("/", { method: "POST", body });
+  try {
+    const { Borough } = await import("borough-client");
+    const users = new Borough({ url: location.hash.slice(1), timeoutMs: 60000 }).collection("users");
+    const { etag } = await users.put("42", { name: "Ada", large: 2n ** 63n + 1n });
+    await users.patch("42", { city: "London" }, { ifMatch: etag });
+    const { data } = await users.get("42");
+    report(`${data.name} ${data.city} ${data.large} ${await users.get("43")}`);
+  } catch (error) {
+    report(error.stack);
+  }
+</script>
+"""
+
+
+def run(*command: str | Path, cwd: Path = REPOSITORY, env: dict[str, str] | None = None) -> str:
+    done = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, timeout=COMMAND_SECONDS, check=False)
+    if done.returncode != 0:
+        sys.exit(f"{' '.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def require(what: str, actual: object, expected: object) -> None:
+    if actual != expected:
+        sys.exit(f"{what}: expected {expected!r}, got {actual!r}")
+    print(f"{what}: ok", flush=True)
+
+
+def readme_block(language: str) -> str:
+    (block,) = re.findall(rf"(?ms)^```{language}\n(.*?)^```", (REPOSITORY / "README.md").read_text())
+    return str(block)
+
+
+def require_first_write(what: str, output: str) -> None:
+    """The program prints the name that it read, and the fixture then prints the stored document."""
+    require(what, output.split(), ["Ada", '{"id":"42","name":"Ada"}'])
+
+
+def bare_environment(folder: Path) -> dict[str, str]:
+    folder.mkdir()
+    for tool in TOOLS:
+        (folder / tool).symlink_to(shutil.which(tool) or sys.exit(f"{tool} is not installed"))
+    inherited = {name: value for name, value in environment().items() if name not in ("PYTHONPATH", "NODE_PATH")}
+    return inherited | {"PATH": str(folder)}
+
+
+def check_node(app: Path, packages: Path, env: dict[str, str]) -> None:
+    app.mkdir()
+    (app / "package.json").write_text("{}")
+    (app / "first-write.mjs").write_text(readme_block("ts"))
+    (app / "fixture.mjs").write_text(NODE_FIXTURE)
+    run("npm", "install", "--offline", "--no-audit", "--no-fund", *packages.glob("*.tgz"), cwd=app, env=env)
+    require_first_write("TypeScript, from the npm packages", run("node", "fixture.mjs", cwd=app, env=env))
+    version = json.loads((app / "node_modules/borough-client/package.json").read_text())["version"]
+    program = run("npm", "exec", "--offline", "--", "borough", "--version", cwd=app, env=env)
+    require("the npm packages' versions", program.split(), ["borough", version])
+
+
+def check_python(what: str, app: Path, requirements: list[str | Path], env: dict[str, str]) -> None:
+    python = app / "venv/bin/python"
+    run(sys.executable, "-m", "venv", "--without-pip", app / "venv")
+    (app / "first_write.py").write_text(readme_block("python"))
+    run(sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", *requirements, cwd=app, env=env)
+    require_first_write(f"Python, from {what}", run(python, "-c", PYTHON_FIXTURE, cwd=app, env=env))
+    script = "from importlib.metadata import version; print(version('borough-client'), version('borough-server'))"
+    client, server = run(python, "-c", script, cwd=app, env=env).split()
+    require("the Python packages' versions", client, server)
+
+
+def check_rust(program: Path, borough: Path, directory: Path) -> None:
+    source = "".join((HERE / "drivers/first_write.rs").read_text().split())
+    require("the README's Rust is in first_write.rs", "".join(readme_block("rust").split()) in source, True)
+    with dev(borough, directory, options=["--nodes", "1", "--shards", "1"]) as url:
+        output = run(program, env=environment(BOROUGH_ROUTER=url))
+        require_first_write("Rust", output + call(f"{url}/v1/users/42").text)
+
+
+def check_browser(app: Path, chromium: str) -> None:
+    """The page and the router have different origins, so the router must allow and expose the client's headers."""
+    reports: queue.Queue[str] = queue.Queue()
+
+    class Site(http.server.SimpleHTTPRequestHandler):
+        def do_POST(self) -> None:
+            reports.put(self.rfile.read(int(self.headers["Content-Length"])).decode())
+            self.send_response(204)
+            self.end_headers()
+
+        def log_message(self, format: str, *arguments: object) -> None:
+            pass
+
+    (app / "index.html").write_text(PAGE)
+    borough, data = app / "node_modules/.bin/borough", app / "data"
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Site, directory=str(app))) as site:
+        threading.Thread(target=site.serve_forever, daemon=True).start()
+        origin = f"http://127.0.0.1:{site.server_port}"
+        flags = [
+            *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
+            *("--disable-component-update", "--disable-sync", "--remote-debugging-port=0"),
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            f"--user-data-dir={app / 'profile'}",
+            # Chromium's sandbox does not start as root.
+            *(["--no-sandbox"] if os.geteuid() == 0 else []),
+        ]
+        cors = ["--set", f'cors.origins=["{origin}"]']
+        with dev(borough, data, options=["--nodes", "1", "--shards", "1"]), router(borough, data, cors) as url:
+            command = [chromium, *flags, f"{origin}/#{url}"]
+            with subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True) as browser:
+                try:
+                    report = reports.get(timeout=BROWSER_SECONDS)
+                finally:
+                    os.killpg(browser.pid, signal.SIGKILL)
+        site.shutdown()
+    require("TypeScript, in Chromium", report, f"Ada London {2**63 + 1} null")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("borough", type=Path)
+    parser.add_argument("--rust", type=Path, help="also run this build of drivers/first_write.rs")
+    parser.add_argument("--chromium", help="also write a document from this browser")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
+        work = Path(temporary)
+        packages, env = work / "packages", bare_environment(work / "bin")
+        run(REPOSITORY / "deploy/package/build", options.borough.resolve(), packages, "wheel", "npm", "clients")
+        check_node(work / "node", packages, env)
+        check_python("the wheels", work / "wheels", [*packages.glob("*.whl")], env)
+        from_git = f"git+{REPOSITORY.as_uri()}#subdirectory=client/python"
+        check_python("the last commit's Git URL", work / "git", [from_git, *packages.glob("borough_server*.whl")], env)
+        if options.rust:
+            check_rust(options.rust.resolve(), options.borough.resolve(), work / "rust")
+        if options.chromium:
+            check_browser(work / "node", options.chromium)
+
+
+if __name__ == "__main__":
+    main()
