@@ -73,6 +73,20 @@ need_python_tools() {
   pip install --quiet --disable-pip-version-check -r deploy/package/tests/requirements.txt
 }
 
+# Prepares the TypeScript and Python drivers of jepsen-tests/clients. The TypeScript client must be built.
+build_drivers() {
+  need_python_tools
+  pip install --quiet --disable-pip-version-check --editable client/python
+  need_conda npm:nodejs
+  client/typescript/node_modules/.bin/tsc --project jepsen-tests/clients
+}
+
+# run_with_clients SCRIPT ARG...: runs a script of jepsen-tests/clients, after `build_drivers`.
+run_with_clients() {
+  need_conda npm:nodejs
+  PYTHONPATH=$PWD/jepsen-tests/compat "$CARGO_TARGET_DIR/tools/python/bin/python" -B "jepsen-tests/clients/$1" "${@:2}"
+}
+
 need_postgres() {
   # Debian keeps the server's programs off the PATH.
   local initdb=(/usr/lib/postgresql/*/bin/initdb)
