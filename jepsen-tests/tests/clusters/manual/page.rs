@@ -41,8 +41,11 @@ pub fn pages() -> Result<Vec<Page>> {
         "docs/reference",
         "docs/internals",
         "client",
+        "client/python",
+        "client/typescript",
         "benches",
         "jepsen-tests",
+        "jepsen-tests/clients",
     ] {
         for entry in fs::read_dir(root.join(folder))? {
             let path = entry?.path();
