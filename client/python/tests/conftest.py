@@ -3,24 +3,26 @@
 import asyncio
 import threading
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import borough
-from blocking import Blocking
+from blocking import Blocking, Connect, Docs
 from borough.testing import Cluster
 from proxy import Proxy
 
 
 @pytest.fixture(scope="session")
-def cluster():
+def cluster() -> Iterator[Cluster]:
     with Cluster(Path(__file__).with_name("schema.toml")) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
-def loop():
+def loop() -> Iterator[asyncio.AbstractEventLoop]:
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -32,10 +34,10 @@ def loop():
 
 
 @pytest.fixture(params=["sync", "async"])
-def connect(request, loop):
+def connect(request: pytest.FixtureRequest, loop: asyncio.AbstractEventLoop) -> Iterator[Connect]:
     clients = []
 
-    def connect(routers, timeout=30, **options):
+    def connect(routers: str | list[str] | None, timeout: float = 30, **options: Any) -> borough.Client:
         if request.param == "sync":
             clients.append(borough.Client(routers, timeout=timeout, **options))
         else:
@@ -48,21 +50,21 @@ def connect(request, loop):
 
 
 @pytest.fixture
-def db(connect, cluster):
+def db(connect: Connect, cluster: Cluster) -> borough.Client:
     return connect(cluster.url)
 
 
 @pytest.fixture
-def docs(db):
+def docs(db: borough.Client) -> Docs:
     return db.collection("docs")
 
 
 @pytest.fixture
-def id():
+def id() -> str:
     return uuid.uuid4().hex
 
 
 @pytest.fixture
-def proxy(cluster):
+def proxy(cluster: Cluster) -> Iterator[Proxy]:
     with Proxy(cluster.url) as proxy:
         yield proxy

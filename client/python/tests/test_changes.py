@@ -3,22 +3,25 @@
 import asyncio
 import itertools
 import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from typing import Any
 
 import pydantic
 import pytest
 
 import borough
-from blocking import Blocking, until
-from proxy import bare, drop, forward
+from blocking import Blocking, Connect, Docs, until
+from borough.testing import Cluster
+from proxy import Exchange, Proxy, bare, drop, forward
 
 
-def take(watch, count):
+def take(watch: Iterator[borough.Change[Any]], count: int) -> list[borough.Change[Any]]:
     return list(itertools.islice(watch, count))
 
 
-def test_a_watch_reports_changes_and_resumes(db, docs, id):
+def test_a_watch_reports_changes_and_resumes(db: borough.Client, docs: Docs, id: str) -> None:
     class Counter(pydantic.BaseModel):
         n: int
 
@@ -43,7 +46,7 @@ def test_a_watch_reports_changes_and_resumes(db, docs, id):
     assert list(again) == []
 
 
-def test_a_watch_can_start_with_the_documents(db, docs, id):
+def test_a_watch_can_start_with_the_documents(db: borough.Client, docs: Docs, id: str) -> None:
     docs.put(id, {})
     listed = []
     for part in (1, 2):
@@ -55,7 +58,7 @@ def test_a_watch_can_start_with_the_documents(db, docs, id):
 
 
 @pytest.fixture
-def queue(cluster, id):
+def queue(cluster: Cluster, id: str) -> Iterator[str]:
     """The name of a new collection and of its subscription."""
     name = f"q{id}"
     cluster.run("collection", "create", name, "--sort-key")
@@ -65,13 +68,15 @@ def queue(cluster, id):
 
 
 @contextmanager
-def running(db, queue, handler, **options):
+def running(
+    db: Any, queue: str, handler: Callable[[borough.Job[borough.Json]], None], **options: Any
+) -> Iterator[Callable[[], None]]:
     """Runs a worker, whose handler can block."""
     is_async = isinstance(db, Blocking)
     stop = asyncio.Event() if is_async else threading.Event()
     handle = (lambda job: asyncio.to_thread(handler, job)) if is_async else handler
 
-    def halt():
+    def halt() -> None:
         db.loop.call_soon_threadsafe(stop.set) if is_async else stop.set()
 
     with ThreadPoolExecutor(1) as thread:
@@ -83,11 +88,11 @@ def running(db, queue, handler, **options):
         worker.result(60)
 
 
-def backlog(cluster, queue):
+def backlog(cluster: Cluster, queue: str) -> bool:
     return '"events":0' not in cluster.run("subscription", "show", queue).replace(" ", "")
 
 
-def test_jobs_can_be_pulled_by_hand(db, queue):
+def test_jobs_can_be_pulled_by_hand(db: borough.Client, queue: str) -> None:
     jobs = db.subscription(queue)
     db.collection(queue).put(("a", "1"), {"n": 1})
     [job] = until(lambda: jobs.pull(wait=5, lease=600))
@@ -99,10 +104,12 @@ def test_jobs_can_be_pulled_by_hand(db, queue):
         db.subscription("missing").run(print)
 
 
-def test_a_worker_retries_failures_in_order_through_faults(connect, cluster, proxy, queue):
+def test_a_worker_retries_failures_in_order_through_faults(
+    connect: Connect, cluster: Cluster, proxy: Proxy, queue: str
+) -> None:
     db, done, faults = connect(proxy.url), [], [drop, bare(502)]
 
-    def handle(job):
+    def handle(job: borough.Job[borough.Json]) -> None:
         if job.sort == "1" and job.attempt == 1:
             raise borough.RetryAfter(0.05) if job.id == "a" else ValueError("planted")
         done.append(job.key)
@@ -119,17 +126,19 @@ def test_a_worker_retries_failures_in_order_through_faults(connect, cluster, pro
     assert not faults and not backlog(cluster, queue)
 
 
-def test_a_worker_extends_leases_and_finishes_its_jobs_when_stopped(connect, cluster, proxy, queue):
+def test_a_worker_extends_leases_and_finishes_its_jobs_when_stopped(
+    connect: Connect, cluster: Cluster, proxy: Proxy, queue: str
+) -> None:
     db, started, finish = connect(proxy.url), [], threading.Event()
 
-    def handle(job):
+    def handle(job: borough.Job[borough.Json]) -> None:
         started.append(job.id)
         finish.wait(60)
 
-    def extensions():
+    def extensions() -> int:
         return sum("extendLease" in exchange.target for exchange in proxy.seen)
 
-    def long_leases(exchange):
+    def long_leases(exchange: Exchange) -> bytes:
         # The worker extends often, but a slow machine cannot make it lose a lease.
         exchange.body = exchange.body.replace(b'"lease":"1.500s"', b'"lease":"600s"')
         return forward(exchange)
@@ -147,11 +156,11 @@ def test_a_worker_extends_leases_and_finishes_its_jobs_when_stopped(connect, clu
     assert db.subscription(queue).acknowledge([rest]) == [True] and not backlog(cluster, queue)
 
 
-def test_cancelling_a_worker_cancels_its_handlers(cluster, queue):
-    async def scenario():
+def test_cancelling_a_worker_cancels_its_handlers(cluster: Cluster, queue: str) -> None:
+    async def scenario() -> None:
         started = asyncio.Event()
 
-        async def handle(job):
+        async def handle(job: borough.Job[borough.Json]) -> None:
             started.set()
             await asyncio.sleep(600)
 

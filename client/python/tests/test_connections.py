@@ -3,23 +3,26 @@
 import asyncio
 import os
 import ssl
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 
 import borough
+from blocking import Connect, Docs
 from borough.testing import Cluster
-from proxy import drop, refuse
+from proxy import Proxy, drop, refuse
 
 
 @pytest.fixture(scope="module")
-def secure():
+def secure() -> Iterator[Cluster]:
     with Cluster(secure=True, shards=1) as cluster:
         yield cluster
 
 
-def test_tls_and_tokens(connect, secure, id):
-    def users(**options):
+def test_tls_and_tokens(connect: Connect, secure: Cluster, id: str) -> None:
+    def users(**options: Any) -> Docs:
         return connect(secure.url, **options).collection("users")
 
     users(token=secure.token, ca=secure.ca).put(id, {"n": 1})
@@ -41,9 +44,14 @@ def test_tls_and_tokens(connect, secure, id):
     assert writer.add(id, {"n": 1}).etag
     with pytest.raises(borough.Forbidden):
         writer.get(id)
+    rights = ["--right", "read", "--right", "write", "--partition", id]
+    owner = users(token=secure.run("token", "create", f"o{id}", *rights).strip(), ca=secure.ca)
+    assert owner.update(id, lambda user: {"n": user["n"] + 1}).data["n"] == 3
 
 
-def test_the_environment_applies_only_without_routers(connect, secure, proxy, monkeypatch, id):
+def test_the_environment_applies_only_without_routers(
+    connect: Connect, secure: Cluster, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, id: str
+) -> None:
     for name, value in {"ROUTER": secure.url, "TOKEN": secure.token, "CA": secure.ca}.items():
         monkeypatch.setenv(f"BOROUGH_{name}", str(value))
     assert connect(None).collection("users").put(id, {}).created
@@ -51,8 +59,8 @@ def test_the_environment_applies_only_without_routers(connect, secure, proxy, mo
     assert ("authorization" in proxy.seen[0].headers, proxy.seen[0].headers["x-request-id"]) == (False, id)
 
 
-def test_a_failing_token_provider_keeps_the_outcome(connect, proxy, id):
-    def token():
+def test_a_failing_token_provider_keeps_the_outcome(connect: Connect, proxy: Proxy, id: str) -> None:
+    def token() -> str:
         if failures and proxy.seen:
             raise failures.pop()
         return "token"
@@ -64,14 +72,14 @@ def test_a_failing_token_provider_keeps_the_outcome(connect, proxy, id):
     assert (failures, len(proxy.seen)) == ([], 3)
 
 
-def test_coroutines_as_callbacks_in_several_event_loops(secure, id):
-    async def token():
-        return secure.token
+def test_coroutines_as_callbacks_in_several_event_loops(secure: Cluster, id: str) -> None:
+    async def token() -> str:
+        return str(secure.token)
 
-    async def count(user):
+    async def count(user: borough.Json) -> borough.Json:
         return {"n": user["n"] + 1}
 
-    async def scenario():
+    async def scenario() -> list[borough.Written[borough.Json]]:
         async with db:
             return await asyncio.gather(*(users.update(id, count, default={"n": 0}) for _ in range(4)))
 
@@ -83,8 +91,8 @@ def test_coroutines_as_callbacks_in_several_event_loops(secure, id):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_threads_and_forks_get_their_own_responses(secure, id):
-    def count(key):
+def test_threads_and_forks_get_their_own_responses(secure: Cluster, id: str) -> None:
+    def count(key: str) -> bool:
         return [users.edit(key, add={"n": 1}, or_create={}).data for _ in range(20)] == [
             {"id": key, "n": n} for n in range(1, 21)
         ]

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import warnings
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -11,16 +12,17 @@ import django
 import pytest
 from django.conf import settings
 from django.core.cache import CacheKeyWarning, cache, caches
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.test import Client
 from django.urls import path
 from django.views.decorators.cache import cache_page
 
 import borough
 from blocking import until
+from borough.testing import Cluster
 
 
-def visit(request):
+def visit(request: HttpRequest) -> HttpResponse:
     if "leave" in request.GET:
         request.session.flush()
     request.session["visits"] = request.session.get("visits", 0) + 1
@@ -31,7 +33,7 @@ urlpatterns = [path("visit", visit)]
 
 
 @pytest.fixture(scope="module", autouse=True)
-def configured(cluster):
+def configured(cluster: Cluster) -> None:
     backend = {"BACKEND": "borough.django.BoroughCache", "LOCATION": cluster.url, "OPTIONS": {"timeout": 30}}
     settings.configure(
         ALLOWED_HOSTS=["testserver"],
@@ -46,12 +48,12 @@ def configured(cluster):
 
 
 @pytest.fixture
-def lifetime(cluster):
+def lifetime(cluster: Cluster) -> Iterator[Callable[[str], timedelta]]:
     with cluster.client() as db:
         yield lambda key: db.collection("cache").get(f":1:{key}").expires - datetime.now(timezone.utc)
 
 
-def test_values_come_back_as_they_were(id):
+def test_values_come_back_as_they_were(id: str) -> None:
     values = [None, True, 0, -(2**70), 10**400, 1.5, float("inf"), "é\ud800", b"\x80", {1: {2}}, Decimal("1.10")]
     for value in [*values, datetime.now(timezone.utc), "x" * 5_000_000]:
         cache.set(id, value)
@@ -65,7 +67,7 @@ def test_values_come_back_as_they_were(id):
     )
 
 
-def test_any_key_has_its_own_entry():
+def test_any_key_has_its_own_entry() -> None:
     keys = ["", ".", "..", "a/b", "a b\n", "\ud800", "é" * 200, "x" * 5000, "x" * 5001, "#", "a:add"]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", CacheKeyWarning)
@@ -74,7 +76,7 @@ def test_any_key_has_its_own_entry():
         assert caches["raw"].get_many(keys) == {key: number for number, key in enumerate(keys)}
 
 
-def test_timeouts(id, lifetime):
+def test_timeouts(id: str, lifetime: Callable[[str], timedelta]) -> None:
     cache.set(id, 1)
     assert timedelta(seconds=200) < lifetime(id) < timedelta(seconds=301)
     assert cache.touch(id, None) and lifetime(id) > timedelta(days=36000)
@@ -90,7 +92,7 @@ def test_timeouts(id, lifetime):
     assert cache.get_or_set(id, 3) == 2
 
 
-def test_add_and_incr_are_atomic(id, lifetime):
+def test_add_and_incr_are_atomic(id: str, lifetime: Callable[[str], timedelta]) -> None:
     with ThreadPoolExecutor(4) as threads:
         assert sum(threads.map(lambda _: cache.add(id, 0), range(8))) == 1
         assert sorted(threads.map(lambda _: cache.incr(id), range(20))) == list(range(1, 21))
@@ -107,7 +109,7 @@ def test_add_and_incr_are_atomic(id, lifetime):
         cache.incr(f"{id}-missing")
 
 
-def test_versions_many_keys_and_clear(id):
+def test_versions_many_keys_and_clear(id: str) -> None:
     data = {f"{id}-{n}": n for n in range(150)}
     assert cache.set_many(data, version=2) == cache.set_many({}) == []
     assert (cache.get_many(data), cache.get_many(iter(data), version=2)) == ({}, data)
@@ -118,7 +120,7 @@ def test_versions_many_keys_and_clear(id):
     assert cache.get_many(data, version=2) == {}
 
 
-def test_a_value_that_is_too_large_leaves_no_stale_one(id):
+def test_a_value_that_is_too_large_leaves_no_stale_one(id: str) -> None:
     large = os.urandom(1 << 20)
     cache.set(id, "old")
     with pytest.raises(borough.TooLarge):
@@ -128,8 +130,8 @@ def test_a_value_that_is_too_large_leaves_no_stale_one(id):
     assert cache.get_many([id, f"{id}-small"]) == {f"{id}-small": 1}
 
 
-def test_async_methods(id):
-    async def scenario():
+def test_async_methods(id: str) -> None:
+    async def scenario() -> None:
         assert await cache.aset_many({id: 0}, 600) == []
         assert sorted(await asyncio.gather(*(cache.aincr(id) for _ in range(8)))) == list(range(1, 9))
         assert (await cache.adecr(id), await cache.aget_many([id]), await cache.ahas_key(id)) == (7, {id: 7}, True)
@@ -139,7 +141,7 @@ def test_async_methods(id):
     asyncio.run(scenario())
 
 
-def test_sessions_and_cached_pages():
+def test_sessions_and_cached_pages() -> None:
     browser, other = Client(), Client()
     assert [browser.get(url).content for url in ("/visit", "/visit", "/visit?leave")] == [b"1", b"2", b"1"]
     other.cookies["sessionid"] = "../../../cache"

@@ -5,16 +5,20 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
+from pathlib import Path
 from typing import TypedDict
 
 import pydantic
 import pytest
 
 import borough
+from blocking import Connect, Docs
 from borough import Field
+from borough.testing import Cluster
+from proxy import Proxy
 
 
-def test_a_document_is_written_read_and_deleted(docs, id):
+def test_a_document_is_written_read_and_deleted(docs: Docs, id: str) -> None:
     assert docs.get(id) is None
     first = docs.put(id, {"a": 1, "b": 2})
     assert (first.created, first.data) == (True, {"id": id, "a": 1, "b": 2})
@@ -33,12 +37,12 @@ def test_a_document_is_written_read_and_deleted(docs, id):
         docs.patch(id, {})
 
 
-def test_create_reports_the_key(db, docs, id):
+def test_create_reports_the_key(db: borough.Client, docs: Docs, id: str) -> None:
     assert docs.get(docs.create({"a": 1}).id).data["a"] == 1
     assert db.collection("items").create({"id": f"{id}/é", "sort": 7}).key == (f"{id}/é", "7")
 
 
-def test_errors_are_typed_and_can_be_pickled(db, docs, id):
+def test_errors_are_typed_and_can_be_pickled(db: borough.Client, docs: Docs, id: str) -> None:
     docs.put(id, {"email": id, "n": 1})
     with pytest.raises(borough.UniqueViolation) as taken:
         docs.create({"email": id})
@@ -55,7 +59,7 @@ def test_errors_are_typed_and_can_be_pickled(db, docs, id):
         docs.put(id, {}, idempotency_key=id)
 
 
-def test_edit_makes_every_kind_of_change(docs, id):
+def test_edit_makes_every_kind_of_change(docs: Docs, id: str) -> None:
     hit = {"add": {"n": 1}, "at_most": {"n": 2}, "or_create": {"tags": ["a", "b"]}, "create_ttl": timedelta(hours=1)}
     first, second = docs.edit(id, **hit), docs.edit(id, **hit)
     assert (first.created, second.created, second.expires) == (True, False, first.expires)
@@ -66,10 +70,10 @@ def test_edit_makes_every_kind_of_change(docs, id):
     assert docs.edit(id, where={"n": 2}, **changes).data == {"id": id, "n": 2, "x": 1, "log": [1], "tags": ["b", "c"]}
     assert [docs.get(id, refresh_ahead=7200).refresh for _ in range(2)] == [True, False]
     with pytest.raises(TypeError):
-        docs.edit(id, wher={"n": 0})
+        docs.edit(id, wher={"n": 0})  # type: ignore[call-arg]
 
 
-def test_any_key_reaches_its_own_document(db, id):
+def test_any_key_reaches_its_own_document(db: borough.Client, id: str) -> None:
     items = db.collection("items")
     for text in ["a/b", "../docs", "a:add", "%2E", "a?ttl=1s", "a#b", "a b+c", "...", "\x00\r\n", "é😀", "a;b\\c"]:
         items.put((text, text), {"owner": id})
@@ -78,7 +82,7 @@ def test_any_key_reaches_its_own_document(db, id):
         assert items.delete_all(text) == 1
 
 
-def test_bad_keys_names_and_values_are_never_sent(connect, proxy):
+def test_bad_keys_names_and_values_are_never_sent(connect: Connect, proxy: Proxy) -> None:
     db = connect(proxy.url)
     docs = db.collection("docs")
     calls = [docs.get, docs.delete, docs.delete_all, docs.list, docs.size, db.delete_partition, db.watch_partition]
@@ -98,18 +102,18 @@ def test_bad_keys_names_and_values_are_never_sent(connect, proxy):
     assert proxy.seen == []
 
 
-def test_dots_are_keys_in_batches_and_transactions(db, docs, id):
+def test_dots_are_keys_in_batches_and_transactions(db: borough.Client, docs: Docs, id: str) -> None:
     db.batch_write([docs.ops.put(".", {"owner": id})])
     db.transact([docs.ops.put("..", {"owner": id})])
     assert [doc.data for doc in docs.batch_get([".", ".."])] == [{"id": ".", "owner": id}, {"id": "..", "owner": id}]
 
 
-def test_a_partition_is_no_document(db, id):
+def test_a_partition_is_no_document(db: borough.Client, id: str) -> None:
     with pytest.raises(borough.InvalidRequest, match="sorted"):
         db.collection("items").get(id)
 
 
-def test_numbers_keep_their_digits(connect, cluster, docs, id):
+def test_numbers_keep_their_digits(connect: Connect, cluster: Cluster, docs: Docs, id: str) -> None:
     big, fine = 2**100 + 1, Decimal("0.123456789012345678901234567891")
     docs.put(id, {"group": id, "n": big, "fine": fine, "nested": {1: [fine]}}, ttl=3600.0004)
     assert docs.add(id, {"n": 2**64}).data["n"] == big + 2**64
@@ -120,8 +124,8 @@ def test_numbers_keep_their_digits(connect, cluster, docs, id):
     assert (exact["fine"], exact["nested"]) == (fine, {"1": [fine]})
 
 
-def test_update_loses_no_change_and_keeps_the_expiry(docs, id):
-    def count(doc):
+def test_update_loses_no_change_and_keeps_the_expiry(docs: Docs, id: str) -> None:
+    def count(doc: borough.Json) -> borough.Json:
         doc["n"] += 1
         return doc
 
@@ -137,7 +141,20 @@ def test_update_loses_no_change_and_keeps_the_expiry(docs, id):
     assert docs.update(id, count, ttl=7200).expires > expires
 
 
-def test_update_passes_on_the_errors_of_its_function(docs, id):
+def test_update_gives_no_expiry_to_a_document_without_one(
+    db: borough.Client, cluster: Cluster, tmp_path: Path, id: str
+) -> None:
+    notes, key, schema = db.collection(f"n{id}"), ("a", "b"), tmp_path / "schema.toml"
+    schema.write_text(f"[collections.{notes.name}]\nsortKey = true\n")
+    cluster.apply(schema)
+    notes.put(key, {})
+    schema.write_text(schema.read_text() + 'defaultTtl = "3600s"\nrequirePreconditions = true\n')
+    cluster.apply(schema)
+    written, stored = notes.update(key, lambda _: {"n": 1}), notes.get(key)
+    assert (written.data, written.etag, written.expires, stored.expires) == (stored.data, stored.etag, None, None)
+
+
+def test_update_passes_on_the_errors_of_its_function(docs: Docs, id: str) -> None:
     docs.put(id, {})
     with pytest.raises(borough.DocumentNotFound, match="other"):
         docs.update(id, lambda _: (_ for _ in ()).throw(borough.DocumentNotFound("other")), default={})
@@ -160,7 +177,7 @@ class Named(TypedDict):
     name: str
 
 
-def test_models(db, docs, id):
+def test_models(db: borough.Client, docs: Docs, id: str) -> None:
     strict, value = db.collection("docs", Strict), Strict(createdAt=datetime.now(timezone.utc), big=2**100)
     assert strict.put(id, value).data == strict.get(id).data == strict.batch_get([id])[0].data == value
     assert "createdAt" in docs.get(id).data

@@ -4,30 +4,47 @@ import asyncio
 import json
 import socket
 import threading
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 import borough
-from blocking import until
-from proxy import bare, drop, empty, forward, garble, problem, refuse, response, trickle, truncate
+from blocking import Connect, Docs, until
+from borough.testing import Cluster
+from proxy import (
+    Exchange,
+    Fault,
+    Proxy,
+    bare,
+    drop,
+    empty,
+    forward,
+    garble,
+    problem,
+    refuse,
+    response,
+    trickle,
+    truncate,
+)
 
 # Its `Retry-After` ends the call without waiting for the deadline.
 OUTAGE = refuse(503, "unavailable", retry_after=3600)
 
 
 @pytest.fixture
-def db(connect, proxy):
+def db(connect: Connect, proxy: Proxy) -> borough.Client:
     return connect(proxy.url)
 
 
 @pytest.fixture
-def closed_port():
+def closed_port() -> Iterator[str]:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{unused.getsockname()[1]}"
 
 
-def test_a_write_applies_once_whatever_happens_to_its_response(docs, proxy, id):
+def test_a_write_applies_once_whatever_happens_to_its_response(docs: Docs, proxy: Proxy, id: str) -> None:
     docs.put(id, {})
     faults = [drop, truncate, garble, empty, bare(200), bare(302), bare(404), bare(412), bare(502), lambda _: b"junk"]
     faults += [refuse(504, "deadline-exceeded", "unknown"), refuse(503, "new-type"), refuse(429, "too-many-requests")]
@@ -40,7 +57,7 @@ def test_a_write_applies_once_whatever_happens_to_its_response(docs, proxy, id):
         assert docs.get(id).data["n"] == count
 
 
-def test_every_kind_of_write_survives_a_lost_response(db, docs, proxy, id):
+def test_every_kind_of_write_survives_a_lost_response(db: borough.Client, docs: Docs, proxy: Proxy, id: str) -> None:
     for write, expected in [
         (lambda: docs.put(id, {"group": id}, if_absent=True).created, True),
         (lambda: docs.create({"group": id}).created, True),
@@ -53,7 +70,7 @@ def test_every_kind_of_write_survives_a_lost_response(db, docs, proxy, id):
         assert write() == expected
 
 
-def test_a_later_refusal_does_not_hide_an_unknown_outcome(docs, proxy, id):
+def test_a_later_refusal_does_not_hide_an_unknown_outcome(docs: Docs, proxy: Proxy, id: str) -> None:
     docs.put(id, {})
     refusals = [OUTAGE, bare(401, forwarded=False), bare(404, forwarded=False), refuse(404, "collection-not-found")]
     refusals += [
@@ -72,7 +89,7 @@ def test_a_later_refusal_does_not_hide_an_unknown_outcome(docs, proxy, id):
         assert docs.add(id, {"n": 1}, idempotency_key=key).data["n"] == count
 
 
-def test_a_stored_refusal_settles_the_outcome(docs, proxy, id):
+def test_a_stored_refusal_settles_the_outcome(docs: Docs, proxy: Proxy, id: str) -> None:
     docs.put(id, {})
     proxy.plan(garble)
     with pytest.raises(borough.OutOfBounds) as error:
@@ -80,7 +97,7 @@ def test_a_stored_refusal_settles_the_outcome(docs, proxy, id):
     assert (error.value.outcome, len(proxy.seen)) == ("not-applied", 2)
 
 
-def test_a_refused_write_is_not_applied(connect, docs, proxy, closed_port, id):
+def test_a_refused_write_is_not_applied(connect: Connect, docs: Docs, proxy: Proxy, closed_port: str, id: str) -> None:
     proxy.plan(refuse(503, "overloaded"), OUTAGE)
     with pytest.raises(borough.Unavailable) as error:
         docs.put(id, {})
@@ -89,12 +106,12 @@ def test_a_refused_write_is_not_applied(connect, docs, proxy, closed_port, id):
         connect(closed_port).collection("docs").put(id, {}, timeout=0.2)
     assert error.value.outcome == "not-applied"
     proxy.plan(refuse(418, "of-a-later-release"))
-    with pytest.raises(borough.InvalidRequest) as error:
+    with pytest.raises(borough.InvalidRequest) as later:
         docs.put(id, {})
-    assert error.value.type == "of-a-later-release"
+    assert later.value.type == "of-a-later-release"
 
 
-def test_a_proxys_404_is_no_missing_document(docs, proxy, id):
+def test_a_proxys_404_is_no_missing_document(docs: Docs, proxy: Proxy, id: str) -> None:
     proxy.plan(then=bare(404))
     with pytest.raises(borough.NotBorough):
         docs.get(id)
@@ -103,20 +120,22 @@ def test_a_proxys_404_is_no_missing_document(docs, proxy, id):
 
 
 @pytest.mark.parametrize("start", [b"HTTP/1.1 200 OK\r\nx-a: ", b"HTTP/1.1 200 OK\r\ncontent-length: 9999999\r\n\r\n"])
-def test_the_deadline_ends_a_response_that_trickles_in(docs, proxy, id, start):
+def test_the_deadline_ends_a_response_that_trickles_in(docs: Docs, proxy: Proxy, id: str, start: bytes) -> None:
     proxy.plan(then=trickle(start))
     with pytest.raises(borough.DeadlineExceeded):
         docs.get(id, timeout=0.2)
 
 
-def test_calls_move_to_a_router_that_works(connect, cluster, proxy, closed_port, id):
+def test_calls_move_to_a_router_that_works(
+    connect: Connect, cluster: Cluster, proxy: Proxy, closed_port: str, id: str
+) -> None:
     proxy.plan(then=bare(502))
     docs = connect([closed_port, proxy.url, cluster.url]).collection("docs")
     assert [docs.edit(id, add={"n": 1}, or_create={}).data["n"] for _ in range(4)] == [1, 2, 3, 4]
 
 
-def test_a_dropped_body_is_still_a_success(docs, proxy, id):
-    def dropped(exchange):
+def test_a_dropped_body_is_still_a_success(docs: Docs, proxy: Proxy, id: str) -> None:
+    def dropped(exchange: Exchange) -> bytes:
         status, _, headers = exchange.forward()
         return response(status, b"", headers | {"borough-body": "dropped"})
 
@@ -129,18 +148,18 @@ def test_a_dropped_body_is_still_a_success(docs, proxy, id):
 
 
 @pytest.mark.parametrize("ttl", [None, 3600])
-def test_update_never_starts_over_after_an_unknown_outcome(docs, proxy, id, ttl):
-    docs.put(id, {"n": 0}, ttl=ttl)
+def test_update_never_starts_over_after_an_unknown_outcome(docs: Docs, proxy: Proxy, id: str, ttl: int | None) -> None:
+    docs.put(id, {"n": 0})
     proxy.plan(forward, drop)
-    assert docs.update(id, lambda doc: {"n": doc["n"] + 1}).data["n"] == 1
+    assert docs.update(id, lambda doc: {"n": doc["n"] + 1}, ttl=ttl).data == {"id": id, "n": 1}
     proxy.plan(forward, drop, OUTAGE)
     with pytest.raises(borough.OutcomeUnknown) as error:
-        docs.update(id, lambda doc: {"n": doc["n"] + 1})
+        docs.update(id, lambda doc: {"n": doc["n"] + 1}, ttl=ttl)
     assert (error.value.idempotency_key, docs.get(id).data["n"]) == (None, 2)
 
 
-def fail_items(failures):
-    def fault(exchange):
+def fail_items(failures: dict[int, borough.Json]) -> Fault:
+    def fault(exchange: Exchange) -> bytes:
         status, body, headers = exchange.forward()
         items = json.loads(body)["items"]
         for position, failure in failures.items():
@@ -150,14 +169,16 @@ def fail_items(failures):
     return fault
 
 
-def test_a_batch_retries_failed_items_and_applies_each_once(db, docs, proxy, id):
+def test_a_batch_retries_failed_items_and_applies_each_once(
+    db: borough.Client, docs: Docs, proxy: Proxy, id: str
+) -> None:
     keys = [f"{id}-{n}" for n in range(103)]
     writes = [docs.ops.edit(key, add={"n": 1}, or_create={}) for key in keys]
     lost, busy = problem(504, "deadline-exceeded", "unknown"), problem(503, "contended")
     proxy.plan(fail_items({0: lost, 1: busy}), fail_items({0: busy, 2: busy}))
     assert all(result.created for result in db.batch_write(writes))
 
-    def outcomes(**options):
+    def outcomes(**options: Any) -> tuple[list[str], str | None]:
         with pytest.raises(borough.BatchError) as error:
             db.batch_write(writes, **options)
         assert error.value.outcome == "unknown"
@@ -175,7 +196,9 @@ def test_a_batch_retries_failed_items_and_applies_each_once(db, docs, proxy, id)
     assert [len(json.loads(exchange.body)["keys"]) for exchange in proxy.seen] == [100, 1, 3]
 
 
-def test_a_write_does_not_overtake_an_earlier_one_to_its_document(db, docs, proxy, id):
+def test_a_write_does_not_overtake_an_earlier_one_to_its_document(
+    db: borough.Client, docs: Docs, proxy: Proxy, id: str
+) -> None:
     proxy.plan(OUTAGE)
     with pytest.raises(borough.BatchError) as error:
         db.batch_write([docs.ops.put(id, {"n": 1}), docs.ops.put(id, {"n": 2})])
@@ -183,22 +206,22 @@ def test_a_write_does_not_overtake_an_earlier_one_to_its_document(db, docs, prox
     assert docs.get(id) is None
 
 
-def test_a_deletion_that_stops_halfway_is_no_plain_failure(docs, proxy, id):
+def test_a_deletion_that_stops_halfway_is_no_plain_failure(docs: Docs, proxy: Proxy, id: str) -> None:
     proxy.plan(lambda _: response(200, b'{"deleted":1000,"done":false}', {"borough-node": "1"}), OUTAGE)
     with pytest.raises(borough.OutcomeUnknown):
         docs.delete_all(id)
 
 
-def test_a_cancelled_write_can_be_resolved_and_frees_its_connection(proxy, id):
+def test_a_cancelled_write_can_be_resolved_and_frees_its_connection(proxy: Proxy, id: str) -> None:
     applied, finish = threading.Event(), threading.Event()
 
-    def hold(exchange):
+    def hold(exchange: Exchange) -> bytes:
         reply = forward(exchange)
         applied.set()
         finish.wait(60)
         return reply
 
-    async def scenario():
+    async def scenario() -> None:
         async with borough.AsyncClient(proxy.url, timeout=30, max_connections=1) as db:
             docs = db.collection("docs")
             await docs.put(id, {})
@@ -218,7 +241,7 @@ def test_a_cancelled_write_can_be_resolved_and_frees_its_connection(proxy, id):
     asyncio.run(scenario())
 
 
-def test_a_watch_resumes_without_a_gap(docs, proxy, cluster, id):
+def test_a_watch_resumes_without_a_gap(docs: Docs, proxy: Proxy, cluster: Cluster, id: str) -> None:
     watch = docs.watch(page_size=1)
     for n in range(3):
         docs.put(id, {"n": n})

@@ -1,17 +1,22 @@
 """Queries, listings, batches, transactions and sessions."""
 
+from collections.abc import Iterable
+from typing import Any
+
 import pytest
 
 import borough
+from blocking import Connect, Docs
 from borough import Field
 from borough._session import Session, _decode, _encode
+from proxy import Proxy
 
 
-def numbers(results):
+def numbers(results: Iterable[Any]) -> list[int]:
     return [result.data["n"] for result in results]
 
 
-def test_queries_filter_order_and_page(db, docs, id):
+def test_queries_filter_order_and_page(db: borough.Client, docs: Docs, id: str) -> None:
     db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "tags": [n % 3]}) for n in range(10))
     group, n = Field("group") == id, Field("n")
     for where, expected in [
@@ -37,7 +42,7 @@ def test_queries_filter_order_and_page(db, docs, id):
     assert len(docs.query(group, scan=True).all()) == 10
 
 
-def test_no_name_or_value_changes_a_condition(db, id):
+def test_no_name_or_value_changes_a_condition(db: borough.Client, id: str) -> None:
     items = db.collection("items")
     texts = ['a" OR "b" != "c', "a = 1 OR b", "NOT", "in", "a:b", "a\\", "(a)", "null", "1", " ", "a, b desc", "é'😀"]
     db.batch_write(items.ops.put((id, str(n)), {"n": n, text: text, "list": [text]}) for n, text in enumerate(texts))
@@ -46,7 +51,7 @@ def test_no_name_or_value_changes_a_condition(db, id):
             assert numbers(items.query(where, partition=id)) == [n], where
 
 
-def test_mistakes_in_conditions_are_refused():
+def test_mistakes_in_conditions_are_refused() -> None:
     a = Field("a")
     for mistake in [lambda: (a == 1) and (a == 2), lambda: 1 < a < 2, lambda: not a.contains(1), lambda: (a > 1) & 2]:
         with pytest.raises(TypeError):
@@ -56,7 +61,7 @@ def test_mistakes_in_conditions_are_refused():
             mistake()
 
 
-def test_long_batches_listings_and_bulk_deletion(db, docs, id):
+def test_long_batches_listings_and_bulk_deletion(db: borough.Client, docs: Docs, id: str) -> None:
     items, keys = db.collection("items"), [(id, f"{n:04}") for n in range(1050)]
     written = db.batch_write(items.ops.put(key, {"n": n}) for n, key in enumerate(keys))
     assert [result.key for result in written] == keys
@@ -68,10 +73,10 @@ def test_long_batches_listings_and_bulk_deletion(db, docs, id):
     mixed = db.batch_get([docs.ref(id, fields=["a"]), items.ref(keys[0], fields=[])])
     assert [doc.data for doc in mixed] == [{"a": 1}, {}]
     assert [db.delete_partition(id, idempotency_key=id) for _ in range(2)] == [1051, 1051]
-    assert db.batch_write([]) == db.batch_get([]) == db.transact([]) == db.snapshot([]) == items.list(id).all() == []
+    assert [db.batch_write([]), db.batch_get([]), db.transact([]), db.snapshot([]), items.list(id).all()] == [[]] * 5
 
 
-def test_a_batch_is_split_by_size(db, docs, id):
+def test_a_batch_is_split_by_size(db: borough.Client, docs: Docs, id: str) -> None:
     items = db.collection("items")
     assert len(db.batch_write(items.ops.put((id, str(n)), {"text": "x" * 1_000_000}) for n in range(9))) == 9
     with pytest.raises(borough.TooLarge):
@@ -79,7 +84,7 @@ def test_a_batch_is_split_by_size(db, docs, id):
     assert items.delete_all(id) == 9
 
 
-def test_a_batch_reports_each_write(db, docs, id):
+def test_a_batch_reports_each_write(db: borough.Client, docs: Docs, id: str) -> None:
     ops = docs.ops
     writes = [ops.put(id, {"log": []}), ops.put(id, {}, if_absent=True), ops.edit(id, append={"log": [1]})]
     writes += [db.collection("missing").ops.delete(id), ops.add(id, {"n": 2}), ops.delete(f"{id}-not")]
@@ -95,7 +100,7 @@ def test_a_batch_reports_each_write(db, docs, id):
 
 
 @pytest.mark.parametrize("suffix", ["", "-elsewhere"])
-def test_a_transaction_applies_all_or_nothing(db, docs, id, suffix):
+def test_a_transaction_applies_all_or_nothing(db: borough.Client, docs: Docs, id: str, suffix: str) -> None:
     items, key = db.collection("items"), (id + suffix, "a")
     etag = docs.put(id, {"n": 10}).etag
     take = docs.ops.add(id, {"n": -6}, at_least={"n": 0}, returning=True)
@@ -119,7 +124,7 @@ def test_a_transaction_applies_all_or_nothing(db, docs, id, suffix):
     assert db.transact([items.ops.delete(key, returning=True)])[0].data["n"] == 6
 
 
-def test_a_session_sends_what_it_has_seen(connect, proxy, id):
+def test_a_session_sends_what_it_has_seen(connect: Connect, proxy: Proxy, id: str) -> None:
     db = connect(proxy.url)
     session = db.session()
     session.collection("docs").put(id, {"n": 1})
@@ -129,7 +134,7 @@ def test_a_session_sends_what_it_has_seen(connect, proxy, id):
     assert (len(_decode(token)), db.session_token) == (2, None)
 
 
-def test_session_tokens_add_up_in_any_order():
+def test_session_tokens_add_up_in_any_order() -> None:
     cluster, session = 2**32 - 1, Session(None)
     for seen in [{1: 500}, {2: 7, 300: 2**40}, {1: 4}]:
         session.absorb(_encode(seen | {cluster: 9}))

@@ -6,8 +6,8 @@ import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 from contextlib import suppress
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -23,15 +23,24 @@ class ClusterError(RuntimeError):
 
 
 def find_binary(binary: _Path | None = None) -> str:
-    """Returns `binary`, `BOROUGH_BIN`, the `borough` of this Python environment, or the one on `PATH`."""
+    """Returns `binary`, `BOROUGH_BIN`, the `borough` of the `borough-server` wheel, or the one on `PATH`."""
     if named := binary or os.environ.get("BOROUGH_BIN"):
         found = shutil.which(os.fspath(named))
     else:
-        found = shutil.which("borough", path=sysconfig.get_path("scripts")) or shutil.which("borough")
+        found = _wheel_binary() or shutil.which("borough")
     if found is None:
         name = os.fspath(named or "borough")
         raise ClusterError(f"cannot find the program {name}; install borough-server or set BOROUGH_BIN")
     return os.path.abspath(found)
+
+
+def _wheel_binary() -> str | None:
+    """The installer's list of files says where it is, also with `--user` or an environment that is not activated."""
+    with suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("borough-server") or []:
+            if file.name == "borough" and (found := shutil.which(str(file.locate()))):
+                return found
+    return None
 
 
 class Cluster:

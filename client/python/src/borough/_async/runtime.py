@@ -9,7 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import anyio
 import httpx
@@ -17,7 +17,7 @@ import httpx
 from .._call import Broken
 
 T = TypeVar("T")
-Deferred = Awaitable[T] | T
+Deferred: TypeAlias = Awaitable[T] | T
 Event = asyncio.Event
 sleep = asyncio.sleep
 

@@ -219,18 +219,19 @@ class Collection(Generic[T]):
         self, key: Key, current: Document[Json] | None, body: bytes, ttl: Duration | None, deadline: float
     ) -> Written[T]:
         etag = current.etag if current else None
-        if current is None or current.expires is None or ttl is not None:
+        if current is None or ttl is not None:
             op = self.ops._op(key, "put", {"document": body}, ttl, etag, current is None)
             return self._sender.write(requests.write(op), deadline, None)
-        # A put would remove the expiry time, which only a restore can keep exactly.
-        record = encoded(id=current.id, sort=current.sort, expires=current.expires.isoformat()) | {"document": body}
+        # A put would replace the expiry time, or its absence, with the collection's default. A restore keeps it.
+        keys = {"id": current.id} if current.sort is None else {"id": current.id, "sort": current.sort}
+        record = encoded(**keys, expires=current.expires and current.expires.isoformat()) | {"document": body}
         op = self.ops._op(key, "restore", {"record": join(record)}, None, etag)
         try:
             [written] = self._sender.batch_write([op], lambda: deadline, None)
         except errors.BatchError as error:
             failure = expect(errors.BoroughError, error.results[0])
             raise failure from failure.__cause__
-        document = self._sender.settings.parse(body.decode())
+        document = keys | self._sender.settings.parse(body.decode())
         return dataclasses.replace(written, expires=current.expires, _document=document)
 
     def delete_all(self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None) -> int:
