@@ -83,6 +83,8 @@ class Codec(Generic[T]):
         self._model = model
         self._unwanted: set[str] = set()
         self._plain = model is None or issubclass(get_origin(model) or model, dict)
+        generic = getattr(model, "__pydantic_generic_metadata__", None)
+        self._class: type = (generic["origin"] or model) if generic else object
         if not self._plain:
             _adapter(cast(Any, model))
         if getattr(model, "model_config", {}).get("extra") == "forbid":
@@ -93,6 +95,9 @@ class Codec(Generic[T]):
     def encode(self, value: T, *, exact: bool = False) -> bytes:
         document: Any = value
         if not self._plain:
+            if not isinstance(value, self._class):
+                # Pydantic would write an object of another class as an empty document.
+                raise InvalidRequest(f"expected {self._class.__name__}, not {type(value).__name__}")
             try:
                 adapter = _adapter(cast(Any, self._model))
                 document = adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
