@@ -14,7 +14,7 @@ import httpx
 
 from borough.testing import Cluster
 
-ROUNDS, CALLS = 11, 200
+ROUNDS, CALLS = 11, 50
 DOCUMENT = {"name": "Ada", "email": "ada@example.com", "tags": ["a", "b", "c"], "about": "x" * 200}
 
 
