@@ -55,7 +55,8 @@ fn configuration_examples_load() -> Result<()> {
                 Some("# node.toml") => settings::load::<borough_node::Config>(&sources).map(drop),
                 Some("# router.toml") => settings::load::<borough_router::Config>(&sources).map(drop),
                 Some("# sinks.toml") => Ok(borough_sink::Config::load(file.path()).map(drop)?),
-                Some("# Cargo.toml") => continue,
+                // The TypeScript client's tests apply the schema.
+                Some("# Cargo.toml" | "# schema.toml") => continue,
                 _ => bail!("{}: start TOML blocks with a comment that names the file", page.name),
             };
             loaded.context(page.name.clone())?;
