@@ -43,6 +43,24 @@ def find(name, *directories):
     return shutil.which(name) or shutil.which(name, path=os.pathsep.join([*directories, "/usr/sbin", "/usr/local/sbin"]))
 
 
+def find_postgres(name: str) -> "str | None":
+    """One of PostgreSQL's programs, from the PATH or the newest Debian package."""
+    versions = "/usr/lib/postgresql"
+    found = sorted(os.listdir(versions), key=lambda one: -int(one) if one.isdigit() else 0) if os.path.isdir(versions) else []
+    return find(name, *(os.path.join(versions, one, "bin") for one in found))
+
+
+def postgres_directory(data: str) -> dict:
+    """Makes a data directory and returns how to start programs in it. PostgreSQL refuses to run as root."""
+    os.mkdir(data, 0o700)
+    more = {"cwd": data}
+    if os.geteuid() == 0:
+        account = pwd.getpwnam("postgres")
+        os.chown(data, account.pw_uid, account.pw_gid)
+        more |= {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
+    return more
+
+
 def runs(path):
     """Whether it is a program."""
     return os.path.isfile(path) and os.access(path, os.X_OK)
@@ -63,9 +81,9 @@ class Borough:
     def version(self):
         return f"{output(self.options.borough, '--version')}, engine {self.engine}, 3 nodes, 1 router"
 
-    def start(self, servers):
+    def start(self, servers, *flags):
         data = os.path.join(servers.directory, "data")
-        command = [self.options.borough, "dev", "--nodes", "3", "--port", "0", "--data-dir", data]
+        command = [self.options.borough, "dev", "--nodes", "3", "--port", "0", "--data-dir", data, *flags]
         # Settings of whoever runs this must not change what is measured.
         env = {name: value for name, value in os.environ.items() if not name.startswith("BOROUGH_")}
         servers.start("borough", [*command, "--engine", self.engine], env=env | self.settings)
@@ -123,11 +141,8 @@ class Classic:
 
     def __init__(self, options):
         self.options = options
-        versions = "/usr/lib/postgresql"
-        found = sorted(os.listdir(versions), key=lambda name: -int(name) if name.isdigit() else 0) if os.path.isdir(versions) else []
-        self.binaries = [os.path.join(versions, name, "bin") for name in found]
         self.nginx, self.redis = find("nginx"), find("redis-server")
-        self.postgres, self.initdb = find("postgres", *self.binaries), find("initdb", *self.binaries)
+        self.postgres, self.initdb = find_postgres("postgres"), find_postgres("initdb")
         self.python = self.interpreter()
 
     def interpreter(self):
@@ -185,14 +200,8 @@ class Classic:
         return [url]
 
     def start_postgres(self, servers, port):
-        """It refuses to run as root, who runs it as `postgres`."""
         data = os.path.join(servers.directory, "postgres")
-        os.mkdir(data, 0o700)
-        more = {"cwd": data}
-        if os.geteuid() == 0:
-            account = pwd.getpwnam("postgres")
-            os.chown(data, account.pw_uid, account.pw_gid)
-            more |= {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
+        more = postgres_directory(data)
         output(self.initdb, "--pgdata", data, "--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C", **more)
         table = "CREATE TABLE users (id text PRIMARY KEY, document jsonb NOT NULL);\n"
         output(self.postgres, "--single", "-D", data, "postgres", input=table, **more)

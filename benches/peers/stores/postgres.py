@@ -1,0 +1,116 @@
+"""PostgreSQL: a primary and two standbys, of which any one must sync each commit. Statements are prepared."""
+
+import json
+import os
+import signal
+import struct
+
+import peers
+from processes import Failed, Servers, free_ports
+from stores.store import PAGE, Call, Data, Document, Session, Store
+
+SCHEMA = """
+CREATE TABLE users (id text PRIMARY KEY, document jsonb NOT NULL);
+CREATE TABLE wallets (id text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
+CREATE TABLE posts (id text PRIMARY KEY, author text NOT NULL, created bigint NOT NULL, text text NOT NULL);
+CREATE INDEX ON posts (author, created);
+CREATE TABLE accounts (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), email text NOT NULL UNIQUE);
+"""
+STATEMENTS = {
+    "get": "SELECT document FROM users WHERE id = $1",
+    "put": "INSERT INTO users VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET document = excluded.document",
+    "sign_up": "INSERT INTO accounts (email) VALUES ($1) RETURNING id",
+    "transfer": "UPDATE wallets SET balance = balance + CASE id WHEN $1 THEN -1 ELSE 1 END WHERE id IN ($1, $2)",
+    "latest": f"SELECT * FROM posts WHERE author = $1 ORDER BY created DESC LIMIT {PAGE}",
+}
+PROGRAMS = ("postgres", "initdb", "pg_basebackup", "psql")
+PROTOCOL_3 = 3 << 16
+
+
+def message(kind: bytes, body: bytes) -> bytes:
+    return kind + struct.pack("!i", len(body) + 4) + body
+
+
+EXECUTE = message(b"E", bytes(5))
+SYNC = message(b"S", b"")
+READY = message(b"Z", b"I")
+
+
+class Wire(Session):
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self.exchange(message(b"", struct.pack("!i", PROTOCOL_3) + b"user\0postgres\0\0"))
+        parse = (message(b"P", f"{name}\0{sql}\0\0\0".encode()) for name, sql in STATEMENTS.items())
+        self.exchange(b"".join(parse) + SYNC)
+
+    def is_complete(self, reply: bytes) -> bool:
+        return reply.endswith(READY)
+
+    def call(self, name: str, tag: str, *values: str) -> Call:
+        parameters = b"".join(struct.pack("!i", len(value)) + value.encode() for value in values)
+        bind = message(b"B", b"\0" + name.encode() + struct.pack("!xhh", 0, len(values)) + parameters + bytes(2))
+        reply = yield bind + EXECUTE + SYNC
+        if not reply.endswith(tag.encode() + b"\0" + READY):
+            raise Failed(f"{name}: {reply[-1000:]!r}")
+
+    def get(self, key: str) -> Call:
+        return self.call("get", "SELECT 1", key)
+
+    def put(self, key: str, document: Document) -> Call:
+        return self.call("put", "INSERT 0 1", key, json.dumps(document))
+
+    def sign_up(self, email: str) -> Call:
+        return self.call("sign_up", "INSERT 0 1", email)
+
+    def transfer(self, payer: str, payee: str) -> Call:
+        return self.call("transfer", "UPDATE 2", payer, payee)
+
+    def latest(self, author: str) -> Call:
+        return self.call("latest", f"SELECT {PAGE}", author)
+
+
+class Postgres(Store):
+    def __init__(self) -> None:
+        self.programs = {name: peers.find_postgres(name) for name in PROGRAMS}
+        self.port = 0
+
+    def missing(self) -> list[str]:
+        return [f"{name} (package postgresql)" for name, path in self.programs.items() if not path]
+
+    def version(self) -> str:
+        return f"{peers.output(self.programs['postgres'], '--version')}, two standbys with ANY 1"
+
+    def start(self, servers: Servers, data: Data) -> None:
+        ports = free_ports(3)
+        self.port = ports[0]
+        for number, port in enumerate(ports):
+            directory = os.path.join(servers.directory, f"postgres-{number}")
+            more = peers.postgres_directory(directory)
+            if number == 0:
+                flags = ["--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C"]
+                peers.output(self.programs["initdb"], "--pgdata", directory, *flags, **more)
+            else:
+                flags = [*self.address(), "--write-recovery-conf", "--checkpoint", "fast"]
+                flags += ["--create-slot", "--slot", f"standby_{number}"]
+                peers.output(self.programs["pg_basebackup"], "--pgdata", directory, *flags, **more)
+            settings = ["listen_addresses=127.0.0.1", "unix_socket_directories=", "synchronous_standby_names=ANY 1 (*)"]
+            command = [self.programs["postgres"], "-D", directory, "-p", str(port), *(f"--{one}" for one in settings)]
+            servers.start(f"postgres-{number}", command, stop_with=signal.SIGINT, **more)
+            servers.wait("postgres", lambda: self.sql("SELECT 1"))
+        standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        servers.wait("both standbys", lambda: self.sql(standbys) == "2")
+        self.sql(SCHEMA)
+        for name, rows in data.tables().items():
+            columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
+            self.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
+        self.sql("VACUUM ANALYZE")
+        self.sql("CHECKPOINT")
+
+    def address(self) -> list[str]:
+        return ["--host", "127.0.0.1", "--port", str(self.port), "--username", "postgres"]
+
+    def sql(self, statement: str, rows: str = "") -> str:
+        return str(peers.output(self.programs["psql"], *self.address(), "-XAt", "--command", statement, input=rows))
+
+    def connect(self) -> Session:
+        return Wire(self.port)
