@@ -224,6 +224,7 @@ class Proxy:
             request = request.without("idempotency-key")
         if self.defect == "no-if-match":
             request = request.without("if-match")
+            request.body = re.sub(rb'"ifMatch": ?"(\\.|[^"\\])*"', b'"ifMatch":null', request.body)
         if self.defect == "restarts-watch":
             request = Message(re.sub(r"pageToken=[^& ]*", "pageSize=1", request.start), request.headers, b"")
         task = asyncio.create_task(send(router, request))
