@@ -84,7 +84,7 @@ class Codec(Generic[T]):
         self._unwanted: set[str] = set()
         self._plain = model is None or issubclass(get_origin(model) or model, dict)
         generic = getattr(model, "__pydantic_generic_metadata__", None)
-        self._class: type = (generic["origin"] or model) if generic else object
+        self._class: Any = (generic["origin"] or model) if generic else object
         if not self._plain:
             _adapter(cast(Any, model))
         if getattr(model, "model_config", {}).get("extra") == "forbid":
