@@ -3,7 +3,7 @@
 //! - `group` is one running replica, and `groups` holds them all.
 //! - `types` and `runtime` are openraft's type parameters and async runtime.
 //! - `log_storage` and `state_machine` adapt the shared log and the engine. `invariants` asserts their order.
-//! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones.
+//! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones. `notices` saves some.
 //! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
 //!   for reads.
 
@@ -18,6 +18,7 @@ pub mod groups;
 mod invariants;
 pub mod log_storage;
 pub mod network;
+mod notices;
 pub mod peers;
 mod reserve;
 mod runtime;

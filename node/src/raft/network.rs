@@ -9,16 +9,21 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
+use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
+    VoteResponse,
 };
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
-use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{AnyError, EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::raft_frame::Body;
@@ -61,6 +66,8 @@ pub struct Network {
     to_voter: bool,
     /// The commit index when the first entries were sent. Entries up to it are throttled.
     backlog: Option<u64>,
+    /// Whether the commit notice after the last append may wait for the next.
+    notice_may_wait: Arc<AtomicBool>,
 }
 
 /// How the entries of one append are throttled.
@@ -90,6 +97,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             node: member.node,
             to_voter: false,
             backlog: None,
+            notice_may_wait: Arc::default(),
         }
     }
 }
@@ -256,6 +264,26 @@ fn vote_request(rpc: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
 impl RaftNetworkV2<TypeConfig> for Network {
     type SnapshotData = SnapshotData;
 
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        // A stream's first request may be a heartbeat or a search for the end of the follower's log.
+        self.notice_may_wait.store(false, Ordering::Relaxed);
+        let appends = self.state.notices.combine(appends, Arc::clone(&self.notice_may_wait));
+        stream_append_sequential(self, Box::pin(appends), option)
+    }
+
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
@@ -299,6 +327,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 if reply.damaged {
                     self.state.record_damaged_peer(self.to);
                 }
+                // Followers learn of a new leader's first commit and of changed members at once.
+                let commands = sent.is_some()
+                    && sent_entries.iter().all(|entry| matches!(entry.payload, EntryPayload::Normal(_)));
+                self.notice_may_wait.store(reply.notice_may_wait && commands, Ordering::Relaxed);
                 if new_replica {
                     self.charge(bytes, paced);
                 }

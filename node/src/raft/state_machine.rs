@@ -27,6 +27,7 @@ use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
 use super::invariants::Invariants;
+use super::notices::Notices;
 use super::timeline::{Stage, Timeline};
 use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
@@ -140,6 +141,7 @@ pub struct ReplicaState {
     /// On the leader: no quorum is replying, so it sends nothing that would keep the others from electing a
     /// leader.
     pub deaf: watch::Sender<bool>,
+    pub(super) notices: Notices,
     pub timeline: Timeline,
     /// Set by whatever meets damage in the replica's space or log.
     pub(crate) damage: DamageLatch,
@@ -212,6 +214,7 @@ impl ReplicaState {
             next_generation: AtomicU64::new(generation + 1),
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
+            notices: Notices::default(),
             timeline: Timeline::default(),
             damage,
             damaged_peers: Mutex::default(),

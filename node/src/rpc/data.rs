@@ -496,6 +496,7 @@ async fn barrier(
         with_deadline(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
         return Ok(Wait::ForOutcomes(Clock::Leader));
     }
+    shard.group.expect_reads(Duration::ZERO);
     // Any age needs no freshness bound, which a restart loses. A new replica would answer as if its shard were empty.
     let state = &shard.group.state;
     let any_age = freshness.max_stale_ms == Some(u32::MAX)

@@ -64,6 +64,7 @@ impl Shard {
         deadline: Instant,
     ) -> Outcome {
         let (wait_until, mut applied) = (Instant::now() + wait, self.group.state.applied_index());
+        self.group.expect_reads(wait);
         let range = self.narrow(&mut query);
         let (start, through) = (query.after.lowest(range), query.through.highest(range));
         let mut confirmed = wait.is_zero();

@@ -67,6 +67,10 @@ impl Group {
         {
             return refused(reason);
         }
+        if matches!(body, Body::ReadIndex(_)) {
+            // The follower will wait until it has applied the index.
+            self.state.notices.release();
+        }
         match body {
             Body::Vote(request) => {
                 let voting = self.contact.asked();
@@ -172,6 +176,8 @@ impl Group {
             matching: matching.as_ref().map(log_id_to_wire),
             vote: vote.as_ref().map(vote_to_wire),
             damaged: self.state.is_damaged(self.replica),
+            // Every node acts on the catalog.
+            notice_may_wait: self.group.shard().is_some() && self.state.notices.may_wait(),
         })
     }
 }

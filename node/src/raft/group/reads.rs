@@ -14,6 +14,7 @@ use wire::raft_frame::Body;
 use super::{Group, ReadError};
 use crate::fault::defect::{self, Defect};
 use crate::raft::confirm::{Electorate, Leadership, Round};
+use crate::raft::peers::STALL;
 use crate::raft::state_machine::ReplicaState;
 use crate::raft::types::{is_blank, parts};
 
@@ -155,6 +156,14 @@ impl Group {
         }
     }
 
+    /// Announces a read that a follower may serve and that lasts up to `wait`, so that the leader reports its commits at once.
+    pub(crate) fn expect_reads(&self, wait: Duration) {
+        if self.state.notices.want(wait) && !self.is_leader() {
+            // The reply does not matter. If the request is lost, the notice is only late.
+            self.peers.tasks().spawn(self.ask_leader(true, Instant::now() + STALL));
+        }
+    }
+
     /// Waits until entry `index` is applied here. The caller bounds the time.
     ///
     /// # Errors
@@ -256,25 +265,27 @@ impl Group {
     }
 
     /// Asks the leader for a read index. Returns it with its age at the time of the reply.
-    async fn ask_leader(&self, standing: bool, deadline: Instant) -> Result<(u64, Duration), ReadError> {
-        let view = self.view();
-        let (Some(leader), Some(node)) = (view.leader, view.leader_node) else {
-            return Err(ReadError::NotFresh("the shard has no leader".to_owned()));
-        };
-        let frame = wire::RaftFrame {
-            call: 0,
-            group: self.group.get(),
-            from: self.replica.get(),
-            to: leader.get(),
-            body: Some(Body::ReadIndex(wire::ReadIndexRequest { standing })),
-        };
-        let answer = self.peers.call(node, frame, deadline).await;
-        match answer.map(|frame| frame.body) {
-            Ok(Some(Body::ReadIndexReply(wire::ReadIndexReply { index: Some(index), age_ms }))) => {
-                Ok((index, Duration::from_millis(age_ms)))
+    fn ask_leader(
+        &self,
+        standing: bool,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(u64, Duration), ReadError>> + use<> {
+        let (view, peers, group, from) =
+            (self.view(), Arc::clone(&self.peers), self.group.get(), self.replica.get());
+        async move {
+            let (Some(leader), Some(node)) = (view.leader, view.leader_node) else {
+                return Err(ReadError::NotFresh("the shard has no leader".to_owned()));
+            };
+            let body = Some(Body::ReadIndex(wire::ReadIndexRequest { standing }));
+            let frame = wire::RaftFrame { call: 0, group, from, to: leader.get(), body };
+            let answer = peers.call(node, frame, deadline).await;
+            match answer.map(|frame| frame.body) {
+                Ok(Some(Body::ReadIndexReply(wire::ReadIndexReply { index: Some(index), age_ms }))) => {
+                    Ok((index, Duration::from_millis(age_ms)))
+                }
+                Ok(_) => Err(ReadError::NotFresh("the leader could not confirm its leadership".to_owned())),
+                Err(error) => Err(ReadError::NotFresh(error.to_string())),
             }
-            Ok(_) => Err(ReadError::NotFresh("the leader could not confirm its leadership".to_owned())),
-            Err(error) => Err(ReadError::NotFresh(error.to_string())),
         }
     }
 }

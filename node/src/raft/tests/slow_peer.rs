@@ -20,15 +20,18 @@ use wire::raft_server::{Raft, RaftServer};
 
 use super::*;
 use crate::raft::Peers;
-use crate::raft::network::NetworkFactory;
+use crate::raft::network::{Network, NetworkFactory};
 use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
-use crate::raft::types::{Member, Vote};
+use crate::raft::types::{Member, TypeConfig, Vote};
 
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
 /// A peer that accepts everything, and replies many heartbeats later.
-struct Slow(Arc<AtomicUsize>);
+struct Slow {
+    came: Arc<AtomicUsize>,
+    notice_may_wait: bool,
+}
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -41,7 +44,7 @@ impl Raft for Slow {
         &self,
         request: Request<Streaming<wire::RaftFrames>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let came = Arc::clone(&self.0);
+        let (came, notice_may_wait) = (Arc::clone(&self.came), self.notice_may_wait);
         let replies = request.into_inner().then(move |message| {
             let came = Arc::clone(&came);
             async move {
@@ -51,6 +54,7 @@ impl Raft for Slow {
                 let reply = |frame: wire::RaftFrame| {
                     let success = wire::AppendReply {
                         kind: wire::append_reply::Kind::Success.into(),
+                        notice_may_wait,
                         ..Default::default()
                     };
                     wire::RaftFrame {
@@ -81,14 +85,14 @@ impl AddressBook for At {
     }
 }
 
-/// Resending would add load to a peer that is already busy.
-#[test]
-fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
+/// Returns how many frames reach a follower from `send`.
+fn frames_sent(notice_may_wait: bool, send: impl AsyncFnOnce(Network)) -> usize {
     runtime().block_on(async {
         let came = Arc::new(AtomicUsize::new(0));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let server = Server::builder().add_service(RaftServer::new(Slow(Arc::clone(&came))));
+        let server =
+            Server::builder().add_service(RaftServer::new(Slow { came: Arc::clone(&came), notice_may_wait }));
         let mut tasks_of_peer = tokio::task::JoinSet::new();
         tasks_of_peer.spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
 
@@ -105,16 +109,42 @@ fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
             snapshots: SnapshotSender::new(1 << 20, true),
             acknowledged: Default::default(),
         };
-        let mut network = factory.new_client(2, &Member { node: NodeId(2) }).await;
-        // Replication also sends empty appends, and pauses if one fails.
-        for entries in [vec![normal(1, 0, &wire::Command::default())], Vec::new()] {
-            let vote = Vote::new_committed(1, 1);
-            let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
-            let answer = network.append_entries(request, RPCOption::new(HEARTBEAT)).await.unwrap();
-            assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
-        }
-        assert_eq!(came.load(Ordering::Relaxed), 2);
+        send(factory.new_client(2, &Member { node: NodeId(2) }).await).await;
         stop.cancel();
         wal.close();
+        came.load(Ordering::Relaxed)
+    })
+}
+
+fn append(entries: Vec<Entry>) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None }
+}
+
+/// Resending would add load to a peer that is already busy.
+#[test]
+fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
+    let frames = frames_sent(false, async |mut network: Network| {
+        // Replication also sends empty appends, and pauses if one fails.
+        for entries in [vec![normal(1, 0, &wire::Command::default())], Vec::new()] {
+            let answer = network.append_entries(append(entries), RPCOption::new(HEARTBEAT)).await.unwrap();
+            assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
+        }
     });
+    assert_eq!(frames, 2);
+}
+
+/// Followers of earlier releases never allow it.
+#[test]
+fn a_commit_notice_after_commands_joins_the_next_append_if_the_follower_allows_it() {
+    let command = normal(1, 0, &wire::Command::default());
+    let blank = Entry { log_id: log_id(1, 0), payload: EntryPayload::Blank };
+    for (allowed, first, expected) in [(true, &command, 2), (false, &command, 3), (true, &blank, 3)] {
+        let appends = [vec![first.clone()], Vec::new(), vec![command.clone()]].map(append);
+        let frames = frames_sent(allowed, async |mut network: Network| {
+            let replies =
+                network.stream_append(stream::iter(appends), RPCOption::new(HEARTBEAT)).await.unwrap();
+            assert!(replies.all(|reply| std::future::ready(matches!(reply, Ok(Ok(_))))).await);
+        });
+        assert_eq!(frames, expected, "{allowed} {first:?}");
+    }
 }
