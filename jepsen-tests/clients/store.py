@@ -23,11 +23,17 @@ class Store:
     async def apply(self, schema: Any) -> None:
         command: list[str | Path] = [self.borough, "apply", "-"]
         env = environment(BOROUGH_ROUTER=self.router)
-        done = await asyncio.to_thread(
-            subprocess.run, command, input=json.dumps(schema), text=True, capture_output=True, env=env, check=False
-        )
-        if done.returncode != 0:
-            raise RuntimeError(f"cannot apply {schema}: {done.stderr}")
+        deadline = time.monotonic() + RETRY_SECONDS
+        while True:
+            done = await asyncio.to_thread(
+                subprocess.run, command, input=json.dumps(schema), text=True, capture_output=True, env=env, check=False
+            )
+            if done.returncode == 0:
+                return
+            # A busy machine can leave the catalog without a leader for longer than the command waits.
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"cannot apply {schema}: {done.stderr}")
+            await asyncio.sleep(1)
 
     async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Repeats the request under one key until it succeeds, and with it each item of a batch."""
