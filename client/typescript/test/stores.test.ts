@@ -90,6 +90,27 @@ test("the session store expires, lists and clears, and a touch revives nothing",
   assert.equal(await length(), 0);
 });
 
+test("a session that touches kept alive can be saved after its first expiry time", async () => {
+  const store = new BoroughSessionStore({ client });
+  const [set, get] = [promisify(store.set.bind(store)), promisify(store.get.bind(store))];
+  const data = (ms: number) => ({ cookie: { expires: new Date(Date.now() + ms) }, views: 1 }) as SessionData;
+  const renewed = data(1_200_000);
+  await set("active", data(600_000));
+  await promisify(store.touch.bind(store))("active", { ...renewed, views: 2 });
+  // `request.session.save()` writes this cookie back, and its time decides whether the session survives.
+  assert.deepEqual(await get("active"), JSON.parse(JSON.stringify(renewed)));
+  await promisify(store.clear.bind(store))();
+});
+
+test("a session's cookie can outlast the longest TTL", async () => {
+  const store = new BoroughSessionStore({ client });
+  const data = { cookie: { expires: new Date("9999-12-31") }, views: 1 } as SessionData;
+  await promisify(store.set.bind(store))("forever", data);
+  await promisify(store.touch.bind(store))("forever", data);
+  assert.equal((await promisify(store.get.bind(store))("forever"))?.views, 1);
+  await promisify(store.clear.bind(store))();
+});
+
 test("servers that share a limit admit exactly that many hits for any key", async (t) => {
   const limited = (prefix: string, options: object = {}) => {
     const store = new BoroughRateLimitStore({ client, prefix });

@@ -5,6 +5,7 @@ import { isBoroughError, type Borough, type Collection, type Item } from "../ind
 import { hashKey } from "./key.js";
 
 const DAY_MS = 24 * 60 * 60 * 1000;
+const TTL_MAX_MS = 100 * 365 * DAY_MS;
 
 export interface SessionStoreOptions {
   client: Borough;
@@ -19,9 +20,15 @@ export interface SessionStoreOptions {
 /** The session is JSON text, because a document cannot hold every string, such as half an emoji. */
 interface Stored {
   session: string;
+  /** The cookie of the last touch, which overrides the one in `session`. */
+  cookie?: string;
 }
 
-const parse = ({ data }: Item<Stored>) => JSON.parse(data.session) as SessionData;
+function parse({ data }: Item<Stored>): SessionData {
+  const stored = JSON.parse(data.session) as SessionData;
+  if (data.cookie) stored.cookie = JSON.parse(data.cookie) as SessionData["cookie"];
+  return stored;
+}
 
 type Callback<R> = (error: unknown, result?: R) => void;
 
@@ -56,7 +63,7 @@ export class BoroughSessionStore extends session.Store {
     settle(this.#set(hashKey(sid), data), callback);
   }
 
-  /** Renews the TTL. It never revives a session that was destroyed meanwhile. */
+  /** Renews the TTL and the cookie. It never revives a session that was destroyed meanwhile. */
   override touch(sid: string, data: SessionData, callback?: Callback<void>): void {
     settle(this.#touch(hashKey(sid), data), callback);
   }
@@ -82,7 +89,7 @@ export class BoroughSessionStore extends session.Store {
 
   #lifetimeMs(data: SessionData): number {
     const expires = (data.cookie as SessionData["cookie"] | undefined)?.expires;
-    return expires ? new Date(expires).getTime() - Date.now() : this.#ttlMs;
+    return Math.min(expires ? new Date(expires).getTime() - Date.now() : this.#ttlMs, TTL_MAX_MS);
   }
 
   async #set(id: string, data: SessionData): Promise<void> {
@@ -94,8 +101,9 @@ export class BoroughSessionStore extends session.Store {
   async #touch(id: string, data: SessionData): Promise<void> {
     if (this.#disableTouch) return;
     const ttlMs = this.#lifetimeMs(data);
+    const cookie = JSON.stringify(data.cookie);
     try {
-      await (ttlMs > 0 ? this.#sessions.patch(id, {}, { ttlMs }) : this.#sessions.delete(id));
+      await (ttlMs > 0 ? this.#sessions.patch(id, { cookie }, { ttlMs }) : this.#sessions.delete(id));
     } catch (error) {
       if (!isBoroughError(error, "document-not-found")) throw error;
     }
