@@ -73,6 +73,15 @@ def test_edit_makes_every_kind_of_change(docs: Docs, id: str) -> None:
         docs.edit(id, wher={"n": 0})  # type: ignore[call-arg]
 
 
+def test_an_empty_condition_still_needs_the_document(db: borough.Client, docs: Docs, id: str) -> None:
+    with pytest.raises(borough.PreconditionFailed):
+        db.transact([docs.ops.put(id, {}, where={})])
+    with pytest.raises(borough.PreconditionFailed):
+        db.snapshot([docs.ref(id, where={})])
+    docs.put(id, {})
+    db.transact([docs.ops.check(id, where={})])
+
+
 def test_any_key_reaches_its_own_document(db: borough.Client, id: str) -> None:
     items = db.collection("items")
     for text in ["a/b", "../docs", "a:add", "%2E", "a?ttl=1s", "a#b", "a b+c", "...", "\x00\r\n", "é😀", "a;b\\c"]:

@@ -119,6 +119,11 @@ def filter_text(where: Where | None) -> str | None:
     return " AND ".join(str(Field(path) == value) for path, value in where.items()) or None
 
 
+def condition_text(where: Where | None) -> str | None:
+    """Unlike a filter, an empty condition is still sent, because it needs the document to exist."""
+    return None if where is None else filter_text(where) or "id NOT IN ()"
+
+
 def order_text(order_by: OrderBy | None) -> str | None:
     if order_by is None:
         return None

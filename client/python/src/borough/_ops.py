@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from . import _wire as wire
 from ._errors import InvalidRequest
-from ._filters import Where, filter_text
+from ._filters import Where, condition_text, filter_text
 from ._json import PLAIN, Codec, Json, encoded, join
 from ._wire import Duration, Key
 
@@ -207,7 +207,7 @@ class Ops(Generic[T]):
             "ttl": wire.duration_text(ttl),
             "ifMatch": wire.precondition(if_match),
             "ifAbsent": bool(if_absent),
-            "if": filter_text(where),
+            "if": condition_text(where),
             "ifExists": bool(if_exists),
             "return": bool(returning),
         }

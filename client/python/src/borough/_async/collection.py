@@ -11,7 +11,7 @@ from .. import _errors as errors
 from .. import _requests as requests
 from .. import _wire as wire
 from .._call import Reply, Request, backoff, in_time
-from .._filters import OrderBy, Where, filter_text, order_text
+from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import PLAIN, Codec, ExactFloat, Json, encoded, expect, join, parser
 from .._ops import Changes, Numbers, Op, Ops, Ref
 from .._results import Document, Item, Size, Written, typed
@@ -49,7 +49,7 @@ class AsyncCollection(Generic[T]):
     def ref(self, key: Key, *, fields: Iterable[str] | None = None, where: Where | None = None) -> Ref:
         """Names a document for the client's `batch_get`, which takes `fields`, or `snapshot`, which takes `where`."""
         codec = self._codec if fields is None else PLAIN
-        return Ref(self.name, *wire.split(key), wire.names(fields), filter_text(where), codec)
+        return Ref(self.name, *wire.split(key), wire.names(fields), condition_text(where), codec)
 
     async def get(
         self,
