@@ -196,6 +196,24 @@ def test_a_batch_retries_failed_items_and_applies_each_once(
     assert [len(json.loads(exchange.body)["keys"]) for exchange in proxy.seen] == [100, 1, 3]
 
 
+def test_a_repeat_finishes_a_batch_in_which_one_write_is_always_refused(
+    db: borough.Client, docs: Docs, proxy: Proxy, id: str
+) -> None:
+    refused = docs.ops.put(f"{id}-refused", {"group": id, "n": "not a number"})
+    writes = [refused, *[docs.ops.edit(id, add={"n": 1}, or_create={})] * 2]
+    proxy.plan(forward, OUTAGE)
+    with pytest.raises(borough.BatchError) as error:
+        db.batch_write(writes)
+    with pytest.raises(borough.BatchError):
+        db.batch_write(writes, idempotency_key=error.value.idempotency_key)
+    assert docs.get(id).data["n"] == 2
+
+    proxy.plan(drop)
+    with pytest.raises(borough.BatchError):
+        db.batch_write([refused, docs.ops.put(refused.id, {})])
+    assert docs.get(refused.id) is None
+
+
 def test_a_write_does_not_overtake_an_earlier_one_to_its_document(
     db: borough.Client, docs: Docs, proxy: Proxy, id: str
 ) -> None:

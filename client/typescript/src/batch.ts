@@ -87,6 +87,8 @@ export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOpt
   return parts.flat();
 }
 
+const documentOf = ({ collection, key }: Op) => JSON.stringify([collection, key]);
+
 /** The writes of one request. */
 interface Part {
   collection: string;
@@ -104,7 +106,7 @@ function split(ops: readonly Op[]): Part[] {
   const open = new Map<string, Part>();
   const encoder = new TextEncoder();
   for (const [position, op] of ops.entries()) {
-    const [text, document] = [batchText(op), JSON.stringify(op.key)];
+    const [text, document] = [batchText(op), documentOf(op)];
     const bytes = encoder.encode(text).length + 1;
     let part = open.get(op.collection);
     const full = part && (part.writes.length === ITEMS_MAX || part.bytes + bytes > BYTES_MAX);
@@ -171,6 +173,7 @@ export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[
   checkOps(ops);
   const results = new Array<unknown>(ops.length);
   const repeated = call.unknown;
+  const lastWrite = new Map(ops.map((op, position) => [documentOf(op), position]));
   let stopped = false;
   for (const [number, part] of split(ops).entries()) {
     call.unknown = repeated;
@@ -183,9 +186,13 @@ export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[
       : await writePart(call, part, call.partKey(number));
     for (const [n, { position }] of part.writes.entries()) results[position] = done[n];
     // Later writes must not overtake one that is still on its way, or that the caller will repeat.
-    stopped ||= done.some(
-      (result) => result instanceof BoroughError && (result.retryable || result.outcome === "unknown"),
-    );
+    stopped ||= part.writes.some(({ op, position }) => {
+      const result = results[position];
+      if (!(result instanceof BoroughError)) return false;
+      // Every repeat would get the same refusal, so it holds up only a batch that writes its document again.
+      const harmless = result.problem !== undefined && lastWrite.get(documentOf(op)) === position;
+      return result.retryable || (result.outcome === "unknown" && !harmless);
+    });
   }
   return results;
 }
@@ -194,8 +201,9 @@ export async function batchWrite(core: Core, ops: readonly Op[], options?: Keyed
   const call = writeCall(core, "batchWrite", options);
   const results = await writeAll(call, ops);
   const errors = results.filter((result) => result instanceof BoroughError);
-  if (errors.length > 0) throw new BatchError(call, results, errors);
-  return results;
+  if (errors.length === 0) return results;
+  if (errors.length < results.length) call.doubt();
+  throw new BatchError(call, results, errors);
 }
 
 export async function transact(core: Core, ops: readonly Op[], options?: KeyedOptions) {
@@ -239,6 +247,7 @@ export async function deleteAll(core: Core, scope: string, id: string, options?:
     } catch (error) {
       if (total > 0 && error instanceof BoroughError && error.outcome === "not-applied") {
         error.outcome = "partial";
+        call.doubt();
       }
       throw error;
     }

@@ -110,7 +110,12 @@ export class Call {
     }
     error.idempotencyKey = this.key;
     if (unknown && !isFinal(error)) error.outcome = "unknown";
-    if (error.outcome === "unknown") this.core.transport.doubt(this.key);
+    if (error.outcome === "unknown") this.doubt();
     return error;
+  }
+
+  /** Remembers that the call may have changed something, which a refused repeat must not deny. */
+  doubt(): void {
+    if (this.key !== undefined) this.core.transport.doubt(this.key);
   }
 }

@@ -137,7 +137,7 @@ export class Transport {
   readonly #routers: Router[];
   readonly #token: ClientOptions["token"];
   readonly #fetch: Fetch;
-  /** Keys of writes that ended as unknown. A repeat that is refused does not settle them. */
+  /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
   readonly #doubted = new Set<string>();
   #turn = 0;
 

@@ -173,3 +173,29 @@ test("a write whose stored document was dropped succeeds, and only its data fail
   assert.equal(result.etag, (await docs.get("dropped"))?.etag);
   assert.throws(() => result.data, { code: "body-dropped", outcome: "applied" });
 });
+
+test("a refused repeat of a partial call does not say that nothing changed", async () => {
+  const ops = Array.from({ length: 101 }, (_, n) => docs.op.update(`half${n}`, one));
+  const db = client(pass, down, down);
+  const { idempotencyKey } = await fails(db.batchWrite(ops), "batch-failed", "partial");
+  await fails(db.batchWrite(ops, { idempotencyKey }), "batch-failed", "unknown");
+
+  const unfinished = rewritten(() => '{"deleted":1000,"done":false}');
+  const posts = client(unfinished, down, down).collection("posts");
+  const options = { idempotencyKey: "half-deleted" };
+  await fails(posts.deleteAll("half", options), "unavailable", "partial");
+  await fails(posts.deleteAll("half", options), "unavailable", "unknown");
+});
+
+test("a repeat finishes a batch in which one write is always refused", async () => {
+  const db = client(pass, lostReply, down);
+  const refused = db.collection("small").op.put("full", { text: "x".repeat(200) });
+  const ops = [refused, docs.op.update("rest", one), docs.op.update("rest", one)];
+  const { idempotencyKey } = await fails(db.batchWrite(ops), "batch-failed", "unknown");
+  await fails(db.batchWrite(ops, { idempotencyKey }), "batch-failed", "unknown");
+  assert.equal(await count("rest"), 2);
+
+  const small = db.collection("small");
+  await fails(client(lostReply).batchWrite([refused, small.op.put("full", {})]), "batch-failed", "unknown");
+  assert.equal(await small.get("full"), null);
+});

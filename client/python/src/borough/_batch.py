@@ -107,6 +107,14 @@ def split(ops: Sequence[Op]) -> list[Writes]:
     return requests
 
 
+def blocks(result: Result, *, last: bool) -> bool:
+    """Whether the requests after this write must wait for a repeat. `last` says that none writes its document."""
+    if last and isinstance(result, errors.OutcomeUnknown) and isinstance(result.__cause__, BoroughError):
+        # Every repeat would get the same lasting refusal, and so never reach the other writes.
+        return result.__cause__.retryable
+    return isinstance(result, BoroughError) and result.retryable
+
+
 def conclude(results: Sequence[Result]) -> list[Written[Any]]:
     written = [result for result in results if isinstance(result, Written)]
     failed = [result for result in results if isinstance(result, BoroughError)]

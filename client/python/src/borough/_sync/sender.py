@@ -81,6 +81,7 @@ class Sender:
         results: dict[int, batch.Result] = {}
         with self.settings.keyed(idempotency_key) as key:
             stopped = False
+            last_write = {(op.collection, op.id, op.sort): position for position, op in enumerate(ops)}
             for number, writes in enumerate(parts):
                 failure: BoroughError | None = None
                 call = self.call(writes.request(), deadline(), key.part(number))
@@ -94,7 +95,10 @@ class Sender:
                 latest = writes.results(key, failure, call.in_doubt)
                 results |= latest
                 # Later writes must not overtake one that is still in flight, or that a repeat would apply.
-                stopped = any(isinstance(result, BoroughError) and result.retryable for result in latest.values())
+                stopped = any(
+                    batch.blocks(latest[position], last=last_write[op.collection, op.id, op.sort] == position)
+                    for position, op in writes.ops.items()
+                )
             return batch.conclude([results[position] for position in range(len(ops))])
 
     def delete_all(self, path: str, timeout: Duration | None, idempotency_key: str | None) -> int:
