@@ -49,5 +49,9 @@ fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {
         "--ignore-case needs a string field"
     );
     definition.unique = args.unique;
-    Ok(if args.scope == "partition" { definition.per_partition() } else { definition })
+    Ok(match args.scope.as_str() {
+        "partition" => definition.per_partition(),
+        "global" => definition.global(),
+        _ => definition,
+    })
 }

@@ -3,6 +3,7 @@
 pub mod definition;
 mod expression;
 pub mod filter;
+pub mod global;
 pub mod path;
 pub mod plan;
 mod projection;

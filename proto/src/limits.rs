@@ -72,6 +72,8 @@ pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 pub const INDEXES_MAX: usize = 16;
 /// Most unique indexes of a collection.
 pub const UNIQUE_INDEXES_MAX: usize = 8;
+/// Most global indexes of a collection. One of them can have an array field.
+pub const GLOBAL_INDEXES_MAX: usize = 4;
 /// Most fields of an index.
 pub const INDEX_FIELDS_MAX: usize = 4;
 /// Longest index name, in bytes.
@@ -112,5 +114,5 @@ pub const QUERY_BYTES_MAX: u32 = 256 << 20;
 pub const ARRAY_INDEXES_MAX: usize = 4;
 /// Most distinct elements of an indexed array.
 pub const ARRAY_ELEMENTS_MAX: usize = 100;
-/// Likewise in a unique index, where each element needs a claim.
+/// Likewise in a unique or global index, where each element needs a claim.
 pub const UNIQUE_ARRAY_ELEMENTS_MAX: usize = 20;

@@ -1,6 +1,6 @@
 //! Finds what the cluster would refuse, so that a bad file is not applied halfway.
 
-use borough_proto::http_api::valid_collection_name;
+use borough_proto::http_api::{IndexScope, valid_collection_name};
 use borough_proto::index::definition;
 use borough_proto::limits::{
     COLLECTION_NAME_BYTES_MAX, COLLECTION_SUBSCRIPTIONS_MAX, COLLECTIONS_MAX, CONSUMERS_MAX,
@@ -87,6 +87,9 @@ fn dead_letter_mistake(name: &str, merged: &Definitions) -> Option<String> {
         None => "is neither in the file nor in the cluster",
         Some(target) if set(&target.options, "sortKey").is_none() => "needs sortKey = true",
         Some(target) if target.indexes.values().any(|index| index.unique) => "cannot have a unique index",
+        Some(target) if target.indexes.values().any(|index| index.scope == IndexScope::Global) => {
+            "cannot have a global index"
+        }
         Some(_) => return None,
     };
     Some(format!("its deadLetters collection {name} {mistake}"))

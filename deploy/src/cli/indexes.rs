@@ -50,8 +50,9 @@ pub struct CreateIndexArgs {
     /// Reject writes that repeat another document's values
     #[arg(long)]
     pub unique: bool,
-    /// What queries and uniqueness span; partition needs a sorted collection
-    #[arg(long, default_value = "collection", value_parser = ["collection", "partition"])]
+    /// What queries and uniqueness span; partition needs a sorted collection. With global, a query that fixes the
+    /// first field need not ask every shard, but writes cost more
+    #[arg(long, default_value = "collection", value_parser = ["collection", "partition", "global"])]
     pub scope: String,
     /// Wait until the index is ready and show progress
     #[arg(long)]

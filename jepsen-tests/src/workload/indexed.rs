@@ -1,4 +1,4 @@
-//! Queries and counts while documents change, and while a plain and a unique index are created and dropped.
+//! Queries and counts while documents change, and while a plain, a unique and a global index are created and dropped.
 
 use std::sync::atomic::Ordering;
 
@@ -19,7 +19,8 @@ const PERMANENT: &str = "key";
 const QUERIES_PER_INDEX: u64 = 30;
 
 fn definition(field: &str) -> Value {
-    json!({"fields": [{"field": field}, {"field": "value", "type": "number"}], "unique": field == "unique"})
+    let (unique, scope) = (field == "unique", if field == "global" { "global" } else { "collection" });
+    json!({"fields": [{"field": field}, {"field": "value", "type": "number"}], "unique": unique, "scope": scope})
 }
 
 pub async fn prepare(http: &Http) -> anyhow::Result<()> {
@@ -30,9 +31,11 @@ pub async fn prepare(http: &Http) -> anyhow::Result<()> {
 pub async fn step(caller: &mut Caller) {
     let (slot, key) = (caller.rng.random_range(1..DOCUMENTS_PER_CALLER), caller.key());
     match caller.rng.random_range(0..100) {
-        0..10 => query(caller, PERMANENT, &key).await,
-        10..18 => query(caller, "plain", &key).await,
-        18..26 => query(caller, "unique", &key).await,
+        // It needs data format 3.
+        0..10 if caller.site.updates => query(caller, "global", &key).await,
+        0..16 => query(caller, PERMANENT, &key).await,
+        16..21 => query(caller, "plain", &key).await,
+        21..26 => query(caller, "unique", &key).await,
         26..32 => count(caller, Some(&key)).await,
         32..36 => count(caller, None).await,
         36..65 => write(caller, vec![(slot, Some(key))], None).await,

@@ -62,9 +62,9 @@ pub async fn write(
     result.is_ok()
 }
 
-/// `plain` and `unique` repeat the key for the indexes that `indexed` creates and drops.
+/// `plain`, `unique` and `global` repeat the key for the indexes that `indexed` creates and drops.
 fn document(Entry { key, value }: &Entry) -> Value {
-    json!({"key": key, "plain": key, "unique": key, "value": value})
+    json!({"key": key, "plain": key, "unique": key, "global": key, "value": value})
 }
 
 async fn send(caller: &mut Caller, collection: &str, update: &Update) -> Result<Answer, End> {

@@ -177,6 +177,15 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    async fn detects_missing_global_rows() -> anyhow::Result<()> {
+        let told = &["missed item", "indexes differ"];
+        found("stale-global-rows", Workload::Indexed, &[Nemesis::None], told).await?;
+        found("build-skips-global-rows", Workload::Indexed, &[Nemesis::None], told).await?;
+        found("read-past-global-row", Workload::Indexed, &[Nemesis::LinkReorder], told).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: up to twelve chaos runs"]
     async fn detects_a_value_taken_from_its_owner() -> anyhow::Result<()> {
         found(
             "claim-without-owner-check",

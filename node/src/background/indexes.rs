@@ -70,9 +70,12 @@ async fn build(node: &Arc<Node>) {
         let mut worked = false;
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
             let (started, serving) = (Instant::now(), node.traffic.is_serving());
-            // A unique step writes to every shard, however few documents it has.
-            let documents =
-                if serving && !index.info.unique { SHORT_STEP_DOCUMENTS } else { backfill::STEP_DOCUMENTS };
+            // A step with claims writes to every shard, however few documents it has.
+            let documents = if serving && !index.info.has_claims() {
+                SHORT_STEP_DOCUMENTS
+            } else {
+                backfill::STEP_DOCUMENTS
+            };
             worked |= logged(backfill::step(&leader, &index, documents).await);
             if serving {
                 node.groups.pacer().idle_after(started).await;
@@ -123,7 +126,11 @@ async fn recheck(node: &Arc<Node>) {
 async fn clean(node: &Arc<Node>) {
     loop {
         let mut more = false;
-        for (leader, index) in led_indexes(node, |index| index.info.unique && !index.dropped) {
+        for (leader, index) in led_indexes(node, |index| index.info.has_claims() && !index.dropped) {
+            if index.info.global && leader.map().is_deleted(index.info.id) {
+                logged(backfill::drop_global(&leader, index.info.id).await);
+                continue;
+            }
             more |= logged(claims::clean(&leader, index.info.id, leader.shard.group.state.applied()).await);
         }
         if !more {

@@ -92,6 +92,12 @@ pub enum Defect {
     CopyReplaces,
     /// A document is seen to expire while a transaction that checked it is undecided (I12).
     TrustClocks,
+    /// A query does not wait for the transactions that write its global rows (I12).
+    ReadPastGlobalRow,
+    /// A backfill writes no global rows (I13).
+    BuildSkipsGlobalRows,
+    /// Cached global rows are not dropped when they change (I7).
+    StaleGlobalRows,
 }
 
 #[cfg(feature = "defects")]
@@ -144,6 +150,9 @@ mod chosen {
         ("commit-on-repeat", Defect::CommitOnRepeat),
         ("copy-replaces", Defect::CopyReplaces),
         ("trust-clocks", Defect::TrustClocks),
+        ("read-past-global-row", Defect::ReadPastGlobalRow),
+        ("build-skips-global-rows", Defect::BuildSkipsGlobalRows),
+        ("stale-global-rows", Defect::StaleGlobalRows),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {

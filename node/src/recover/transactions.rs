@@ -181,7 +181,11 @@ impl Comparison<'_> {
                             shared.then(|| locks_of(unit)),
                         );
                     }
-                    Kind::Commit(_) | Kind::Inquire(_) | Kind::Reject(_) | Kind::Rehearse(_) => {}
+                    Kind::Commit(_)
+                    | Kind::Inquire(_)
+                    | Kind::Reject(_)
+                    | Kind::Rehearse(_)
+                    | Kind::CloseIndex(_) => {}
                 }
             }
         }

@@ -132,8 +132,10 @@ impl BackupService {
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     let unknown = map.indexes.iter().find(|index| format < borough_proto::format::V3 && !index.is_plain());
     unknown.map_or(Ok(()), |index| {
-        let detail =
-            format!("index {} has an array or descending field; upgrade borough to back it up", index.name);
+        let detail = format!(
+            "index {} is global or has an array or descending field; upgrade borough to back it up",
+            index.name
+        );
         Err(Fault::new(wire::FaultCode::Invalid, detail))
     })
 }

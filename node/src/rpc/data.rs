@@ -377,7 +377,7 @@ fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {
     write.command.iter().flat_map(|command| &command.units)
 }
 
-/// The claims of a unique index are a collection under its id.
+/// The claims of an index are a collection under its id.
 fn knows(map: &ClusterMap, collection: u32) -> bool {
     map.collection_by_id(CollectionId(collection)).is_some() || map.index(collection).is_some()
 }
@@ -578,7 +578,7 @@ async fn serve_index_scan(
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     // The caller does not see these options in its map, and has planned the wrong range.
-    if let Some(index) = map.index(scan.index).filter(|index| !index.is_plain())
+    if let Some(index) = map.index(scan.index).filter(|index| !index.has_plain_fields())
         && scan.select.is_none()
         && scan.ranges.is_empty()
     {
@@ -602,7 +602,7 @@ async fn serve_index_scan(
     };
     let selector = Arc::new(selector);
     // Together, so that their confirmations share a message.
-    let members = async { Ok(merge::members(node, map, &selector.scan, others, deadline).await) };
+    let members = async { Ok(merge::members(node, map, &selector, others, deadline).await) };
     let (wait, members) =
         futures::future::try_join(barrier(map, shard, freshness, deadline), members).await?;
     let selecting = shard.select_with(&selector, read_time(shard), wait, &members);

@@ -11,7 +11,6 @@ use crate::raft::ReadError;
 use crate::state::index::{Cursor, Merge, Selector};
 use crate::state::reshard::Phase;
 use crate::state::txn::Table;
-use crate::store::KeyRange;
 use crate::{blocking, state};
 
 /// Rows that a count reads on the calling thread. Most shards have only a few for it.
@@ -66,16 +65,16 @@ impl Shard {
     }
 
     /// Prepares this shard for another one's merge, after the caller's barrier. `None` if it must be asked itself.
-    pub(crate) async fn into_member(self, scan: &wire::IndexScan, now_ms: u64, wait: Wait) -> Option<Member> {
+    pub(crate) async fn into_member(self, selector: &Selector, now_ms: u64, wait: Wait) -> Option<Member> {
         let header = self.machine.header();
         let expired_until_ms = match wait {
             Wait::Never if header.phase() != Phase::Filling => u64::MAX,
             Wait::ForOutcomes(clock) if !header.is_closed() => {
-                self.machine.before_read(clock, |table| table.holders_in(documents(scan))).await
+                self.machine.before_read(clock, |table| selector.holders(table)).await
             }
             Wait::Never | Wait::ForOutcomes(_) => return None,
         };
-        let is_built = self.machine.indexes.load().is_built(scan.collection, scan.index);
+        let is_built = selector.is_served_by(&self.machine.indexes.load());
         is_built.then_some(Member { shard: self, now_ms, expired_until_ms })
     }
 
@@ -87,7 +86,7 @@ impl Shard {
         wait: Wait,
         others: &[Member],
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        let holders = |table: &Table| table.holders_in(documents(&selector.scan));
+        let holders = |table: &Table| selector.holders(table);
         let reply =
             self.read_committed(now_ms, wait, holders, || self.selected(selector, now_ms, others)).await?;
         Ok((reply, self.group.state.settle().await))
@@ -196,6 +195,11 @@ fn advance_merge(
     if !members.iter().all(|member| merge.selector.is_served_by(&member.shard.machine.indexes.load())) {
         return Err(lacks_index());
     }
+    if merge.selector.scan.global {
+        members
+            .iter()
+            .for_each(|member| member.shard.machine.row_cache.include_global(merge.selector.scan.index));
+    }
     let spaces: Vec<_> = members.iter().map(|member| member.shard.group.state.space()).collect();
     let engine_reads = AtomicU64::new(0);
     let views = members.iter().zip(&spaces).map(|(member, space)| Cached {
@@ -209,11 +213,6 @@ fn advance_merge(
     let views: Vec<_> = views.iter().collect();
     let may_go_on = |taken: u64| taken + engine_reads.load(Ordering::Relaxed) * ENGINE_READ_STEPS < steps;
     Ok(merge.advance(&views, may_go_on)?)
-}
-
-/// The keys of the documents that `scan` may read.
-fn documents(scan: &wire::IndexScan) -> KeyRange {
-    state::scan_range(&wire::Scan { collection: scan.collection, ..Default::default() })
 }
 
 fn lacks_index() -> ShardReadError {

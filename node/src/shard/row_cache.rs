@@ -7,6 +7,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +17,9 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
 use crate::cache::Cache;
+use crate::fault::defect::{self, Defect};
 use crate::state::View;
-use crate::state::index::{Tallies, is_row};
+use crate::state::index::{Tallies, collection_of, is_row};
 use crate::store::snapshot::{Instance, VersionedSpace};
 use crate::store::{Batch, KeyRange, Scan, StoreError};
 
@@ -31,9 +34,25 @@ pub(super) struct RowCache {
     /// Bit `n` is set once there has been an entry under a prefix of `n + 1` bytes.
     lengths: Mutex<u128>,
     tallies: Mutex<Option<(Instance, Arc<Tallies>)>>,
+    /// The indexes whose global rows are cached too. Those are stored like documents.
+    global: Mutex<BTreeSet<u32>>,
+}
+
+/// The key in the cache of the entry under `prefix`. It is never that of a document or claim.
+fn entry_key(prefix: &[u8]) -> Cow<'_, [u8]> {
+    if is_row(prefix) { Cow::Borrowed(prefix) } else { Cow::Owned([&[0][..], prefix].concat()) }
 }
 
 impl RowCache {
+    /// Call it before reading the global rows of `index`, while apply is kept out.
+    pub(super) fn include_global(&self, index: u32) {
+        self.global.lock().insert(index);
+    }
+
+    fn is_global_row(&self, key: &[u8]) -> bool {
+        collection_of(key).is_some_and(|id| self.global.lock().contains(&id))
+    }
+
     /// The counts that are known of `space`.
     pub(super) fn tallies(&self, space: &VersionedSpace) -> Arc<Tallies> {
         let mut known = self.tallies.lock();
@@ -43,7 +62,9 @@ impl RowCache {
 
     /// Call it before `batch` is applied, and keep readers out until then.
     pub(super) fn before_batch(&self, cache: &Cache, space: &VersionedSpace, batch: &Batch) {
-        let mut rows = batch.changes.iter().map(|(key, _)| key).filter(|key| is_row(key)).peekable();
+        let has_global = !self.global.lock().is_empty() && !defect::has(Defect::StaleGlobalRows);
+        let is_cached = |key: &&Bytes| is_row(key) || (has_global && self.is_global_row(key));
+        let mut rows = batch.changes.iter().map(|(key, _)| key).filter(is_cached).peekable();
         if rows.peek().is_none() {
             return;
         }
@@ -54,7 +75,7 @@ impl RowCache {
             while left != 0
                 && let Some(prefix) = key.get(..=left.trailing_zeros() as usize)
             {
-                cache.remove(space.instance(), prefix);
+                cache.remove(space.instance(), &entry_key(prefix));
                 left &= left - 1;
             }
         }
@@ -102,11 +123,13 @@ impl View for Cached<'_> {
             range => return self.engine_scan(range, reverse),
         };
         let prefix = shared_prefix(&low, &high);
-        if !is_row(prefix) || low >= high || high.len().max(low.len()) > ROWS_BYTES_MAX {
+        let is_cached = is_row(prefix) || self.rows.is_global_row(prefix);
+        if !is_cached || low >= high || high.len().max(low.len()) > ROWS_BYTES_MAX {
             return self.engine_scan((Bound::Included(low), Bound::Excluded(high)), reverse);
         }
         let (start, stop) = if reverse { (high.clone(), low.clone()) } else { (low.clone(), high.clone()) };
-        let found = self.cache.look_up(self.space.instance(), prefix).flatten().and_then(Entry::decode);
+        let found =
+            self.cache.look_up(self.space.instance(), &entry_key(prefix)).flatten().and_then(Entry::decode);
         let entry = found.filter(|entry| entry.reverse == reverse && entry.covers(&start));
         let entry =
             entry.unwrap_or_else(|| Entry { reverse, near: start.clone(), far: start, rows: Bytes::new() });
@@ -239,6 +262,10 @@ impl Drop for Rows<'_> {
         bytes.extend_from_slice(&entry.rows);
         bytes.extend_from_slice(rows);
         *self.view.rows.lengths.lock() |= 1 << (prefix.len() - 1);
-        self.view.cache.insert_between_batches(self.view.space.instance(), prefix, Some(bytes.into()));
+        self.view.cache.insert_between_batches(
+            self.view.space.instance(),
+            &entry_key(prefix),
+            Some(bytes.into()),
+        );
     }
 }

@@ -192,6 +192,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn sweep(&mut self, sweep: &wire::Sweep) -> Result<(), StoreError> {
         self.sweep_documents(sweep.expire_max)?;
         for &collection in &sweep.collections {
+            // A later leader may not know yet that the index was deleted.
+            self.close_index(collection);
             self.sweep_collection(collection, sweep.expire_max)?;
         }
         self.sweep_keys(sweep)?;

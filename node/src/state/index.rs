@@ -99,6 +99,12 @@ impl Indexes {
         self.get(collection, id).is_some_and(|index| index.built)
     }
 
+    /// The index with this id, if it is global and not closed.
+    pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
+        let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
+        self.all().map(Arc::as_ref).find(|index| index.info.id == id).filter(is_open)
+    }
+
     fn insert(&mut self, index: Index) {
         self.0.insert((index.info.collection, index.info.id), Arc::new(index));
     }
@@ -107,6 +113,11 @@ impl Indexes {
 /// Whether this storage key is that of an index row.
 pub(crate) fn is_row(key: &[u8]) -> bool {
     key.first() == Some(&keys::ROW)
+}
+
+/// The id of the collection or index, if this is the storage key of a document or claim, or a long enough prefix of one.
+pub(crate) fn collection_of(key: &[u8]) -> Option<u32> {
+    keys::parse_collection(key)
 }
 
 /// Decodes a count or a log index. A missing one is 0.

@@ -108,6 +108,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Ok(wire::UnitReply { ops: reject.replies.clone(), ..Default::default() })
             }
             Some(Kind::Rehearse(rehearse)) => self.confirm_refusal(rehearse, unit),
+            Some(Kind::CloseIndex(index)) => {
+                self.close_index(*index);
+                Ok(in_state(State::Committed))
+            }
             // A placeholder for a unit that this entry does not attempt.
             None => Ok(blocked(unit)),
         }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use borough_proto::document::{flags, inspect};
+use borough_proto::index::global;
 use borough_proto::wire::{self, op::Action};
 use borough_proto::{limits, update};
 
@@ -108,7 +109,13 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
     at_most("id", op.id.len(), limits::ID_BYTES_MAX)?;
     if let Some(sort) = &op.sort {
         not_empty("sort key", sort)?;
-        at_most("sort key", sort.len(), limits::SORT_BYTES_MAX)?;
+        // Leaders delete stale global rows with ordinary writes.
+        let may_be_row = matches!(op.action, Some(Action::Delete(_))) && op.id.starts_with(global::ID_MARK);
+        at_most(
+            "sort key",
+            sort.len(),
+            if may_be_row { global::ROW_SORT_BYTES_MAX } else { limits::SORT_BYTES_MAX },
+        )?;
     }
     if let Some(precondition) = &op.precondition {
         let versions = precondition.if_match.len() + precondition.if_none_match.len();

@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
-use borough_proto::format;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
+use borough_proto::{ShardId, format};
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
 use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
-use crate::state;
 use crate::state::index::{Index, next_backfill, violations};
+use crate::state::{self, txn};
 
 /// The most documents in one step. Writes to the shard wait while it is applied.
 pub const STEP_DOCUMENTS: usize = 250;
+/// Shards that are told at the same time to close an index.
+const CLOSED_AT_ONCE_MAX: usize = 64;
 
 /// Makes the shard's definitions match the map.
 ///
@@ -32,15 +35,41 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
         .wire()
         .indexes
         .iter()
+        // Every shard has had a global index that is ready. One that lacks it has dropped it, and this map is old.
+        .filter(|info| !info.global || info.state() != IndexState::Ready)
         .chain(&counters)
         .filter(|info| indexes.get(info.collection, info.id).is_none());
-    let deleted = indexes.all().filter(|index| !index.dropped && map.is_deleted(index.info.id));
+    let deleted =
+        indexes.all().filter(|index| !index.dropped && !index.info.global && map.is_deleted(index.info.id));
     let tasks: Vec<_> =
         missing.cloned().map(Task::Define).chain(deleted.map(|index| Task::Drop(index.info.id))).collect();
     for task in tasks {
         propose_task(host, task).await?;
     }
     Ok(())
+}
+
+/// Drops a deleted global index here, once no shard serves its global rows. Before that, a router and a node that both
+/// have an old map could answer a query without the documents that this shard writes.
+///
+/// # Errors
+/// When a shard does not answer.
+pub(crate) async fn drop_global(host: &impl Host, index: u32) -> Result<(), Fault> {
+    let units = vec![txn::step_unit(wire::Txn::default(), wire::step::Kind::CloseIndex(index))];
+    let (map, steps) = (host.map(), wire::Steps { units, ..Default::default() });
+    let close = |shard: &wire::ShardInfo| host.send(ShardId(shard.id), steps.clone(), background_deadline());
+    for shards in map.shards().chunks(CLOSED_AT_ONCE_MAX) {
+        let closing: Vec<_> = shards.iter().map(close).collect();
+        if try_join_all(closing)
+            .await?
+            .iter()
+            .flat_map(|(reply, _)| &reply.units)
+            .any(wire::UnitReply::is_blocked)
+        {
+            return Err(contended());
+        }
+    }
+    propose_task(host, Task::Drop(index)).await.map(drop)
 }
 
 /// Takes one step in building or dropping an index. Returns whether there was one to take.
@@ -57,7 +86,7 @@ pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) ->
     let scanned = Arc::clone(index);
     let (mut step, documents) =
         scan(host, move |storage| next_backfill(&storage.space, &scanned, documents_max)).await?;
-    if index.info.unique {
+    if index.info.unique || (index.info.global && !defect::has(Defect::BuildSkipsGlobalRows)) {
         step.duplicates = reindex(host, index, documents, OpStatus::Taken).await?;
     }
     propose_task(host, Task::Backfill(step)).await?;

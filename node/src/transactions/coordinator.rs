@@ -52,7 +52,7 @@ fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
         (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
             && (indexes.is_empty()
                 || unit.ops.iter().all(wire::Op::deletes_all)
-                || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.unique)))
+                || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.has_claims())))
             && (!locks.in_use() || locks.is_free(&locks_of(unit)))
     })
 }

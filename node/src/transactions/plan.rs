@@ -85,13 +85,13 @@ fn key_of(op: &wire::Op) -> DocumentKey {
     DocumentKey { collection: op.collection, id: op.id.clone(), sort: op.sort.clone() }
 }
 
-/// The unique values of a put. Those of a patch in another shard are known only after a first attempt.
+/// The claims of a put. Those of a patch in another shard are known only after a first attempt.
 fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
     let (Some(Action::Put(put)), false) = (&op.action, op.if_exists()) else { return Vec::new() };
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
     let claims = map
         .indexes_of(op.collection)
-        .filter(|index| index.unique)
+        .filter(|index| index.has_claims())
         .flat_map(|index| claims_of(index, document));
     claims
         .map(|claim| ValueChange { claim: Some(claim), owner: Some(key_of(op)), kind: Change::Gained.into() })

@@ -1,8 +1,8 @@
 //! `borough cluster check --indexes` for one shard: rows, counts and claims against the documents, while writes go on.
 
-use borough_proto::CollectionId;
 use borough_proto::replicas::ShardIndexCheck;
 use borough_proto::wire::{self, Claim, Fault};
+use borough_proto::{ClusterMap, CollectionId};
 use futures::future::try_join_all;
 
 use super::claims::{self, READS_MAX, holder_version};
@@ -19,7 +19,7 @@ pub async fn check(leader: &Leader) -> Result<ShardIndexCheck, Fault> {
     let indexes = leader.machine().indexes.load_full();
     let mut more = !indexes.is_empty();
     let (mut audit, (mut records, _)) = (Audit::new(indexes), leader.shard.group.state.begin_scan());
-    let mut unclaimed = 0;
+    let (mut unclaimed, mut without_rows) = (0, 0);
     while more {
         (audit, records, more) = scan(leader, move |_| {
             let chunk = records.next_chunk(CHUNK_BYTES)?.unwrap_or_default();
@@ -30,9 +30,16 @@ pub async fn check(leader: &Leader) -> Result<ShardIndexCheck, Fault> {
             Ok((audit, records, !chunk.is_empty()))
         })
         .await?;
+        let map = leader.map();
+        audit
+            .claims
+            .retain(|needed| needed.claim.as_ref().is_some_and(|claim| !map.is_deleted(claim.collection)));
         for needed in std::mem::take(&mut audit.claims).chunks(READS_MAX) {
             let checks: Vec<_> = needed.iter().map(|needed| lacks_claim(leader, needed)).collect();
-            unclaimed += try_join_all(checks).await?.into_iter().filter(|&lacks| lacks).count();
+            for (needed, lacks) in needed.iter().zip(try_join_all(checks).await?) {
+                let is_row = needed.claim.as_ref().is_some_and(|claim| is_global_row(&leader.map(), claim));
+                *(if is_row { &mut without_rows } else { &mut unclaimed }) += usize::from(lacks);
+            }
         }
     }
     let map = leader.map();
@@ -44,7 +51,12 @@ pub async fn check(leader: &Leader) -> Result<ShardIndexCheck, Fault> {
     };
     let mut problems: Vec<_> = audit.differences().into_iter().filter_map(describe).collect();
     problems.extend((unclaimed > 0).then(|| format!("unique values without a claim: {unclaimed}")));
+    problems.extend((without_rows > 0).then(|| format!("missing global rows: {without_rows}")));
     Ok(ShardIndexCheck { shard: leader.id().get(), documents: audit.documents, rows: audit.rows, problems })
+}
+
+fn is_global_row(map: &ClusterMap, claim: &wire::DocumentKey) -> bool {
+    map.index(claim.collection).is_some_and(|index| index.global) && claim.sort.is_some()
 }
 
 /// Whether the document has the value both before and after its claim is seen to be missing.

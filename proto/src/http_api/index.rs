@@ -35,6 +35,12 @@ impl IndexDefinition {
     pub fn per_partition(self) -> Self {
         Self { scope: IndexScope::Partition, ..self }
     }
+
+    /// See [`IndexScope::Global`].
+    #[must_use]
+    pub fn global(self) -> Self {
+        Self { scope: IndexScope::Global, ..self }
+    }
 }
 
 /// One field of an index.
@@ -112,7 +118,9 @@ impl fmt::Display for FieldType {
     }
 }
 
-/// Whether queries and uniqueness span the collection or one partition of a sorted collection.
+/// Whether queries and uniqueness span the collection or one partition of a sorted collection. `global` spans the
+/// collection and also keeps the rows of each value of the first field in one shard. A query that fixes that field then
+/// need not ask every shard, but a write that changes the indexed fields is a transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -121,6 +129,7 @@ pub enum IndexScope {
     #[default]
     Collection,
     Partition,
+    Global,
 }
 
 /// An index and the state of its build.
@@ -200,7 +209,14 @@ impl From<IndexDefinition> for wire::IndexInfo {
             },
         );
         let partition_scope = definition.scope == IndexScope::Partition;
-        Self { fields: fields.collect(), unique: definition.unique, partition_scope, ..Self::default() }
+        let global = definition.scope == IndexScope::Global;
+        Self {
+            fields: fields.collect(),
+            unique: definition.unique,
+            partition_scope,
+            global,
+            ..Self::default()
+        }
     }
 }
 
@@ -217,7 +233,11 @@ impl From<&wire::IndexInfo> for Index {
             name: info.name.clone(),
             fields: info.fields.iter().map(field).collect(),
             unique: info.unique,
-            scope: if info.partition_scope { IndexScope::Partition } else { IndexScope::Collection },
+            scope: match (info.partition_scope, info.global) {
+                (true, _) => IndexScope::Partition,
+                (false, true) => IndexScope::Global,
+                (false, false) => IndexScope::Collection,
+            },
             state: if info.state() == wire::IndexState::Ready { "ready" } else { "building" }.to_owned(),
             operation: info.operation.to_string(),
         }

@@ -18,7 +18,7 @@ pub struct SubscriptionOptions {
     /// Failed deliveries after which an event moves to `deadLetters`. Default: 5 with `deadLetters`, else unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
-    /// A sorted collection without unique indexes.
+    /// A sorted collection without unique or global indexes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<String>,
     /// The pause after the first failed delivery. It doubles with each further one, up to an hour. Default: none.

@@ -2,7 +2,8 @@
 
 use super::{Invalid, path};
 use crate::limits::{
-    ARRAY_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX, UNIQUE_INDEXES_MAX,
+    ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
+    UNIQUE_INDEXES_MAX,
 };
 use crate::wire::{self, FieldKind};
 
@@ -16,6 +17,9 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
         return Err(Invalid::new("collection", "does not exist"));
     };
+    if index.partition_scope && index.global {
+        return Err(Invalid::new("scope", "cannot be both \"partition\" and \"global\""));
+    }
     if index.partition_scope && !collection.sort_key {
         return Err(Invalid::new("scope", "\"partition\" needs a sorted collection"));
     }
@@ -29,6 +33,16 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     if has_array(index) && others.clone().filter(|other| has_array(other)).count() >= ARRAY_INDEXES_MAX {
         let detail = format!("a collection can have at most {ARRAY_INDEXES_MAX} indexes with an array field");
         return Err(Invalid::new("fields", detail).limit(ARRAY_INDEXES_MAX));
+    }
+    let mut global = others.clone().filter(|other| index.global && other.global);
+    if global.clone().count() >= GLOBAL_INDEXES_MAX {
+        let detail = format!("a collection can have at most {GLOBAL_INDEXES_MAX} global indexes");
+        return Err(Invalid::new("scope", detail).limit(GLOBAL_INDEXES_MAX));
+    }
+    if has_array(index) && global.any(has_array) {
+        return Err(
+            Invalid::new("scope", "a collection can have only one global index with an array field").limit(1)
+        );
     }
     if index.unique && others.filter(|other| other.unique).count() >= UNIQUE_INDEXES_MAX {
         let detail = format!("a collection can have at most {UNIQUE_INDEXES_MAX} unique indexes");

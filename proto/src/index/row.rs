@@ -12,6 +12,7 @@ use prost::Message as _;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
+use super::global;
 use super::path::{Found, find};
 use super::value::Value;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
@@ -86,6 +87,8 @@ pub struct Placed {
     pub row: Row,
     /// `None` without descending fields.
     inverted: Option<Vec<u8>>,
+    /// The length of the first value.
+    first_bytes: usize,
 }
 
 impl Placed {
@@ -93,17 +96,32 @@ impl Placed {
     pub fn values(&self) -> &[u8] {
         self.inverted.as_deref().unwrap_or(&self.row.values)
     }
+
+    /// The first of [`Self::values`], and the others.
+    pub(super) fn split_first(&self) -> (&[u8], &[u8]) {
+        self.values().split_at_checked(self.first_bytes).unwrap_or_default()
+    }
 }
 
 impl wire::IndexInfo {
-    /// Whether it has neither array nor descending fields, so that it needs no more than data format 2.
+    /// Whether it needs no more than data format 2.
     pub fn is_plain(&self) -> bool {
+        !self.global && self.has_plain_fields()
+    }
+
+    /// Whether it has neither array nor descending fields.
+    pub fn has_plain_fields(&self) -> bool {
         !self.fields.iter().any(|field| field.array || field.descending)
+    }
+
+    /// Whether its rows need claims, so that a write may involve other shards.
+    pub fn has_claims(&self) -> bool {
+        self.unique || self.global
     }
 
     /// The most distinct elements of its array field.
     pub fn elements_max(&self) -> usize {
-        if self.unique { UNIQUE_ARRAY_ELEMENTS_MAX } else { ARRAY_ELEMENTS_MAX }
+        if self.has_claims() { UNIQUE_ARRAY_ELEMENTS_MAX } else { ARRAY_ELEMENTS_MAX }
     }
 }
 
@@ -126,7 +144,11 @@ pub fn row(index: &wire::IndexInfo, document: Source<'_>) -> Result<Option<Row>,
 /// [`BadValue`].
 pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>, BadValue> {
     let inverted = index.fields.iter().any(|field| field.descending).then(Vec::new);
-    let mut rows = vec![Placed { row: Row { values: Vec::with_capacity(48), complete: true }, inverted }];
+    let mut rows = vec![Placed {
+        row: Row { values: Vec::with_capacity(48), complete: true },
+        inverted,
+        first_bytes: 0,
+    }];
     // Tags and terminators do not count.
     let (bytes_max, mut nulls) = (INDEX_VALUE_BYTES_MAX + 2 * index.fields.len(), 0);
     for (position, field) in (0..).zip(&index.fields) {
@@ -134,6 +156,9 @@ pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>
         let extend = |placed: &mut Placed, add: &dyn Fn(&mut Vec<u8>)| {
             let start = placed.row.values.len();
             add(&mut placed.row.values);
+            if position == 0 {
+                placed.first_bytes = placed.row.values.len();
+            }
             if let Some(inverted) = &mut placed.inverted {
                 inverted.extend(placed.row.values.iter().skip(start));
                 invert(inverted.get_mut(start..).filter(|_| field.descending).unwrap_or_default());
@@ -184,13 +209,25 @@ pub fn partition_prefix(id: &str) -> Vec<u8> {
     [&hash_id(id).to_be_bytes()[..], &length.to_be_bytes(), id.as_bytes()].concat()
 }
 
-/// The key of the claim on `values`. It hashes to the value's shard, or with partition scope to that of `partition`.
-pub fn claim_key(index: &wire::IndexInfo, partition: &str, values: &[u8]) -> wire::DocumentKey {
-    let value = if values.len() > CLAIM_VALUE_BYTES_MAX {
+/// How the positions of a document's rows end.
+pub(super) fn key_position(id: &str, sort: Option<&str>) -> Vec<u8> {
+    let mut position = partition_prefix(id);
+    position.extend_from_slice(sort.unwrap_or_default().as_bytes());
+    position
+}
+
+/// Encoded values as text that fits into an id.
+pub(super) fn id_of_values(values: &[u8]) -> String {
+    if values.len() > CLAIM_VALUE_BYTES_MAX {
         format!("#{}", URL_SAFE_NO_PAD.encode(Sha256::digest(values)))
     } else {
         URL_SAFE_NO_PAD.encode(values)
-    };
+    }
+}
+
+/// The key of the claim on `values`. It hashes to the value's shard, or with partition scope to that of `partition`.
+pub fn claim_key(index: &wire::IndexInfo, partition: &str, values: &[u8]) -> wire::DocumentKey {
+    let value = id_of_values(values);
     let (id, sort) = if index.partition_scope { (partition.to_owned(), Some(value)) } else { (value, None) };
     wire::DocumentKey { collection: index.id, id, sort }
 }
@@ -201,10 +238,21 @@ pub fn claim_of(index: &wire::IndexInfo, document: Source<'_>) -> Option<wire::D
     Some(claim_key(index, document.id, &row.values))
 }
 
-/// The keys of the claims that `document` needs in any unique index.
+/// The keys of the claims that a row needs: on its unique value, and its global row. `id` and `sort` are its document's.
+pub fn claims_of_row(
+    index: &wire::IndexInfo,
+    id: &str,
+    sort: Option<&str>,
+    placed: &Placed,
+) -> impl Iterator<Item = wire::DocumentKey> + use<> {
+    let unique = (index.unique && placed.row.complete).then(|| claim_key(index, id, &placed.row.values));
+    unique.into_iter().chain(global::row_key(index, id, sort, placed))
+}
+
+/// The keys of the claims that `document` needs in any index.
 pub fn claims_of(index: &wire::IndexInfo, document: Source<'_>) -> Vec<wire::DocumentKey> {
-    let complete = rows(index, document).into_iter().flatten().filter(|placed| placed.row.complete);
-    complete.map(|placed| claim_key(index, document.id, &placed.row.values)).collect()
+    let placed = rows(index, document).into_iter().flatten();
+    placed.flat_map(|placed| claims_of_row(index, document.id, document.sort, &placed)).collect()
 }
 
 /// The document that a claim's body names. It may have released the value since: compare with [`claims_of`].

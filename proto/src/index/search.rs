@@ -228,6 +228,31 @@ impl Selection {
         (!prefixes.is_empty()).then(|| prefixes.iter().map(range).collect())
     }
 
+    /// The rank of a document, as nodes compute it from its rows. `None` if none of them is in the ranges.
+    pub(crate) fn rank_of(&self, document: &wire::Document) -> Option<Bytes> {
+        let rows = row::rows(self.index.as_ref()?, document.into()).ok()?;
+        let key = row::key_position(&document.id, document.sort.as_deref());
+        rows.iter().find_map(|placed| {
+            let (mut values, mut ranked) = (placed.values(), Vec::new());
+            for choice in &self.select.choices {
+                let value = choice.values.iter().find(|value| values.starts_with(&value[..]))?;
+                values = values.get(value.len()..)?;
+                ranked.extend(choice.rank.map(|place| (place, choice.inverted, value)));
+            }
+            ranked.sort_by_key(|&(place, ..)| place);
+            let mut rank = Vec::with_capacity(placed.values().len() + key.len());
+            for (_, inverted, value) in ranked {
+                rank.extend(value.iter().map(|&byte| if inverted { !byte } else { byte }));
+            }
+            let rest_at = rank.len();
+            rank.extend_from_slice(values);
+            rank.extend_from_slice(&key);
+            let (rest, start, end) = (rank.get(rest_at..)?, &self.scan.start[..], &self.scan.end[..]);
+            let is_within = rest >= start && (end.is_empty() || rest < end);
+            is_within.then(|| Bytes::from(rank))
+        })
+    }
+
     /// The token of the page after `rank`.
     pub fn token(&self, rank: &[u8]) -> String {
         let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();

@@ -42,7 +42,7 @@ enum Images {
 }
 
 impl Collection {
-    /// Whether an index has an array or descending field.
+    /// Whether an index is global, or has an array or descending field.
     pub(crate) fn has_newer_indexes(&self) -> bool {
         self.indexes.iter().any(|index| !wire::IndexInfo::from(index.definition.clone()).is_plain())
     }

@@ -19,8 +19,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
         }
         None if change.delete => wire::CatalogReply::default(),
         Some(index)
-            if (&index.fields, index.unique, index.partition_scope)
-                == (&wanted.fields, wanted.unique, wanted.partition_scope) =>
+            if (&index.fields, index.unique, index.partition_scope, index.global)
+                == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global) =>
         {
             wire::CatalogReply { operation: index.operation, ..Default::default() }
         }

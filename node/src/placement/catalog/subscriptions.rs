@@ -109,16 +109,16 @@ fn check_source(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(),
     }
 }
 
-/// A dead letter is written in its event's shard alone, so it cannot claim a unique value.
+/// A dead letter is written in its event's shard alone, so it cannot take a claim.
 fn check_dead_letters(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {
     let id = wanted.dead_letters;
     let usable = id != wanted.collection
         && map.collections.iter().any(|info| info.id == id && info.sort_key)
-        && !map.indexes.iter().any(|index| index.collection == id && index.unique);
+        && !map.indexes.iter().any(|index| index.collection == id && index.has_claims());
     if usable || (id, wanted.max_attempts) == (0, 0) {
         return Ok(());
     }
-    Err("deadLetters must be a separate collection with \"sortKey\": true and no unique index".to_owned())
+    Err("deadLetters must be a separate collection with \"sortKey\": true and no unique index or global index".to_owned())
 }
 
 /// Refuses a change that would break a subscription.
@@ -133,9 +133,9 @@ pub(super) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::C
             let id = map.collections.iter().find(|info| info.name == delete.name)?.id;
             (sends_to(id)?, "keeps its dead letters in this collection")
         }
-        Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }) if index.unique => (
+        Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }) if index.has_claims() => (
             sends_to(index.collection)?,
-            "keeps its dead letters in this collection, which rules out unique indexes",
+            "keeps its dead letters in this collection, which rules out unique indexes and global indexes",
         ),
         _ => return None,
     };

@@ -13,17 +13,18 @@ use tokio::time::{Instant, sleep_until};
 use super::{admit, barrier, read_time, reshard};
 use crate::node::Node;
 use crate::shard::{Member, Shard};
+use crate::state::index::Selector;
 
 /// The most further shards in one merge (I8).
 const OTHERS_MAX: usize = 63;
 /// How long a reply waits for them.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Those of `others` that are ready for `scan`.
+/// Those of `others` that are ready for `selector`.
 pub(super) async fn members(
     node: &Node,
     map: &ClusterMap,
-    scan: &wire::IndexScan,
+    selector: &Selector,
     others: Vec<wire::OtherShard>,
     deadline: Instant,
 ) -> Vec<Member> {
@@ -33,7 +34,7 @@ pub(super) async fn members(
             joining.push(async move {
                 let wait = barrier(map, &shard, other.freshness, deadline).await.ok()?;
                 let now_ms = read_time(&shard);
-                shard.into_member(scan, now_ms, wait).await
+                shard.into_member(selector, now_ms, wait).await
             });
         }
     }

@@ -76,8 +76,9 @@ impl Audit {
             }
             for row in subject.rows(&index.info, &record).unwrap_or_default() {
                 expected.add(&subject.entry(&index.info, &row, record.expires_ms));
-                self.claims
-                    .extend(subject.change(&index.info, &row, Kind::Kept).filter(|_| index.violations == 0));
+                if index.violations == 0 {
+                    self.claims.extend(subject.changes(&index.info, &row, Kind::Kept));
+                }
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::index::path::find;
-use borough_proto::index::row::{BadValue, Placed, Source, claim_key, partition_prefix, rows};
+use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;
@@ -54,18 +54,14 @@ impl<'a> ParsedKey<'a> {
         (key.into(), RowRecord { document_at, expires_ms }.encode_to_vec().into())
     }
 
-    /// The change of the claim that `row` needs, if it needs one.
-    pub fn change(
-        &self,
-        index: &IndexInfo,
-        Placed { row, .. }: &Placed,
-        kind: Kind,
-    ) -> Option<wire::ValueChange> {
-        (index.unique && row.complete).then(|| wire::ValueChange {
-            claim: Some(claim_key(index, self.id, &row.values)),
+    /// The changes of the claims that `row` needs.
+    pub fn changes(&self, index: &IndexInfo, row: &Placed, kind: Kind) -> Vec<wire::ValueChange> {
+        let change = |claim| wire::ValueChange {
+            claim: Some(claim),
             owner: keys::parse_key(self.key),
             kind: kind.into(),
-        })
+        };
+        claims_of_row(index, self.id, self.sort, row).map(change).collect()
     }
 }
 
@@ -118,7 +114,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.overlay.put(key, value);
             }
             let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
-            self.changes.extend(subject.change(index, row, kind));
+            self.changes.extend(subject.changes(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
         let untouched = |old: &Record| {
@@ -131,11 +127,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !defect::has(Defect::RowLeftBehind) {
             self.overlay.remove(subject.entry(index, row, None).0);
         }
-        let change = subject.change(index, row, Kind::Released);
-        if let Some(claim) = change.as_ref().and_then(|change| change.claim.as_ref()) {
+        let changes = subject.changes(index, row, Kind::Released);
+        for claim in changes.iter().flat_map(|change| &change.claim) {
             self.overlay.put(keys::released(&keys::stored_key(claim)), self.entry.encode_to_vec().into());
         }
-        self.changes.extend(change);
+        self.changes.extend(changes);
     }
 
     pub(super) fn add_to_count(&mut self, counter: u32, documents: i64) -> Result<(), StoreError> {
@@ -157,7 +153,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             match subject.rows(&index.info, record) {
                 Ok(rows) => {
                     self.changes
-                        .extend(rows.iter().filter_map(|row| subject.change(&index.info, row, Kind::Gained)));
+                        .extend(rows.iter().flat_map(|row| subject.changes(&index.info, row, Kind::Gained)));
                 }
                 Err(bad) => return Ok(bad_value(&index.info, bad)),
             }

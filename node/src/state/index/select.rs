@@ -3,23 +3,26 @@
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::index::Invalid;
 use borough_proto::index::row::invert;
 use borough_proto::index::search::Refinement;
+use borough_proto::index::{Invalid, global};
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::Indexes;
 use super::rows::RowRecord;
+use super::{Index, Indexes};
+use crate::fault::defect::{self, Defect};
 use crate::state::apply::bytes_u64;
 use crate::state::record::Record;
+use crate::state::txn::Table;
 use crate::state::{View, damaged, decode_document, keys, read};
 use crate::store::{KeyRange, Scan, StoreError};
 
@@ -44,6 +47,8 @@ struct Run {
     /// Takes the place of the prefix in a row's rank.
     rank: Vec<u8>,
     range: KeyRange,
+    /// Its rows are global, so what follows the prefix is a sort key.
+    is_global: bool,
 }
 
 impl Selector {
@@ -94,7 +99,19 @@ impl Selector {
 
     /// Whether a replica with these indexes can answer.
     pub fn is_served_by(&self, indexes: &Indexes) -> bool {
-        self.scan.index == 0 || indexes.is_built(self.scan.collection, self.scan.index)
+        let wire::IndexScan { collection, index, global, .. } = self.scan;
+        let is_open = |index: &Arc<Index>| index.info.global && !index.info.closed;
+        (index == 0 || indexes.is_built(collection, index))
+            && (!global || indexes.get(collection, index).is_some_and(is_open))
+    }
+
+    /// The transactions that lock what it may read, and whether they write.
+    pub fn holders(&self, table: &Table) -> Vec<(wire::Txn, bool)> {
+        if !self.scan.global {
+            return table.holders_in(keys::collection_range(self.scan.collection));
+        }
+        let runs = self.runs.iter().filter(|_| !defect::has(Defect::ReadPastGlobalRow));
+        runs.flat_map(|run| table.holders_in(run.range.clone())).collect()
     }
 }
 
@@ -105,13 +122,13 @@ impl Run {
         mut chosen: Vec<(&wire::Choice, &Bytes)>,
         after: Option<&Bytes>,
     ) -> Option<Self> {
-        let (kind, id) =
-            if scan.index == 0 { (keys::DOCUMENT, scan.collection) } else { (keys::ROW, scan.index) };
-        let bytes: usize = chosen.iter().map(|(_, value)| value.len()).sum();
-        let mut prefix = Vec::with_capacity(keys::SCOPE_BYTES + bytes);
-        prefix.push(kind);
-        prefix.extend(id.to_be_bytes());
-        chosen.iter().for_each(|(_, value)| prefix.extend_from_slice(value));
+        let (is_global, mut values) = (scan.global, chosen.iter().map(|&(_, value)| value));
+        let mut prefix: Vec<u8> = match scan.index {
+            index if is_global => keys::partition(index, &global::id_of(values.next()?)?, 0).into(),
+            0 => keys::collection(scan.collection).into(),
+            index => keys::scoped(keys::ROW, index, &[]).into(),
+        };
+        values.for_each(|value| prefix.extend_from_slice(&stored(value, is_global)));
         chosen.retain(|(choice, _)| choice.rank.is_some());
         chosen.sort_by_key(|(choice, _)| choice.rank);
         let mut rank: Vec<u8> = Vec::new();
@@ -122,7 +139,7 @@ impl Run {
             }
             rank.extend(value);
         }
-        let key = |rest: &[u8]| Bytes::from([&prefix[..], rest].concat());
+        let key = |rest: &[u8]| Bytes::from([&prefix[..], &stored(rest, is_global)[..]].concat());
         let (mut start, mut end) = (scan.start.to_vec(), (!scan.end.is_empty()).then(|| scan.end.to_vec()));
         if let Some(after) = after {
             match after.strip_prefix(rank.as_slice()) {
@@ -136,21 +153,26 @@ impl Run {
         }
         let end = end.map_or_else(|| keys::after_prefix(&prefix), |end| Bound::Excluded(key(&end)));
         let range = (Bound::Included(key(&start)), end);
-        (!read::is_empty(&range)).then_some(Self { prefix, rank, range })
+        (!read::is_empty(&range)).then_some(Self { prefix, rank, range, is_global })
     }
 
     fn rank_of(&self, key: &Bytes) -> Bytes {
         let rest = key.slice(self.prefix.len().min(key.len())..);
+        let rest = if self.is_global { Bytes::from(global::from_sort(&rest)) } else { rest };
         if self.rank.is_empty() { rest } else { [&self.rank[..], &rest[..]].concat().into() }
     }
 
     /// The part of the range that starts with the row of this rank.
     fn range_from(&self, rank: &[u8], reverse: bool) -> KeyRange {
-        let key = Bound::Included(
-            [&self.prefix[..], rank.get(self.rank.len()..).unwrap_or_default()].concat().into(),
-        );
+        let rest = stored(rank.get(self.rank.len()..).unwrap_or_default(), self.is_global);
+        let key = Bound::Included([&self.prefix[..], &rest[..]].concat().into());
         if reverse { (self.range.0.clone(), key) } else { (key, self.range.1.clone()) }
     }
+}
+
+/// A part of a position as it appears in a row's key.
+fn stored(position: &[u8], is_global: bool) -> Cow<'_, [u8]> {
+    if is_global { Cow::Owned(global::to_sort(position).into_bytes()) } else { Cow::Borrowed(position) }
 }
 
 /// A run in one shard: their numbers.
@@ -291,7 +313,7 @@ impl Merge {
         let is_full = self.selector.is_range && self.is_full();
         let Selector { scan, select, refinement, .. } = &*self.selector;
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
-        let (row, record) = if scan.index == 0 {
+        let (row, record) = if scan.index == 0 || scan.global {
             let expires_ms = Record::decode(&value)?.expires_ms;
             (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms }, Some(value))
         } else {
@@ -310,8 +332,10 @@ impl Merge {
             return Ok(());
         }
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
-        let mut document = None;
-        if tested > 0 || is_sent || record.is_some() {
+        let (mut document, mut owner) = (None, Bytes::new());
+        if let Some(claim) = record.as_ref().filter(|_| scan.global) {
+            owner = Record::decode(claim)?.body;
+        } else if tested > 0 || is_sent || record.is_some() {
             let stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
             let record = match record {
                 Some(record) => record,
@@ -327,10 +351,11 @@ impl Merge {
         if scan.count {
             self.reply.count += 1;
         } else {
-            self.reply_bytes +=
-                bytes_u64(rank.len() + document.as_ref().map_or(0, |document| document.body.len()));
+            self.reply_bytes += bytes_u64(
+                rank.len() + owner.len() + document.as_ref().map_or(0, |document| document.body.len()),
+            );
             part.items += 1;
-            self.reply.items.push(wire::IndexItem { position: rank.clone(), document });
+            self.reply.items.push(wire::IndexItem { position: rank.clone(), document, owner });
         }
         Ok(())
     }

@@ -152,6 +152,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Arc::make_mut(&mut self.indexes).insert(index);
     }
 
+    /// Stops serving the global rows of a deleted index.
+    pub(in crate::state) fn close_index(&mut self, id: u32) {
+        if let Some(mut index) = self.indexes.serving_global_rows(id).cloned() {
+            index.info.closed = true;
+            self.store_index(index);
+        }
+    }
+
     fn backfill(&mut self, mut index: Index, step: &wire::Backfill) -> Result<(), StoreError> {
         let (start, end) = index.remaining();
         let range = (start, step.through.clone().map_or(end, Bound::Included));

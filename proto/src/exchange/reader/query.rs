@@ -98,16 +98,20 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         scans: &[(ShardId, wire::IndexScan)],
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
-        self.scatter_to(scans, &[]).await
+        self.scatter_to(scans, &[], false).await
     }
 
-    /// `nodes` may name the first node to ask for each scan.
+    /// `nodes` may name the first node to ask for each scan. `is_strict` reads linearizably, whatever the request allows.
     pub(super) async fn scatter_to(
         &mut self,
         scans: &[(ShardId, wire::IndexScan)],
         nodes: &[Option<NodeId>],
+        is_strict: bool,
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
-        let shards: Vec<_> = scans.iter().map(|&(shard, _)| (shard, self.context.freshness(shard))).collect();
+        let shards: Vec<_> = scans
+            .iter()
+            .map(|&(shard, _)| (shard, self.context.freshness(shard).filter(|_| !is_strict)))
+            .collect();
         let request = |place: usize, freshness| {
             let scan = scans.get(place).map(|(_, scan)| scan.clone()).unwrap_or_default();
             wire::data_request::Op::IndexScan(wire::IndexScan { freshness, ..scan })

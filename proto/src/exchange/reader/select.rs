@@ -3,6 +3,8 @@
 //! Each of the three takes rounds of one request to each node that is needed, and ends at the bound on its work. A node
 //! merges its shards' rows itself. Those that it leaves out are asked separately.
 
+mod global;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -53,11 +55,23 @@ struct Run<'a> {
     rows_read: u64,
     /// Of the current step.
     work: Work,
+    /// While global rows are read: the values of the first field, each with its shard.
+    homes: Vec<(ShardId, Bytes)>,
+    /// Rows are read linearizably, whatever the request allows.
+    is_strict: bool,
 }
 
 impl<'a> Run<'a> {
     fn new(selection: &'a Selection) -> Self {
-        Self { selection, range: None, asked: BTreeSet::new(), rows_read: 0, work: Work::default() }
+        Self {
+            selection,
+            range: None,
+            asked: BTreeSet::new(),
+            rows_read: 0,
+            work: Work::default(),
+            homes: Vec::new(),
+            is_strict: false,
+        }
     }
 
     /// The request for `group`, in a round that asks this many shards.
@@ -71,13 +85,14 @@ impl<'a> Run<'a> {
             _ => self.selection.scan.clone(),
         };
         scan.others.clone_from(&group.others);
+        scan.global = !self.homes.is_empty();
         let ranks_only = match wanted {
             Wanted::Count => {
                 scan.count = true;
                 true
             }
             Wanted::Matches { matches, sharing, ranks_only } => {
-                scan.limit = share(matches, group.size(), asked);
+                scan.limit = if scan.global { matches } else { share(matches, group.size(), asked) };
                 scan.limit_bytes = part(2 * PAGE_BYTES_MAX, group.size(), sharing).min(PAGE_BYTES_MAX);
                 ranks_only
             }
@@ -90,6 +105,16 @@ impl<'a> Run<'a> {
                 bytes_max: part(QUERY_BYTES_MAX / ROUNDS, group.size(), asked),
                 ..self.selection.select.clone()
             }));
+        }
+        if scan.global
+            && let Some(select) = &mut scan.select
+        {
+            // The reader tests the documents.
+            select.filter.clear();
+            if let Some(first) = select.choices.first_mut() {
+                let here = self.homes.iter().filter(|&&(shard, _)| group.contains(shard));
+                first.values = here.map(|(_, value)| value.clone()).collect();
+            }
         }
         scan
     }
@@ -126,6 +151,10 @@ struct Group {
 impl Group {
     fn size(&self) -> usize {
         1 + self.others.len()
+    }
+
+    fn contains(&self, shard: ShardId) -> bool {
+        self.shard == shard || self.others.iter().any(|other| other.shard == shard.get())
     }
 }
 
@@ -259,6 +288,11 @@ impl<C: ReadContext> Reader<'_, C> {
             let documents: Vec<_> = self.look_up(run).await?.into_iter().collect();
             return Ok(Merged { count: u32::from(!documents.is_empty()), documents, after: None });
         }
+        if selection.index.as_ref().is_some_and(|index| index.global)
+            && let Some(merged) = Box::pin(self.merge_global(run, after.clone(), wanted)).await?
+        {
+            return Ok(merged);
+        }
         // Without an index, ranks start with the hash, so one shard follows another.
         let in_turn = selection.index.is_none() && selection.partition.is_none();
         let mut pending =
@@ -345,7 +379,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let scans: Vec<_> =
                 groups.iter().map(|group| (group.shard, run.request(group, asked, wanted))).collect();
             let nodes: Vec<_> = groups.iter().map(|group| group.node).collect();
-            let answered = self.scatter_to(&scans, &nodes).await?;
+            let answered = self.scatter_to(&scans, &nodes, run.is_strict).await?;
             for (group, (shard, mut reply)) in std::mem::take(&mut groups).into_iter().zip(answered) {
                 let last = reply.items.last().map(|item| item.position.clone());
                 if run.range.is_none() && !reply.selected {
@@ -386,7 +420,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let can_merge = run.selection.index.is_some() && due.len() > 1;
         let mut groups: Vec<Group> = Vec::new();
         for Pending { shard, through, .. } in due {
-            let freshness = self.context.freshness(shard);
+            let freshness = self.context.freshness(shard).filter(|_| !run.is_strict);
             let has_room = |group: &Group, node: NodeId| {
                 group.node == Some(node) && group.through == through && group.size() < SHARDS_MERGED_MAX
             };

@@ -12,7 +12,7 @@ use crate::limits::{DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX};
 use crate::{ShardId, wire};
 
 /// Even the largest documents then fit into one message.
-const READ_KEYS_MAX: usize = 32;
+pub(super) const READ_KEYS_MAX: usize = 32;
 
 /// Documents by the position of their key and their version.
 type Seen = HashMap<(usize, u64), wire::Document>;
