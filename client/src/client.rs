@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::idempotency::RANDOM_PREFIX;
 use borough_proto::session::{BadToken, Session as Seen};
 
 use crate::admin::Admin;
@@ -48,7 +49,7 @@ impl Core {
 
     /// A write, under a new key: one key for one logical write, whatever becomes of its attempts.
     pub fn write(&self, operation: String) -> Call {
-        let key = self.inner.keys.then(|| uuid::Uuid::now_v7().to_string());
+        let key = self.inner.keys.then(|| format!("{RANDOM_PREFIX}{}", uuid::Uuid::now_v7().simple()));
         Call { idempotency_key: key, ..self.read(operation) }
     }
 

@@ -417,6 +417,13 @@ impl Caller {
         format!("{}-{value}", self.site.seed)
     }
 
+    /// Half of them are marked as random, which spares their claims.
+    fn idempotency_key(&mut self) -> String {
+        let prefix =
+            if self.values.is_multiple_of(2) { borough_proto::idempotency::RANDOM_PREFIX } else { "" };
+        format!("{prefix}{}", self.unique())
+    }
+
     fn remember(&mut self, sent: Sent) {
         if self.sent.len() >= SENT_MAX {
             self.sent.pop_front();

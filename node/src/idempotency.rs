@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use borough_proto::diagnostics::IdempotencyKeys;
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
 use borough_proto::wire::{self, Fault, FaultCode};
-use borough_proto::{ClusterMap, CollectionId, format};
+use borough_proto::{ClusterMap, CollectionId, ShardId, format};
 
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::state::Header;
 use crate::state::dedup::retention::{KeyLimits, exceeds_share};
+use crate::state::{Header, status};
 use crate::transactions::unreadable;
 
 /// Keys may take this fraction of the space that documents leave. Engines need up to three times that on disk.
@@ -86,6 +86,21 @@ pub fn admit(map: &ClusterMap, shard: &Shard, command: &mut wire::Command) -> Re
     Ok(())
 }
 
+/// The reply to a write that would claim a key of another shard, where no repeat would look for the claim. Its sender
+/// has missed a split. A shard's range never changes, so no earlier attempt was applied here.
+pub(crate) fn misplaced_claim(
+    map: &ClusterMap,
+    shard: ShardId,
+    command: &wire::Command,
+) -> Option<wire::CommandReply> {
+    let key = command.units.first()?.idempotency.as_ref().filter(|key| key.with_claim)?;
+    let is_here = map.shard_of_id(&key.key).is_some_and(|info| info.id == shard.get());
+    (!is_here).then(|| wire::CommandReply {
+        units: vec![wire::UnitReply { ops: vec![status(wire::OpStatus::Checked)], ..Default::default() }],
+        ..Default::default()
+    })
+}
+
 /// One number for the collections that `ops` name. It is 0 while all of them are from before format 3.
 fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
     let collections = ops.iter().filter_map(|op| map.collection_by_id(CollectionId(op.collection)));
@@ -114,6 +129,22 @@ pub fn report(node: &Node) -> IdempotencyKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_shard_of_a_key_takes_a_write_with_its_claim() {
+        let info = |(id, (first, last))| wire::ShardInfo { id, first, last, ..Default::default() };
+        let shards = (0..).zip(borough_proto::key::ranges(2)).map(info).collect();
+        let map = ClusterMap::try_from(wire::ClusterMap { shards, ..Default::default() }).unwrap();
+        let reply = |shard, with_claim| {
+            let idempotency =
+                Some(wire::Idempotency { key: "k".to_owned(), with_claim, ..Default::default() });
+            let units = vec![wire::Unit { idempotency, ..Default::default() }];
+            misplaced_claim(&map, ShardId(shard), &wire::Command { units, ..Default::default() })
+        };
+        let own = map.shard_of_id("k").unwrap().id;
+        assert_eq!((reply(own, true), reply(1 - own, false)), (None, None));
+        assert!(borough_proto::write::create::must_claim(&reply(1 - own, true).unwrap().units[0].ops[0]));
+    }
 
     #[test]
     fn a_shard_has_its_even_share_and_what_the_others_leave() {

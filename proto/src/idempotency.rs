@@ -4,6 +4,9 @@
 //! position stands for the target: the same key on another one is another use, in whatever shard that lies. Where the body
 //! does, the key is first *claimed* for the whole request in the shard of the key itself; the records of what
 //! is then written lie with the documents, under their places in the request.
+//!
+//! A claim detects reuse, and keeps a generated id for retries. A random key is never reused, so it is claimed only for
+//! such an id, and then in the entry that creates the document.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -14,17 +17,31 @@ use crate::wire;
 /// The position of a claim.
 pub const CLAIM: u32 = u32::MAX;
 
+/// Starts a key whose sender promises that it is random, and belongs to one request only.
+pub const RANDOM_PREFIX: &str = "borough-random-";
+
 /// A caller's key, as it is stored.
 #[derive(Debug, Clone)]
 pub struct Key {
     text: String,
     caller: u64,
+    random: bool,
 }
 
 impl Key {
     /// `caller` identifies the token for fair shares of the room for keys, and is 0 without one.
     pub fn new(text: String, caller: u64) -> Self {
-        Self { text, caller }
+        Self { random: text.starts_with(RANDOM_PREFIX), text, caller }
+    }
+
+    /// The same key, stored under another text than the one that was sent.
+    #[must_use]
+    pub fn stored_as(self, text: String) -> Self {
+        Self { text, ..self }
+    }
+
+    pub(crate) fn is_random(&self) -> bool {
+        self.random
     }
 
     /// One use of the key. Shards hold fingerprints for a day and backups for longer, so the bytes that are hashed

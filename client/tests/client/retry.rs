@@ -37,7 +37,16 @@ async fn a_write_is_resent_under_its_key_after_a_cut_and_a_503() {
         assert_eq!(request.text(), r#"{"name":"Ann"}"#);
     }
     // Version 7: keys made later sort later.
-    assert_eq!(seen[0].key().parse::<uuid::Uuid>().unwrap().get_version_num(), 7);
+    assert_eq!(
+        seen[0]
+            .key()
+            .strip_prefix("borough-random-")
+            .unwrap()
+            .parse::<uuid::Uuid>()
+            .unwrap()
+            .get_version_num(),
+        7
+    );
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Call, Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
 import { filterText, type Filter } from "./filter.js";
-import { isObject, randomId, stringifyJson } from "./json.js";
+import { isObject, randomKey, stringifyJson } from "./json.js";
 import { changesBody, checkDocument, Op, Ops } from "./op.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
@@ -245,7 +245,7 @@ export class Collection<T> {
         throw new BoroughError("document-not-found", message, { status: 404 });
       }
       const data = checkDocument(await call.within(change(start)));
-      [call.key, call.unknown] = [randomId(), false];
+      [call.key, call.unknown] = [randomKey(), false];
       try {
         if (old && ttlMs === undefined) return await this.#replace(call, key, data, old);
         const rule = { ifMatch: old?.etag, ifAbsent: !old, ttlMs };

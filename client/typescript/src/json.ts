@@ -3,7 +3,7 @@
 import { invalid } from "./error.js";
 
 /** 128 random bits. Unlike `crypto.randomUUID`, this works on pages that are served without TLS. */
-export function randomId(): string {
+function randomId(): string {
   if (used === pool.length) {
     crypto.getRandomValues(pool);
     used = 0;
@@ -11,6 +11,11 @@ export function randomId(): string {
   let id = "";
   for (const word of pool.subarray(used, (used += 4))) id += word.toString(16).padStart(8, "0");
   return id;
+}
+
+/** A new idempotency key. Its prefix spares the cluster a check for reuse. */
+export function randomKey(): string {
+  return `borough-random-${randomId()}`;
 }
 
 const pool = new Uint32Array(256);

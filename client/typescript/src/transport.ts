@@ -7,7 +7,7 @@
 
 import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
-import { parseJson, randomId } from "./json.js";
+import { parseJson, randomKey } from "./json.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
 
 /** The part of `fetch` that the client uses. */
@@ -92,7 +92,7 @@ export function readCall(core: Core, operation: string, options: CallOptions = {
 export function writeCall(core: Core, operation: string, options: KeyedOptions = {}): Call {
   const { idempotencyKey: given } = options;
   const call = readCall(core, operation, options);
-  call.key = given === undefined ? randomId() : checkHeader("idempotencyKey", given);
+  call.key = given === undefined ? randomKey() : checkHeader("idempotencyKey", given);
   call.unknown = given !== undefined && core.transport.doubts(given);
   return call;
 }

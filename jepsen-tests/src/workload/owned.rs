@@ -90,7 +90,7 @@ async fn send(caller: &mut Caller, collection: &str, update: &Update) -> Result<
         (Method::POST, TRANSACT.to_owned(), Some(json!({"ops": ops})))
     };
     let content_type = if method == Method::PATCH { headers::MERGE_PATCH } else { "application/json" };
-    let key = (caller.is_impatient() || caller.rng.random_bool(0.5)).then(|| caller.unique());
+    let key = (caller.is_impatient() || caller.rng.random_bool(0.5)).then(|| caller.idempotency_key());
     let sent = caller.send(key.as_deref(), &[200, 201, 204, 404, 409, 412], |http| match &body {
         Some(body) => http.call(method.clone(), &path).body(content_type, body.to_string()),
         None => http.call(method.clone(), &path),

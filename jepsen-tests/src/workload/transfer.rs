@@ -37,7 +37,7 @@ async fn transfer(caller: &mut Caller) {
         return;
     }
     let amount = caller.rng.random_range(1..=OPENING_BALANCE);
-    let key = caller.rng.random_bool(0.7).then(|| caller.unique());
+    let key = caller.rng.random_bool(0.7).then(|| caller.idempotency_key());
     let counter = if key.is_some() { "keyed" } else { "plain" };
     let updates = caller.picks_update();
     let add = |id: &str, amount: i64| {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use borough_proto::wire;
+use borough_proto::{format, wire};
 use bytes::Bytes;
 use prost::Message;
 
@@ -231,7 +231,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.trim_as_written(changes_bytes)?;
         if let Some(session) = &command.session {
-            self.record_outcome(session, &reply)?;
+            self.record_outcome(session, command, &reply)?;
         }
         Ok(reply)
     }
@@ -305,9 +305,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let mut reply = self.attempt(unit)?;
         if !reply.is_blocked() {
-            reply.note = idempotency.note.clone();
+            reply.note = idempotency.note.clone().filter(|_| !idempotency.with_claim);
             self.store_outcome(number, unit, idempotency, &reply)?;
             self.record_idempotency(unit)?;
+            if idempotency.with_claim {
+                self.store_claim(number, idempotency)?;
+            }
         }
         Ok(reply)
     }
@@ -351,18 +354,32 @@ impl<V: View + ?Sized> Apply<'_, V> {
         leaked.iter().for_each(|record| self.store_change(record));
     }
 
-    /// A replay must not tell a later coordinator that its own attempt committed, so step replies are not stored.
+    /// A replay must not tell a later coordinator that its own attempt committed, so step replies are not stored. Nor
+    /// are documents that the caller does not get.
     fn record_outcome(
         &mut self,
         session: &wire::Session,
+        command: &wire::Command,
         reply: &wire::CommandReply,
     ) -> Result<(), StoreError> {
         let mut stored = std::borrow::Cow::Borrowed(reply);
         if reply.units.iter().any(|unit| unit.step.is_some()) {
             stored.to_mut().units.iter_mut().for_each(|unit| unit.step = None);
         }
+        if self.header.format >= format::V3
+            && reply.units.iter().flat_map(|unit| &unit.ops).any(|op| !op.document.is_empty())
+            && !shows_merged_document(command)
+        {
+            stored.to_mut().omit_merged_documents();
+        }
         self.sessions.record(&mut self.overlay, &mut self.header, session, &stored)
     }
+}
+
+/// Only the response to a single operation does. Operations in other shards count too.
+fn shows_merged_document(command: &wire::Command) -> bool {
+    let [unit] = command.units.as_slice() else { return false };
+    txn::operation_count(unit) <= 1 && unit.idempotency.as_ref().is_none_or(|key| !key.omit_documents)
 }
 
 /// Takes `amount` from an exact counter. Release builds stop at zero, because a counter that was damaged on disk must

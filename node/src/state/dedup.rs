@@ -10,6 +10,7 @@ pub mod retention;
 mod tests;
 
 use borough_proto::format;
+use borough_proto::idempotency::{self, CLAIM};
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, OpStatus};
 use borough_proto::write::status::COLLECTION_RECREATED;
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::apply::{Apply, bytes_u64, subtract};
-use super::{View, damaged, keys, status};
+use super::{UNITS_MAX, View, damaged, keys, status};
 use crate::store::StoreError;
 
 /// The value stored under an idempotency key.
@@ -69,6 +70,19 @@ pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
     KeyRecord::decode(value.clone()).ok()?.hash
 }
 
+/// The record that makes a use of a key a repeat. An earlier claim does, wherever its document went.
+fn find_record(
+    key: &wire::Idempotency,
+    get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
+) -> Result<Option<Bytes>, StoreError> {
+    if key.with_claim
+        && let Some(claim) = get(&keys::idempotency(&key.key, CLAIM))?
+    {
+        return Ok(Some(claim));
+    }
+    get(&keys::idempotency(&key.key, key.position))
+}
+
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The reply to a unit of `ops` operations whose key was used before, or `None` if the key is new.
     pub(super) fn stored_outcome(
@@ -76,8 +90,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         idempotency: &wire::Idempotency,
         ops: usize,
     ) -> Result<Option<wire::UnitReply>, StoreError> {
-        let key = keys::idempotency(&idempotency.key, idempotency.position);
-        let Some(record) = self.overlay.get(&key)? else { return Ok(None) };
+        let Some(record) = find_record(idempotency, |key| self.overlay.get(key))? else { return Ok(None) };
         let record = KeyRecord::read(record)?;
         let same_request = record.fingerprint == idempotency.fingerprint;
         // A recreated collection always has an incarnation. One that was restored from an older backup has none.
@@ -119,6 +132,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         self.store_key(keys::idempotency(&idempotency.key, idempotency.position), &record)
+    }
+
+    /// Stores what a claim in an entry of its own would, for the `number`th unit. Repeats, splits and backups then need
+    /// not know the difference.
+    pub(super) fn store_claim(&mut self, number: usize, key: &wire::Idempotency) -> Result<(), StoreError> {
+        let key = wire::Idempotency { position: CLAIM, ..key.clone() };
+        let (ops, note) = (vec![status(OpStatus::Checked)], key.note.clone());
+        let unit = idempotency::claim(0, key.clone());
+        // No unit has this number, so the record has a place of its own in the age index.
+        self.store_outcome(
+            UNITS_MAX + number,
+            &unit,
+            &key,
+            &wire::UnitReply { ops, note, ..Default::default() },
+        )?;
+        self.record_idempotency(&unit)
     }
 
     /// Installs a copied record, the `number`th of this entry, unless the key has a newer one.

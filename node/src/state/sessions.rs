@@ -2,13 +2,13 @@
 //! gets its stored outcome instead of being applied again.
 //!
 //! Outcomes are stored in pages of 64 sequence numbers, so a batch rewrites only the few pages that it adds to,
-//! however many outcomes are unacknowledged. A large outcome has a key of its own. A page is removed once the
+//! however many outcomes are unacknowledged. A large outcome has a key of its own if its page has no room. A page is removed once the
 //! watermark has passed all of it. Changed pages are encoded at the end of a batch. A few stay cached for the next
 //! one, or a busy sender's record and newest pages would be read and decoded for every command.
 
 use std::collections::BTreeMap;
 
-use borough_proto::wire;
+use borough_proto::{format, wire};
 use bytes::Bytes;
 use prost::Message;
 
@@ -17,11 +17,14 @@ use super::{Header, SESSION_SPAN_MAX, View, damaged, keys};
 use crate::store::StoreError;
 
 const PAGE_SEQUENCES: u64 = 64;
+// All replicas must agree on these two: they decide the stored bytes.
 /// A larger outcome, in practice one with a merged document, is stored outside its page.
 const INLINE_BYTES_MAX: usize = 256;
+/// From format 3 on, it is not if the page stays within this. A key of its own costs the engine a write and a removal.
+const PAGE_ROOM_BYTES: usize = 8 << 10;
 /// The most sessions that stay cached between batches (I8).
 const CACHED_SESSIONS_MAX: usize = 8;
-/// The most cached pages per session. That is at most 32 kB, and usually one page.
+/// The most cached pages per session. That is at most 48 kB, and usually one page.
 const CACHED_PAGES_MAX: usize = 2;
 
 /// The result of looking up a command's sequence number.
@@ -155,7 +158,7 @@ impl Sessions {
             loaded.drop_page(overlay, session.id, page)?;
         }
         if session.sequence > loaded.record.watermark {
-            loaded.insert(overlay, session, reply.encode_to_vec())?;
+            loaded.insert(overlay, session, reply.encode_to_vec(), header.format)?;
         }
         Ok(())
     }
@@ -260,6 +263,7 @@ impl Loaded {
         overlay: &mut Overlay<'_, V>,
         session: &wire::Session,
         reply: Vec<u8>,
+        format: u32,
     ) -> Result<(), StoreError> {
         let page = page_of(session.sequence);
         if let Err(at) = self.record.pages.binary_search(&page) {
@@ -267,7 +271,10 @@ impl Loaded {
             self.pages.insert(page, LoadedPage::default());
         }
         let mut outcome = Outcome { sequence: session.sequence, reply, external: false };
-        if outcome.reply.len() > INLINE_BYTES_MAX {
+        let (bytes, watermark) = (outcome.reply.len(), self.record.watermark);
+        let inline = bytes <= INLINE_BYTES_MAX
+            || (format >= format::V3 && self.page(overlay, session.id, page)?.make_room(bytes, watermark));
+        if !inline {
             outcome.external = true;
             let reply = std::mem::take(&mut outcome.reply);
             overlay.put(keys::session_reply(session.id, session.sequence), reply.into());
@@ -304,6 +311,16 @@ impl Loaded {
 }
 
 impl LoadedPage {
+    /// Drops the acknowledged outcomes that it holds itself, and returns whether `bytes` more fit. Call [`Self::add`] next.
+    fn make_room(&mut self, bytes: usize, watermark: u64) -> bool {
+        let before = self.page.outcomes.len();
+        self.page.outcomes.retain(|outcome| outcome.external || outcome.sequence > watermark);
+        if self.page.outcomes.len() < before {
+            self.encoded = self.page.encode_to_vec();
+        }
+        self.encoded.len() + bytes <= PAGE_ROOM_BYTES
+    }
+
     /// Returns the outcome that it replaces: that of an attempt in which some units were blocked.
     fn add(&mut self, outcome: Outcome) -> Option<Outcome> {
         let mut replaced = None;

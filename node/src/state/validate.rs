@@ -55,6 +55,15 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     if command.units.len() > 1 && ops.any(wire::Op::has_return) {
         return Err("only a command of one unit can return documents".to_owned());
     }
+    let claims =
+        |unit: &wire::Unit| unit.idempotency.as_ref().filter(|key| key.with_claim).map(|key| key.position);
+    if let Some(position) = command.units.iter().find_map(claims)
+        && (position != 0 || command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1)
+    {
+        return Err(
+            "a write that claims its key must be the only operation of its command, at position 0".to_owned()
+        );
+    }
     let mut payload_bytes = 0_usize;
     for (number, unit) in command.units.iter().enumerate() {
         validate_unit(unit).map_err(|reason| format!("unit {number}: {reason}"))?;

@@ -140,9 +140,13 @@ impl<'a> Batch<'a> {
             }
             items.push(item);
         }
-        let claim = key.filter(|_| !parts.is_empty()).map(|(key, body)| wire::Idempotency {
-            only_deletes: only_delete(parts.values().flat_map(|(_, units)| units).flat_map(|unit| &unit.ops)),
-            ..key.used(CLAIM, "POST", &[b"batchWrite", info.name.as_bytes(), body])
+        let claim = key.filter(|(key, _)| !parts.is_empty() && !key.is_random()).map(|(key, body)| {
+            wire::Idempotency {
+                only_deletes: only_delete(
+                    parts.values().flat_map(|(_, units)| units).flat_map(|unit| &unit.ops),
+                ),
+                ..key.used(CLAIM, "POST", &[b"batchWrite", info.name.as_bytes(), body])
+            }
         });
         Self { info, items, parts, claim }
     }

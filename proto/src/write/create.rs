@@ -8,7 +8,11 @@ use crate::error::ProblemType;
 use crate::idempotency::{CLAIM, Key};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
-use crate::wire::{self, CollectionInfo, op::Action};
+use crate::wire::{self, CollectionInfo, OpStatus, op::Action};
+use crate::{ClusterMap, format};
+
+/// The ids that are tried for one in a given shard.
+const CANDIDATES_MAX: u32 = 1024;
 
 /// A new document with a valid id.
 #[derive(Debug)]
@@ -17,6 +21,7 @@ pub struct Create<'a> {
     document: &'a Bytes,
     inspected: Inspected<'a>,
     id: String,
+    generated: bool,
     sort: Option<String>,
 }
 
@@ -48,7 +53,8 @@ impl<'a> Create<'a> {
             }
         };
         check_key(&id, "id", ID_BYTES_MAX)?;
-        Ok(Self { info, document, inspected, id, sort })
+        let generated = inspected.id.is_absent() && own_id.is_none();
+        Ok(Self { info, document, inspected, id, generated, sort })
     }
 
     pub fn id(&self) -> &str {
@@ -64,7 +70,7 @@ impl<'a> Create<'a> {
         ttl_ms: Option<u64>,
         key: Option<&Key>,
     ) -> Result<(wire::Unit, Option<wire::Idempotency>), FullProblem> {
-        let Self { info, document, inspected, id, sort } = self;
+        let Self { info, document, inspected, id, sort, .. } = self;
         sort.as_ref().map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
         let put =
             wire::Put { document: Bytes::clone(document), flags: flags(inspected, id, sort.as_deref())? };
@@ -79,12 +85,42 @@ impl<'a> Create<'a> {
         };
         let ttl = ttl_ms.unwrap_or(0).to_le_bytes();
         let idempotency = key.map(|key| key.used(0, "POST", &[info.name.as_bytes(), &ttl, document]));
-        let claim = idempotency.clone().map(|used| {
+        let claims = inspected.id.is_absent() || key.is_some_and(|key| !key.is_random());
+        let claim = idempotency.clone().filter(|_| claims).map(|used| {
             let note = inspected.id.is_absent().then(|| Bytes::from(id.clone()));
             wire::Idempotency { position: CLAIM, note, ..used }
         });
         Ok((wire::Unit { ops: vec![write.into_op(info)?], idempotency, ..Default::default() }, claim))
     }
+
+    /// An id in the shard of `key`, and a copy of `unit` that writes it and claims the key in one log entry. Send it
+    /// first, and go on with the claim only if the reply says [`must_claim`].
+    ///
+    /// The id reveals some bits of the key's hash. Any other key than a random one may be made from the document's values.
+    pub fn with_claim(
+        &self,
+        map: &ClusterMap,
+        unit: &wire::Unit,
+        key: Option<&Key>,
+    ) -> Option<(String, wire::Unit)> {
+        let allowed = self.generated && key?.is_random() && format::of(map) >= format::V3;
+        let used = unit.idempotency.as_ref().filter(|_| allowed)?;
+        let shard_of = |id: &str| map.shard_of_id(id).map(|shard| shard.id);
+        let wanted = shard_of(&used.key);
+        // The last digits of a UUID are random, so counting on from them is as good as generating more.
+        let (head, tail) = self.id.split_at_checked(self.id.len().checked_sub(8)?)?;
+        let first = u32::from_str_radix(tail, 16).ok()?;
+        let mut ids = (0..CANDIDATES_MAX).map(|step| format!("{head}{:08x}", first.wrapping_add(step)));
+        let id = ids.find(|id| shard_of(id) == wanted)?;
+        let used = wire::Idempotency { with_claim: true, note: Some(id.clone().into()), ..used.clone() };
+        let ops = unit.ops.iter().map(|op| wire::Op { id: id.clone(), ..op.clone() }).collect();
+        Some((id, wire::Unit { ops, idempotency: Some(used), ..Default::default() }))
+    }
+}
+
+/// Whether the unit from [`Create::with_claim`] did nothing: the request is a repeat, or the shard was split.
+pub fn must_claim(reply: &wire::OpReply) -> bool {
+    reply.status() == OpStatus::Checked
 }
 
 /// Makes a retry continue with the id that the first attempt generated, and returns that id.

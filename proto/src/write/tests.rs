@@ -4,7 +4,7 @@ use super::batch::Batch;
 use super::create::Create;
 use super::transaction::{Transaction, resolve_ids};
 use super::*;
-use crate::idempotency::CLAIM;
+use crate::idempotency::{CLAIM, RANDOM_PREFIX};
 use crate::wire::OpStatus;
 
 fn map() -> ClusterMap {
@@ -109,4 +109,46 @@ fn an_operation_does_exactly_one_thing() {
         assert_eq!(op(json).unwrap_err().status, 400, "{json}");
     }
     assert_eq!(op(r#"{"collection":"other","put":{}}"#).unwrap_err().status, 404);
+}
+
+#[test]
+fn a_random_key_is_claimed_only_for_an_id_that_the_body_lacks() {
+    let (map, key) = (map(), Key::new(format!("{RANDOM_PREFIX}1"), 0).stored_as("digest".to_owned()));
+    let users = collection(&map, "users").unwrap();
+    let sent = transaction(r#"[{"collection":"users","id":"a","delete":true}]"#, None, Some(&key)).unwrap();
+    assert_eq!((sent.unit.idempotency.unwrap().key.as_str(), sent.claim), ("digest", None));
+    let writes = serde_json::from_str(r#"[{"delete":{"id":"a"}}]"#).unwrap();
+    let mut batch = Batch::new(&map, users, writes, Some((&key, b"body")));
+    assert!(batch.claim.is_none() && batch.parts.pop_first().unwrap().1.1[0].idempotency.is_some());
+    for (document, claimed) in [(r#"{"id":"a"}"#, false), ("{}", true)] {
+        let document = Bytes::from(document);
+        let create = Create::new(users, &document, None, || "new".to_owned()).unwrap();
+        let (unit, claim) = create.unit(None, Some(&key)).unwrap();
+        assert_eq!((unit.idempotency.is_some(), claim.is_some()), (true, claimed));
+    }
+}
+
+#[test]
+fn only_a_random_key_chooses_the_shard_of_a_generated_id() {
+    const UUID: &str = "019b7c2e-5d1a-7c3e-8f00-1234fffffffe";
+    let joined = |format, key: &str, document: &'static str, own| {
+        let info = |(id, (first, last))| wire::ShardInfo { id, first, last, ..Default::default() };
+        let shards = (0..).zip(crate::key::ranges(64)).map(info).collect();
+        let map = ClusterMap::try_from(wire::ClusterMap { format, shards, ..map().wire().clone() }).unwrap();
+        let (document, stored) = (Bytes::from(document), Key::new(key.to_owned(), 0));
+        let users = collection(&map, "users").unwrap();
+        let create = Create::new(users, &document, own, || UUID.to_owned()).unwrap();
+        let (unit, _) = create.unit(None, Some(&stored)).unwrap();
+        let (id, unit) = create.with_claim(&map, &unit, Some(&stored))?;
+        assert_eq!(shard_of(&map, &id).unwrap(), shard_of(&map, key).unwrap());
+        assert_eq!((id.len(), &id[..28], &unit.ops[0].id), (36, &UUID[..28], &id));
+        assert_eq!(unit.idempotency.unwrap().note, Some(Bytes::from(id.clone())));
+        Some(id)
+    };
+    let random = format!("{RANDOM_PREFIX}1");
+    assert!(joined(3, &random, "{}", None).is_some());
+    assert_eq!(joined(3, "ada@example.com", "{}", None), None);
+    assert_eq!(joined(2, &random, "{}", None), None);
+    assert_eq!(joined(3, &random, "{}", Some(UUID)), None);
+    assert_eq!(joined(3, &random, r#"{"id":"0123456789"}"#, None), None);
 }

@@ -78,7 +78,8 @@ impl Transaction {
             let used = key.used(position, "POST", &[b"transact", first.as_bytes(), body]);
             wire::Idempotency { omit_documents: true, ..used }
         });
-        let claim = unit.idempotency.clone().filter(|_| partition.is_none()).map(|used| wire::Idempotency {
+        let claims = partition.is_none() && key.is_some_and(|(key, _)| !key.is_random());
+        let claim = unit.idempotency.clone().filter(|_| claims).map(|used| wire::Idempotency {
             position: CLAIM,
             only_deletes: only_delete(unit.ops.iter()),
             ..used

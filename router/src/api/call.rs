@@ -186,7 +186,8 @@ impl<'a> Call<'a> {
     /// 400 for a malformed key.
     pub fn key(&self) -> Result<Option<Key>, Refusal> {
         let key = headers::idempotency_key(&self.head.headers)?;
-        Ok(key.map(|key| Key::new(self.caller.idempotency_key(key), self.caller.token().unwrap_or(0))))
+        let caller = self.caller.token().unwrap_or(0);
+        Ok(key.map(|key| Key::new(key.to_owned(), caller).stored_as(self.caller.idempotency_key(key))))
     }
 
     /// Claims a key for this request, whatever shards its body names. Returns the note of the first claim.

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::call::{Call, shard_of};
 use crate::auth::Right;
-use crate::http::answer::{empty, json, put_etag, put_expires};
+use crate::http::answer::{Trace, empty, json, put_etag, put_expires};
 use crate::http::headers::Conditions;
 use crate::http::json::parse;
 use crate::http::path::document_path;
@@ -96,8 +96,17 @@ pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> 
     let create = Create::new(info, &document, own, || Uuid::now_v7().to_string())?;
     let mut id = create.id().to_owned();
     call.may_access(Right::Write, &info.name, &id)?;
-    let planned = call.key().and_then(|key| Ok(create.unit(query.ttl_ms, key.as_ref())?));
-    let (mut unit, claim) = planned.map_err(|refusal| call.app.concerning(&id, refusal))?;
+    let planned = call.key().and_then(|key| Ok((create.unit(query.ttl_ms, key.as_ref())?, key)));
+    let ((mut unit, claim), key) = planned.map_err(|refusal| call.app.concerning(&id, refusal))?;
+    if let Some((id, unit)) = create.with_claim(&*call.map().await?, &unit, key.as_ref()) {
+        call.may_access(Right::Write, &info.name, &id)?;
+        let mut named = Named::new(&info.name, &id, None);
+        named.create = true;
+        let sent = send(call, unit, &named).await?;
+        if !create::must_claim(&sent.reply) {
+            return respond(call, sent, named);
+        }
+    }
     if let Some(note) = call.claim(info.id, claim).await? {
         id = create::resume(&mut unit, note)?;
         call.may_access(Right::Write, &info.name, &id)?;
@@ -108,7 +117,21 @@ pub async fn create(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> 
     run(call, unit, named).await
 }
 
-async fn run(call: &Call<'_>, mut unit: wire::Unit, named: Named<'_>) -> Result<Response, Refusal> {
+async fn run(call: &Call<'_>, unit: wire::Unit, named: Named<'_>) -> Result<Response, Refusal> {
+    let sent = send(call, unit, &named).await?;
+    respond(call, sent, named)
+}
+
+/// A shard's reply, and what the response needs of the request.
+struct Sent {
+    reply: wire::OpReply,
+    trace: Trace,
+    put: Option<wire::Put>,
+    hidden: bool,
+    added: Vec<wire::AddField>,
+}
+
+async fn send(call: &Call<'_>, mut unit: wire::Unit, named: &Named<'_>) -> Result<Sent, Refusal> {
     let shard = shard_of(&*call.map().await?, named.id)?;
     let put = match unit.ops.first().and_then(|op| op.action.as_ref()) {
         Some(Action::Put(put)) => Some(put.clone()),
@@ -122,6 +145,11 @@ async fn run(call: &Call<'_>, mut unit: wire::Unit, named: Named<'_>) -> Result<
     let mut trace = call.trace();
     trace.note_write(&answer);
     let reply = answer.body.units.pop().and_then(|mut unit| unit.ops.pop()).unwrap_or_default();
+    Ok(Sent { reply, trace, put, hidden, added })
+}
+
+fn respond(call: &Call<'_>, sent: Sent, named: Named<'_>) -> Result<Response, Refusal> {
+    let Sent { reply, trace, put, hidden, added } = sent;
     let mut named = named;
     named.added = &added;
     let status = named.status(&reply, call.app.forwarder.watch().topology().map());

@@ -217,7 +217,9 @@ pub struct Freshness {
 pub struct Idempotency {
     /// A retry with the same key returns the first result and changes nothing. Reusing the key with a different method, query
     /// or body returns 422. Keys are scoped to the path for documents, items and partitions, and to the whole cluster for
-    /// `POST` to a collection, `:batchWrite` and `/v1:transact`. They are compared as sent, including any quotes.
+    /// `POST` to a collection, `:batchWrite` and `/v1:transact`. They are compared as sent, including any quotes. A key
+    /// that starts with `borough-random-` must be random and used for one request only: it costs less, and its reuse may go
+    /// unnoticed.
     #[param(rename = "Idempotency-Key", min_length = 1, max_length = 256, required = false)]
     idempotency_key: String,
 }

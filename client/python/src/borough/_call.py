@@ -29,6 +29,8 @@ R = TypeVar("R")
 
 log = logging.getLogger("borough")
 
+# Promises that a key belongs to one request, which spares the cluster a check for reuse.
+_RANDOM_PREFIX = "borough-random-"
 _ATTEMPT_SECONDS_MIN = 0.1
 _ROUTER_SECONDS_MAX = 60
 # Per router. A wrong address or certificate does not heal, so it should not cost the whole deadline.
@@ -74,7 +76,8 @@ class IdempotencyKey:
 
     def part(self, number: int) -> IdempotencyKey:
         """The key of one request in a series. It is the same when the caller repeats the series."""
-        text = f"{hashlib.sha256(self.text.encode()).hexdigest()}-{number}" if number else self.text
+        prefix = _RANDOM_PREFIX if self.text.startswith(_RANDOM_PREFIX) else ""
+        text = f"{prefix}{hashlib.sha256(self.text.encode()).hexdigest()}-{number}" if number else self.text
         return IdempotencyKey(text, self.in_doubt)
 
 
@@ -102,7 +105,7 @@ class Settings:
     def keyed(self, text: str | None) -> Iterator[IdempotencyKey]:
         """Gives a call its key, and remembers the key if the call fails or is cancelled after a possible change."""
         if text is None:
-            key = IdempotencyKey(os.urandom(16).hex(), False)
+            key = IdempotencyKey(_RANDOM_PREFIX + os.urandom(16).hex(), False)
         else:
             key = IdempotencyKey(header_value("an idempotency key", text), text in self.keys_in_doubt)
         try:

@@ -166,6 +166,13 @@ impl Direct {
         let create = Create::new(&info, body, None, || uuid::Uuid::now_v7().to_string()).map_err(refused)?;
         let planned = ops::ttl_ms(ttl).and_then(|ttl_ms| create.unit(ttl_ms, call.key().as_ref()));
         let (mut unit, claim) = planned.map_err(refused)?;
+        if let Some((id, unit)) = create.with_claim(&way.map, &unit, call.key().as_ref()) {
+            let reply = way.write_one(unit).await?.ops.pop().unwrap_or_default();
+            if !create::must_claim(&reply) {
+                let written = way.written(&reply, Named::new(collection, &id, None));
+                return Ok(RawWritten { id: Some(id), ..written.map_err(Error::of_if_absent)? });
+            }
+        }
         let id = match way.claim(info.id, claim).await? {
             Some(note) => create::resume(&mut unit, note).map_err(refused)?,
             None => create.id().to_owned(),
@@ -181,8 +188,12 @@ impl Way<'_> {
         let reply = self.write_one(unit).await?.ops.pop().unwrap_or_default();
         let mut named = named;
         named.added = &added;
-        named.status(&reply, &self.forwarder.watch().map()).map_err(|refused| self.call.refused(refused))?;
-        Ok(ops::written(&reply, named.id, named.sort))
+        self.written(&reply, named)
+    }
+
+    fn written(&self, reply: &wire::OpReply, named: Named<'_>) -> Result<RawWritten> {
+        named.status(reply, &self.forwarder.watch().map()).map_err(|refused| self.call.refused(refused))?;
+        Ok(ops::written(reply, named.id, named.sort))
     }
 
     /// Claims the caller's key for a request whose body decides the shards. Returns the note of the first claim.

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use borough_proto::error::ProblemType as P;
+use borough_proto::idempotency::RANDOM_PREFIX;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Answer, Call, Http};
@@ -20,6 +21,7 @@ pub async fn run(cases: &mut Cases, http: &Http) {
     cases.run("a keyed batchWrite with other contents or another order is 422", one_batch(http)).await;
     cases.run("where the path names the target, another path is another use", by_path(http)).await;
     cases.run("a keyed post makes one UUIDv7, however often it is sent at once", one_id(http)).await;
+    cases.run("requests with random keys are replayed", random(http)).await;
     cases.run("keys are apart, by document too", apart(http)).await;
     cases.run("the same key sent many times at once is applied once", at_once(http)).await;
 }
@@ -233,7 +235,7 @@ async fn by_path(http: &Http) -> anyhow::Result<()> {
 
 async fn one_id(http: &Http) -> anyhow::Result<()> {
     for round in 0..5 {
-        let key = format!("one-id-{round}");
+        let key = format!("{}one-id-{round}", if round % 2 == 0 { RANDOM_PREFIX } else { "" });
         let body = json!({"oneId": round});
         let calls = (0..8).map(|_| http.post("/v1/users", &body).key(&key).send());
         let mut locations = std::collections::HashSet::new();
@@ -247,6 +249,29 @@ async fn one_id(http: &Http) -> anyhow::Result<()> {
         let id = location.rsplit('/').next().unwrap_or_default();
         ensure!(id.len() == 36 && id.as_bytes().get(14) == Some(&b'7'), "{id} is no UUIDv7");
     }
+    Ok(())
+}
+
+async fn random(http: &Http) -> anyhow::Result<()> {
+    let post = |name: &str, path: &'static str, body: serde_json::Value| {
+        let key = format!("{RANDOM_PREFIX}{name}");
+        again(http, move |http| http.post(path, &body).key(&key))
+    };
+    for (name, body) in [("1", json!({"random": 1})), ("2", json!({"id": "idem-random"}))] {
+        let create = post(name, "/v1/users", body);
+        let first = twice(&create).await?;
+        check_eq!(first.status, 201);
+        http.delete(first.need("location")?).expect(204).await?;
+        same(&first, &create().await?)?;
+        check_eq!(http.document(first.need("location")?).await?, None);
+    }
+    check_eq!(post("1", "/v1/users", json!({"random": 2}))().await?.status, 422);
+    let ids = || (0..8).map(|n| format!("idem-random-{n}"));
+    let writes: Vec<_> = ids().map(|id| json!({"put": {"id": id, "document": {}}})).collect();
+    check_eq!(twice(post("3", "/v1/users:batchWrite", json!({"writes": writes}))).await?.status, 200);
+    let ops: Vec<_> = ids().map(|id| json!({"collection": "users", "id": id, "add": {"n": 1}})).collect();
+    check_eq!(twice(post("4", "/v1:transact", json!({"ops": ops}))).await?.status, 200);
+    check_eq!(http.document("/v1/users/idem-random-7").await?, Some(json!({"id": "idem-random-7", "n": 1})));
     Ok(())
 }
 

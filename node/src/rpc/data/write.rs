@@ -44,6 +44,9 @@ pub(super) async fn serve_write(
         // Repeating a read is harmless, and a session would store its documents.
         command.session = None;
     }
+    if let Some(reply) = crate::idempotency::misplaced_claim(map, leader.id(), &command) {
+        return Ok((Answer::Write(reply), 0));
+    }
     crate::idempotency::admit(map, &leader.shard, &mut command)?;
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let (mut reply, index) = transactions::write(&leader, command, deadline).await?;

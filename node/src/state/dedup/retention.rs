@@ -121,7 +121,7 @@ pub fn exceeds_share<V: View + ?Sized>(view: &V, unit: &wire::Unit, share: u64) 
     let Some(key) = unit.idempotency.as_ref().filter(|key| !key.only_deletes) else { return Ok(false) };
     Ok(!only_delete(unit.ops.iter())
         && usage(view.get(&keys::idempotency_caller(key.caller))?) > share
-        && view.get(&keys::idempotency(&key.key, key.position))?.is_none())
+        && super::find_record(key, |key| view.get(key))?.is_none())
 }
 
 fn oldest_ms<V: View + ?Sized>(view: &V) -> Result<Option<u64>, StoreError> {

@@ -382,3 +382,38 @@ fn with_an_explicit_limit_a_retry_can_apply_twice() {
     let config = Config { max_shrink_iters: 0, failure_persistence: None, ..Config::default() };
     assert!(TestRunner::new(config).run(&steps(), |steps| check(steps, KeyLimits::evicting(ROOM))).is_err());
 }
+
+fn creation(id: &str) -> wire::Unit {
+    let mut unit = keyed(0, "k", put(id, "{}"));
+    let key = unit.idempotency.as_mut().unwrap();
+    (key.with_claim, key.note) = (true, Some(Bytes::from(id.to_owned())));
+    unit
+}
+
+#[test]
+fn a_write_with_its_claim_equals_a_claim_and_a_write() {
+    let claim = |id| {
+        let key = creation(id).idempotency.unwrap();
+        idempotency::claim(1, wire::Idempotency { with_claim: false, ..key })
+    };
+    let write = || keyed(0, "k", put("first", "{}"));
+    for first in [vec![creation("first")], vec![claim("first"), write()]] {
+        let mut shard = Shard::default();
+        let mut send = |unit| shard.apply(current(command(START_MS, vec![unit]))).units.remove(0);
+        let created = first.into_iter().map(&mut send).collect::<Vec<_>>().pop().unwrap();
+        assert_eq!(created.ops[0].status(), OpStatus::Created);
+        for repeat in [creation("second"), claim("second")] {
+            let reply = send(repeat);
+            assert_eq!((reply.ops[0].status(), reply.note), (OpStatus::Checked, Some("first".into())));
+        }
+        assert_eq!(send(write()).ops, created.ops);
+        let mut other = creation("third");
+        other.idempotency.as_mut().unwrap().fingerprint = 1;
+        assert_eq!(send(other).ops[0].status(), OpStatus::KeyReused);
+
+        assert_eq!(shard.header().documents, 1);
+        let hash = |position| hash_of(&shard.view.get(&keys::idempotency("k", position)).unwrap().unwrap());
+        assert_eq!([hash(CLAIM), hash(0)], ["k", "first"].map(|id| Some(hash_id(id))));
+        assert_exact(&shard);
+    }
+}

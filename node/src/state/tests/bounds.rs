@@ -146,3 +146,58 @@ fn a_replayed_outcome_always_fits() {
         assert_eq!(outcome_fits(&shard.view, &again).unwrap(), fits, "{sequence}, {key}");
     }
 }
+
+fn in_session(format: u32, sequence: u64, acknowledged: u64, units: Vec<wire::Unit>) -> wire::Command {
+    let session = Some(wire::Session { id: 7, sequence, acknowledged });
+    wire::Command { format, session, ..command(1, units) }
+}
+
+/// The number of outcomes with a key of their own, and the bytes of all outcomes.
+fn outcomes(shard: &Shard) -> (usize, usize) {
+    let all = dump(&shard.view);
+    let of = |prefixes: &'static [u8]| all.iter().filter(move |(key, _)| prefixes.contains(&key[0]));
+    (of(b"o").count(), of(b"op").map(|(_, value)| value.len()).sum())
+}
+
+#[test]
+fn a_session_keeps_only_the_documents_that_its_caller_gets() {
+    let patch = || merge("a", "{}");
+    let options = Some(Box::new(wire::OpOptions { returns: true, ..Default::default() }));
+    let idempotency = wire::Idempotency { key: "k".to_owned(), omit_documents: true, ..Default::default() };
+    for (format, units, documents) in [
+        (3, vec![unit(vec![patch()]); 2], 0),
+        (3, vec![unit(vec![patch(); 2])], 0),
+        (3, vec![wire::Unit { idempotency: Some(idempotency), ..unit(vec![patch()]) }], 0),
+        (3, vec![unit(vec![patch()])], 1),
+        (3, vec![unit(vec![patch(), wire::Op { options, ..patch() }])], 1),
+        // As replicas of earlier releases do.
+        (0, vec![unit(vec![patch()]); 2], 2),
+    ] {
+        let mut shard = Shard::default();
+        shard.op(1, put("a", &format!(r#"{{"x":"{}"}}"#, "x".repeat(10_000))));
+        let [_, again] = [(); 2].map(|()| shard.apply(in_session(format, 1, 0, units.clone())));
+        let replayed = again.units.iter().flat_map(|unit| &unit.ops).filter(|op| !op.document.is_empty());
+        assert_eq!((outcomes(&shard).1 / 10_000, replayed.count()), (documents, documents), "{units:?}");
+    }
+}
+
+#[test]
+fn small_documents_stay_in_their_page_while_it_has_room() {
+    for (format, unacknowledged, external) in [(3, 8, 0..1), (3, 63, 30..50), (0, 8, 63..64)] {
+        let mut shard = Shard::default();
+        shard.op(1, put("a", &format!(r#"{{"x":"{}"}}"#, "x".repeat(300))));
+        let mut send = |sequence: u64| {
+            let units = vec![unit(vec![merge("a", &format!(r#"{{"n":{sequence}}}"#))])];
+            shard.apply(in_session(format, sequence, sequence.saturating_sub(unacknowledged), units))
+        };
+        let first: Vec<_> = (1..64).map(&mut send).collect();
+        for sequence in 64 - unacknowledged..64 {
+            assert_eq!(send(sequence).units[0].ops, first[sequence as usize - 1].units[0].ops);
+        }
+        assert!(send(63 - unacknowledged).stale_duplicate);
+        let (own_keys, _) = outcomes(&shard);
+        assert!(external.contains(&own_keys), "{own_keys} keys at format {format}");
+        shard.apply(in_session(format, 64, 63, Vec::new()));
+        assert_eq!(outcomes(&shard).0, 0);
+    }
+}
