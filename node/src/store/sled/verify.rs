@@ -6,7 +6,7 @@
 //! segment is therefore damaged if an intact message of its own follows, or if a newer segment exists. Free segments
 //! are intact or all zeros, because sled clears them when it opens.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::File;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -141,20 +141,24 @@ pub(super) fn skipped_damage(dir: &Path) -> std::io::Result<Option<u64>> {
         segments.extend(number.filter(|&number| number >= first).map(|number| (number, offset)));
     }
     segments.sort_unstable();
-    let mut rewritten = HashSet::new();
-    for (number, offset) in segments.into_iter().rev() {
-        let segment = read_at(&file, offset, SEGMENT_BYTES)?;
-        let own = || messages(&segment, Some(number));
-        if number < durable
-            && !matches!(examine(&segment), Found::Whole { .. })
-            && own().any(|message| message.kind >= *WHOLE_PAGES.start() && !rewritten.contains(&message.page))
-        {
-            return Ok(Some(offset));
+    // The pages of bad segments that no later segment has replaced, with the offsets of those segments.
+    let mut outdated = HashMap::new();
+    let mut buffer = vec![0; SEGMENT_BYTES];
+    for (number, offset) in segments {
+        let read = file.read_at(&mut buffer, offset)?;
+        let segment = buffer.get(..read).unwrap_or_default();
+        let own = || messages(segment, Some(number));
+        if !outdated.is_empty() {
+            for message in own().filter(|message| WHOLE_PAGES.contains(&message.kind)) {
+                outdated.remove(&message.page);
+            }
         }
-        rewritten
-            .extend(own().filter(|message| WHOLE_PAGES.contains(&message.kind)).map(|message| message.page));
+        if number < durable && !matches!(examine(segment), Found::Whole { .. }) {
+            let pages = own().filter(|message| message.kind >= *WHOLE_PAGES.start());
+            outdated.extend(pages.map(|message| (message.page, offset)));
+        }
     }
-    Ok(None)
+    Ok(outdated.into_values().min())
 }
 
 /// Shorter than `bytes` at the end of the file.
@@ -249,4 +253,42 @@ fn integer(bytes: &mut &[u8]) -> Option<u64> {
         249 => 2288 + take(2)?.iter().fold(0, append),
         250.. => take(first - 247)?.iter().rev().fold(0, append),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: u8 = 4;
+    const ADDITION: u8 = 10;
+
+    /// A full segment whose messages have these kinds and pages, written when all earlier ones were durable.
+    fn segment(number: u8, messages: &[(u8, u8)]) -> Vec<u8> {
+        let position = ((i64::from(number) * SEGMENT_BYTES as i64) ^ i64::MAX).to_le_bytes();
+        let checked = |bytes: &[u8]| [&(!crc32fast::hash(bytes)).to_le_bytes()[..], bytes].concat();
+        let mut segment = checked(&[position, position].concat());
+        for &(kind, page) in messages.iter().chain(&[(PADDING, 0)]) {
+            segment.extend(checked(&[kind, 0, number, page]));
+        }
+        segment.resize(SEGMENT_BYTES, 0);
+        segment
+    }
+
+    #[test]
+    fn a_bad_segment_is_damage_unless_later_ones_replace_its_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut bad = segment(1, &[(PAGE, 1), (PAGE, 2), (ADDITION, 3)]);
+        bad[SEGMENT_HEADER_BYTES] ^= 1;
+        let check = |earlier: &[(u8, u8)], later: &[(u8, u8)]| {
+            // Segments are reused, so the file has them in any order.
+            let file = [segment(2, later), bad.clone(), segment(0, earlier)].concat();
+            std::fs::write(dir.path().join("db"), file).unwrap();
+            skipped_damage(dir.path()).unwrap()
+        };
+        let (both, damaged) = ([(PAGE, 2), (PAGE, 3)], Some(SEGMENT_BYTES as u64));
+        assert_eq!(check(&[], &both), None);
+        assert_eq!(check(&both, &[]), damaged);
+        assert_eq!(check(&[], &[(PAGE, 2)]), damaged);
+        assert_eq!(check(&[], &[(ADDITION, 2), (PAGE, 3)]), damaged);
+    }
 }
