@@ -6,6 +6,8 @@
 
 #[path = "cluster/backup.rs"]
 mod backup;
+#[path = "cluster/cold.rs"]
+mod cold;
 #[path = "cluster/direct.rs"]
 mod direct;
 #[path = "cluster/feed.rs"]

@@ -8,7 +8,7 @@ use borough::local_cluster::{CACHE_BYTES, LocalCluster, Server};
 use borough_benches::options::Options;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::{READY_WITHIN, large, memory_bytes, on};
+use crate::{READY_WITHIN, cold, large, memory_bytes, on};
 
 /// Documents read after the restart: enough to reach every shard of a small cluster.
 const PROBES: u64 = 1000;
@@ -21,13 +21,15 @@ pub struct Args {
     /// Documents imported in each step.
     #[arg(long, default_value_t = 500_000)]
     documents: u64,
+    #[arg(long, default_value_t = 300)]
+    value_bytes: usize,
     /// Duration of the reads after each step, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
     /// Fail if a node exceeds the documented memory budget for caches of 256 MiB each.
     #[arg(long)]
     check_memory: bool,
-    /// Evict the cluster's files from the operating system's cache before the reads (Linux).
+    /// Keep the cluster's files out of the operating system's cache during the reads (Linux).
     #[arg(long)]
     cold: bool,
 }
@@ -45,13 +47,15 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: 
     let (nodes, mut over_budget) = (cluster.nodes.len() as u64, false);
     for step in 1..=args.steps {
         let keys = step * args.documents;
-        let load = Options { keys, seconds: args.seconds, seed: step, preloaded: true, ..Options::default() };
+        let (seconds, value_bytes) = (args.seconds, args.value_bytes);
+        let load = Options { keys, seconds, value_bytes, seed: step, preloaded: true, ..Options::default() };
         println!("step {step}: {keys} documents");
         large::import_from(cluster, binary, &load, keys - args.documents).await?;
-        if args.cold {
-            evict(cluster.data_dir())?;
-        }
-        let report = on(cluster, &load)?.measure().await?;
+        let report = if args.cold {
+            cold::measure(cluster, load).await?
+        } else {
+            on(cluster, &load)?.measure().await?
+        };
         ensure!(report.failed() == 0, "requests failed:\n{report}");
         println!("uniform GET: {:.0}/s, p99 {:.2} ms", report.per_second, report.all.p99_us as f64 / 1e3);
         let (mut peaks, budget) = (Vec::new(), memory_budget(engine, keys * nodes.min(3) / nodes));
@@ -71,22 +75,6 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: 
     tokio::time::timeout(READY_WITHIN, probes).await.context("the cluster does not serve again")??;
     println!("serving {:.1} s after kill -9 of all nodes", start.elapsed().as_secs_f64());
     ensure!(!(args.check_memory && over_budget), "a node exceeded its memory budget");
-    Ok(())
-}
-
-fn evict(dir: &Path) -> Result<()> {
-    let mut find = std::process::Command::new("find");
-    find.arg(dir).args(["-ignore_readdir_race", "-type", "f", "-exec"]);
-    find.args([
-        "dd",
-        "of={}",
-        "oflag=nocache",
-        "conv=nocreat,notrunc,fdatasync",
-        "count=0",
-        "status=none",
-        ";",
-    ]);
-    ensure!(find.status().context("run find")?.success(), "failed to evict {}", dir.display());
     Ok(())
 }
 
