@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -124,6 +125,16 @@ def test_the_deadline_ends_a_response_that_trickles_in(docs: Docs, proxy: Proxy,
     proxy.plan(then=trickle(start))
     with pytest.raises(borough.DeadlineExceeded):
         docs.get(id, timeout=0.2)
+
+
+def test_the_default_deadline_covers_all_requests_of_a_batch(connect: Connect, proxy: Proxy) -> None:
+    def slow(exchange: Exchange) -> bytes:
+        time.sleep(0.1)
+        return forward(exchange)
+
+    proxy.plan(then=slow)
+    with pytest.raises(borough.DeadlineExceeded):
+        connect(proxy.url, timeout=0.5).collection("docs").batch_get(map(str, range(1000)))
 
 
 def test_calls_move_to_a_router_that_works(

@@ -94,13 +94,6 @@ class Settings:
     def deadline(self, timeout: Duration | None) -> float:
         return time.monotonic() + (self.timeout if timeout is None else seconds(timeout))
 
-    def deadlines(self, timeout: Duration | None) -> Callable[[], float]:
-        """For a series of any length: the caller's timeout covers all of it, and the default one each request."""
-        if timeout is None:
-            return lambda: self.deadline(None)
-        deadline = self.deadline(timeout)
-        return lambda: deadline
-
     @contextmanager
     def keyed(self, text: str | None) -> Iterator[IdempotencyKey]:
         """Gives a call its key, and remembers the key if the call fails or is cancelled after a possible change."""

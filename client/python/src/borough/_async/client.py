@@ -129,7 +129,7 @@ class AsyncClient:
         Raises `BatchError` with all results unless all succeed. Repeating the whole batch with that error's
         `idempotency_key` applies only what is missing.
         """
-        return await self._sender.batch_write(list(ops), self._sender.settings.deadlines(timeout), idempotency_key)
+        return await self._sender.batch_write(list(ops), self._sender.settings.deadline(timeout), idempotency_key)
 
     async def delete_partition(
         self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None

@@ -226,7 +226,7 @@ class AsyncCollection(Generic[T]):
         record = encoded(**keys, expires=current.expires and current.expires.isoformat()) | {"document": body}
         op = self.ops._op(key, "restore", {"record": join(record)}, None, etag)
         try:
-            [written] = await self._sender.batch_write([op], lambda: deadline, None)
+            [written] = await self._sender.batch_write([op], deadline, None)
         except errors.BatchError as error:
             failure = expect(errors.BoroughError, error.results[0])
             raise failure from failure.__cause__

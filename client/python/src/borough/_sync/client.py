@@ -130,7 +130,7 @@ class Client:
         Raises `BatchError` with all results unless all succeed. Repeating the whole batch with that error's
         `idempotency_key` applies only what is missing.
         """
-        return self._sender.batch_write(list(ops), self._sender.settings.deadlines(timeout), idempotency_key)
+        return self._sender.batch_write(list(ops), self._sender.settings.deadline(timeout), idempotency_key)
 
     def delete_partition(
         self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None

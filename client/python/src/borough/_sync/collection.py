@@ -227,7 +227,7 @@ class Collection(Generic[T]):
         record = encoded(**keys, expires=current.expires and current.expires.isoformat()) | {"document": body}
         op = self.ops._op(key, "restore", {"record": join(record)}, None, etag)
         try:
-            [written] = self._sender.batch_write([op], lambda: deadline, None)
+            [written] = self._sender.batch_write([op], deadline, None)
         except errors.BatchError as error:
             failure = expect(errors.BoroughError, error.results[0])
             raise failure from failure.__cause__

@@ -67,16 +67,14 @@ class Sender:
     def batch_get(
         self, refs: Sequence[Ref], max_stale: Duration | None, timeout: Duration | None
     ) -> list[Document[Any] | None]:
-        deadline, found = self.settings.deadlines(timeout), []
+        deadline, found = self.settings.deadline(timeout), []
         for start in range(0, len(refs), BATCH_ITEMS_MAX):
             reads = batch.Reads(refs[start : start + BATCH_ITEMS_MAX], freshness(max_stale))
-            call = self.call(reads.request, deadline())
+            call = self.call(reads.request, deadline)
             found += self.run(call)
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
 
-    def batch_write(
-        self, ops: Sequence[Op], deadline: Callable[[], float], idempotency_key: str | None
-    ) -> list[Written[Any]]:
+    def batch_write(self, ops: Sequence[Op], deadline: float, idempotency_key: str | None) -> list[Written[Any]]:
         parts = batch.split(ops)
         results: dict[int, batch.Result] = {}
         with self.settings.keyed(idempotency_key) as key:
@@ -84,7 +82,7 @@ class Sender:
             last_write = {(op.collection, op.id, op.sort): position for position, op in enumerate(ops)}
             for number, writes in enumerate(parts):
                 failure: BoroughError | None = None
-                call = self.call(writes.request(), deadline(), key.part(number))
+                call = self.call(writes.request(), deadline, key.part(number))
                 if stopped:
                     failure = errors.Unavailable(f"{writes.operation}: not sent, because an earlier write failed")
                 else:
@@ -102,11 +100,11 @@ class Sender:
             return batch.conclude([results[position] for position in range(len(ops))])
 
     def delete_all(self, path: str, timeout: Duration | None, idempotency_key: str | None) -> int:
-        deadline, total, number, done = self.settings.deadlines(timeout), 0, 0, False
+        deadline, total, number, done = self.settings.deadline(timeout), 0, 0, False
         with self.settings.keyed(idempotency_key) as key:
             while not done:
                 try:
-                    deleted, done = self.run(self.call(requests.delete_all(path), deadline(), key.part(number)))
+                    deleted, done = self.run(self.call(requests.delete_all(path), deadline, key.part(number)))
                 except BoroughError as error:
                     if total and error.outcome == "not-applied":
                         raise errors.unknown(error, key.text) from error
