@@ -99,7 +99,7 @@ def instead_of_router(fault: Fault, request: Message) -> Message | None:
     if fault.do == "items-unavailable":
         body = json.loads(request.body)
         keys = body.get("ids") or body.get("keys") or [next(iter(write.values())) for write in body["writes"]]
-        items = [failed_item("unavailable", key if isinstance(key, str) else key["id"]) for key in keys]
+        items = [failed_item("unavailable", key if isinstance(key, str) else key.get("record", key)["id"]) for key in keys]
         return response(200, "application/json", json.dumps({"items": items}), ROUTER_HEADERS)
     return None
 
