@@ -78,7 +78,7 @@ class Borough:
             {"field": f.path, "type": f.type, "array": f.array, "descending": f.descending, "ignoreCase": f.ignore_case}
             for f in index.fields
         ]
-        scope = "partition" if index.partition else "collection"
+        scope = "partition" if index.partition else "global" if index.is_global else "collection"
         self.require("PUT", path, {"fields": fields, "unique": index.unique, "scope": scope})
         return path
 

@@ -95,6 +95,11 @@ def generated(random: Random, name: str, is_sorted: bool) -> Collection:
         return (f"p{serial % PARTITIONS}", f"é{serial}") if is_sorted else (f"d{serial}", "")
 
     indexes = [Index(fields, partition=is_sorted and random.random() < 0.7) for fields in GENERATED_INDEXES]
+    # As many as a collection can have.
+    for array, count in ((False, 3), (True, 1)):
+        fitting = [i for i in indexes if not i.partition and any(field.array for field in i.fields) == array]
+        for index in random.sample(fitting, min(count, len(fitting))):
+            indexes[indexes.index(index)] = Index(index.fields, is_global=True)
     documents = {key(serial): document(random) for serial in range(GENERATED_DOCUMENTS)}
     return Collection(name, is_sorted, indexes, documents)
 
@@ -115,7 +120,7 @@ def samples() -> list[Collection]:
     return [
         sample("users", None, Index((Field("address.geo.lat"), descending(Field("company.name"))))),
         sample("posts", "userId", Index((user, descending(own))), Index((Field("body"),), partition=True)),
-        sample("albums", "userId", Index((user, own), unique=True), Index((descending(title),), partition=True)),
+        sample("albums", "userId", Index((user, own), unique=True, is_global=True), Index((descending(title),), partition=True)),
         sample("todos", "userId", Index((user, done, title)), Index((done, descending(title)), partition=True)),
         sample(
             "comments",

@@ -25,6 +25,7 @@ class Index:
     fields: tuple[Field, ...]
     partition: bool = False
     unique: bool = False
+    is_global: bool = False
 
 
 @dataclass

@@ -8,6 +8,7 @@ mod builds;
 mod client;
 mod commands;
 mod cost;
+mod global;
 mod long;
 mod queries;
 mod search;

@@ -84,8 +84,9 @@ export async function showIndexes(collection) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index */
-  const row = ({ name, fields, unique, state }) => [
-    name, [code(fields.map((part) => `${part.field}${part.array ? ":array" : ""}${part.descending ? ":desc" : ""}`).join(", ")), unique && " (unique)"], badge(state),
+  const row = ({ name, fields, unique, scope, state }) => [
+    name, [code(fields.map((part) => `${part.field}${part.array ? ":array" : ""}${part.descending ? ":desc" : ""}`).join(", ")),
+      unique && " (unique)", scope === "global" && " (global)"], badge(state),
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
@@ -100,14 +101,16 @@ export async function showIndexes(collection) {
       field("Name", "name", { required: true, placeholder: "byPrice" }),
       field("Fields", "fields", { required: true, placeholder: "tags:array, price:number:desc" })),
     checkbox("Unique", "unique"),
-  ], submit("Create index"), async ({ name, fields, unique }) => {
+    checkbox("Global: faster queries by the first field, slower writes", "global"),
+  ], submit("Create index"), async ({ name, fields, unique, global }) => {
     const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, ...options]) => ({
       field,
       type: options.find((option) => option !== "array" && option !== "desc"),
       array: options.includes("array") || undefined,
       descending: options.includes("desc") || undefined,
     }));
-    const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { fields: parts, unique: Boolean(unique) });
+    const definition = { fields: parts, unique: Boolean(unique), scope: global ? "global" : undefined };
+    const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
   });
 }
