@@ -120,7 +120,12 @@ def samples() -> list[Collection]:
     return [
         sample("users", None, Index((Field("address.geo.lat"), descending(Field("company.name"))))),
         sample("posts", "userId", Index((user, descending(own))), Index((Field("body"),), partition=True)),
-        sample("albums", "userId", Index((user, own), unique=True, is_global=True), Index((descending(title),), partition=True)),
+        sample(
+            "albums",
+            "userId",
+            Index((user, own), unique=True, is_global=True),
+            Index((descending(title),), partition=True),
+        ),
         sample("todos", "userId", Index((user, done, title)), Index((done, descending(title)), partition=True)),
         sample(
             "comments",
