@@ -5,6 +5,8 @@
 //! caller may do about them, and the JSON types of the REST API. Only the features `exchange` and
 //! `http-client` use sockets.
 
+#![cfg_attr(not(feature = "exchange"), allow(dead_code, reason = "some helpers serve only `exchange`"))]
+
 pub mod add;
 pub mod budget;
 pub mod change;
