@@ -192,7 +192,8 @@ impl Site {
             Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
-        let has_timers = cluster.options().binary.is_none();
+        let updates = cluster.options().binary.is_none();
+        let has_timers = updates;
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();
         let mut combined = combined::Shared::default();
@@ -210,7 +211,7 @@ impl Site {
             Workload::Feed => watchers = feed::prepare(first, &keys).await?,
             Workload::Claims => claims::prepare(first).await?,
             Workload::Queue => queue::prepare(first, has_timers).await?,
-            Workload::Indexed => indexed::prepare(first).await?,
+            Workload::Indexed => indexed::prepare(first, updates && indexed::keeps_global(seed)).await?,
             Workload::Register
             | Workload::Ttl
             | Workload::Session
@@ -226,7 +227,7 @@ impl Site {
             routers,
             impatient,
             clients,
-            updates: cluster.options().binary.is_none(),
+            updates,
             keys,
             watchers,
             combined,

@@ -23,8 +23,16 @@ fn definition(field: &str) -> Value {
     json!({"fields": [{"field": field}, {"field": "value", "type": "number"}], "unique": unique, "scope": scope})
 }
 
-pub async fn prepare(http: &Http) -> anyhow::Result<()> {
+/// Whether the global index is permanent too. Builds wait for splits, so only such a run queries it during them.
+pub fn keeps_global(seed: u64) -> bool {
+    seed.is_multiple_of(3)
+}
+
+pub async fn prepare(http: &Http, with_global: bool) -> anyhow::Result<()> {
     http.create_collection(COLLECTION, &json!({})).await?;
+    if with_global {
+        indexes::create(http, COLLECTION, "global", &definition("global")).await?;
+    }
     indexes::create(http, COLLECTION, PERMANENT, &definition(PERMANENT)).await
 }
 
@@ -58,6 +66,7 @@ async fn query(caller: &mut Caller, field: &str, key: &str) -> bool {
     let answered = caller.finish("scan", key, json!(field), values);
     if answered
         && field != PERMANENT
+        && !(field == "global" && keeps_global(caller.site.seed))
         && caller.site.generation.fetch_add(1, Ordering::Relaxed) % QUERIES_PER_INDEX == QUERIES_PER_INDEX - 1
     {
         let answer = caller.http().delete(&indexes::path(COLLECTION, field)).send().await;
