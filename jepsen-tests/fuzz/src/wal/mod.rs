@@ -81,10 +81,16 @@ fn records(log: &GroupLog) -> BTreeMap<u64, (u64, Vec<u8>)> {
     found
 }
 
-fn held(wal: &Wal) -> Held {
+/// The cleaner may already have emptied a record that recovery has `reported`. Raft refuses such a record too.
+fn held(wal: &Wal, reported: &[Damage]) -> Held {
     let readable = |log: GroupLog| log.read(0..u64::MAX, u64::MAX).map(|_| log);
     let one = |replica: ReplicaId| match wal.group(replica).and_then(readable) {
-        Ok(log) => Ok(Replica { state: log.state(), records: records(&log) }),
+        Ok(log) => {
+            let records = records(&log);
+            let is_emptied = records.values().any(|(_, payload)| payload.is_empty());
+            let damage = reported.iter().find(|damage| is_emptied && damage.replica == Some(replica));
+            damage.cloned().map_or_else(|| Ok(Replica { state: log.state(), records }), Err)
+        }
         Err(WalError::Damaged(damage)) => {
             assert_eq!(damage.replica, Some(replica), "{damage}");
             Err(damage)
@@ -112,13 +118,14 @@ fn damage_of(error: WalError, dir: &Path) -> Damage {
 /// Opens the log twice: what was found once is found again, and nothing is cut any more.
 fn open_twice(dir: &Path) -> Result<(Held, Recovered), WalError> {
     let (wal, recovered) = open(dir)?;
-    let first = held(&wal);
+    let first = held(&wal, &recovered.damaged);
     wal.close();
     let damaged = first.values().filter(|held| held.is_err()).count();
     assert_eq!(recovered.damaged.len(), damaged, "{recovered:?}");
     let (wal, again) = open(dir).unwrap_or_else(|error| panic!("it opened once: {error}"));
     assert_eq!((&again.truncated_tail, again.records), (&None, recovered.records));
-    assert_eq!(served(&held(&wal)), served(&first), "found another state the second time");
+    let second = held(&wal, &recovered.damaged);
+    assert_eq!(served(&second), served(&first), "found another state the second time");
     wal.close();
     Ok((first, recovered))
 }
@@ -190,7 +197,7 @@ fn goes_on(dir: &Path, model: &Model) {
     let (wal, _) = open(dir).unwrap_or_else(|error| panic!("{error}"));
     let mut wanted = before.clone();
     wanted.records.insert(index, (9, b"more".to_vec()));
-    assert_eq!(held(&wal).get(&replica), Some(&Ok(wanted)));
+    assert_eq!(held(&wal, &[]).get(&replica), Some(&Ok(wanted)));
     wal.close();
 }
 
