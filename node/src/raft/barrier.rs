@@ -25,7 +25,7 @@ struct State {
 }
 
 impl WriteBarrier {
-    pub(crate) fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use borough_proto::wire::{self, Txn};
+use borough_proto::wire::Txn;
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
@@ -34,19 +34,11 @@ pub struct Locks {
     in_use: AtomicBool,
     state: Mutex<State>,
     released: Notify,
-    /// Whether a read waits for a lock. Every change of the table clears it, and wakes the reads to set it again.
-    read_waits: AtomicBool,
-    began_waiting: Notify,
-    /// Resolves that wait to share a log entry.
-    pub(crate) delayed: Mutex<Vec<Delayed>>,
     /// Transactions whose coordinator runs in this process.
     pub running: Mutex<BTreeSet<Txn>>,
     /// Committed transactions that all participants have resolved. The next entry drops their records.
     pub finished: Mutex<Vec<Txn>>,
 }
-
-/// A resolve, and where its reply and log index go.
-pub(crate) type Delayed = (wire::Unit, oneshot::Sender<(wire::UnitReply, u64)>);
 
 /// When a request's call began, and a number that breaks ties.
 type Place = (Instant, u64);
@@ -142,19 +134,7 @@ impl Locks {
                 }
             }
         });
-        self.read_waits.store(false, Ordering::SeqCst);
         self.released.notify_waiters();
-    }
-
-    /// Returns once a read or a write waits for some lock.
-    pub(crate) async fn awaited(&self) {
-        loop {
-            let began_waiting = self.began_waiting.notified();
-            if self.read_waits.load(Ordering::SeqCst) || !self.state.lock().waiting.is_empty() {
-                return;
-            }
-            began_waiting.await;
-        }
     }
 
     pub fn in_use(&self) -> bool {
@@ -189,7 +169,6 @@ impl Locks {
             let granted = (!state.is_free(Some(request), purpose, &locks)).then(|| {
                 let (wake, granted) = oneshot::channel();
                 state.waiting.insert(request, Waiter { purpose, locks: locks.clone(), wake });
-                self.began_waiting.notify_waiters();
                 granted
             });
             Some(Ticket { owner: self, request, locks, granted })
@@ -213,8 +192,6 @@ impl Locks {
                 if *writes != exclusive || !self.table().prepared.contains_key(txn) {
                     break;
                 }
-                self.read_waits.store(true, Ordering::SeqCst);
-                self.began_waiting.notify_waiters();
                 released.await;
             }
         }

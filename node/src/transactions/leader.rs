@@ -134,10 +134,6 @@ impl Host for Leader {
         now_ms().max(self.shard.machine.header().time_ms)
     }
 
-    fn holds_writes(&self) -> bool {
-        self.shard.group.barrier.is_closed()
-    }
-
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
         let urgent = state::txn::releases_locks(command);
         if !urgent {

@@ -6,7 +6,6 @@
 pub mod backfill;
 pub mod claims;
 mod coordinator;
-mod delay;
 mod leader;
 pub mod participant;
 mod plan;
@@ -54,11 +53,6 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// For transaction ids and jitter.
     fn random(&self) -> u64 {
         rand::random()
-    }
-
-    /// Whether a cut holds back every entry that does more than release locks.
-    fn holds_writes(&self) -> bool {
-        false
     }
 
     /// Stamps the command, appends it to this shard's log and waits until it is applied.

@@ -6,7 +6,7 @@ use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
 use tokio::time::Instant;
 
-use super::{Entry, Host, delay};
+use super::{Entry, Host};
 use crate::shard::locks::{Purpose, QUEUE_MAX, Ticket};
 use crate::state::txn::{self, LockSet, in_state, locks_of};
 
@@ -90,15 +90,20 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
             }
         }
     }
-    let units: Vec<_> = steps
+    let units = steps
         .units
         .into_iter()
         .zip(&replies)
         .filter_map(|(unit, reply)| reply.is_none().then_some(unit))
         .collect();
-    let (applied, index) =
-        if units.is_empty() { Entry::default() } else { delay::propose(host, units, deadline).await? };
+    let mut command = wire::Command { units, ..Default::default() };
+    let (applied, index) = if command.units.is_empty() {
+        Entry::default()
+    } else {
+        host.propose(&mut command, deadline).await?
+    };
     drop(tickets);
+    debug_assert_eq!(applied.units.len(), command.units.len(), "replies to entry {index}");
     let mut applied = applied.units.into_iter();
     let units = replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
     let mut reply = wire::CommandReply { units, ..Default::default() };

@@ -4,20 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, ensure};
-use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, FaultCode, OpStatus, Outcome, Txn, index_task::Task, step::Kind};
 use prost::Message;
 
 use super::cluster::{Cluster, Replica, SHARDS, in_ms, sleep_ms};
 use super::workload::{
-    call, create_index, email_index, key, locked_read, maintain_indexes, read, recover, simulate,
+    call, create_index, email_index, locked_read, maintain_indexes, read, recover, simulate,
 };
 use crate::fault::defect::{Defect, PLANTED};
 use crate::shard::locks::Purpose;
 use crate::state::UNITS_MAX;
 use crate::state::tests::{check, command, put, statuses, ttl, unit};
-use crate::state::txn::{locks_of, state_of, step_unit};
-use crate::transactions::{Host, participant, recovery};
+use crate::state::txn::{locks_of, step_unit};
+use crate::transactions::{Host, recovery};
 
 const ADA: &str = r#"{"email":"ada"}"#;
 
@@ -222,77 +221,6 @@ async fn a_backlog_of_commit_records_is_closed_in_bounded_entries() {
     assert!(cluster.leader(0).machine().locks.table().decisions.is_empty());
     for entry in [0, 1].into_iter().flat_map(|shard| log_of(&cluster, shard)) {
         assert!(entry.units.len().max(entry.forget.len()) <= UNITS_MAX);
-    }
-}
-
-/// Shard 0 with `count` prepared transactions, each on one document, and entries that take no time.
-fn with_prepares(count: u64) -> Arc<Cluster> {
-    let cluster = Cluster::new(0);
-    cluster.delay_ms.store(1, Relaxed);
-    for nonce in 1..=count {
-        cluster.append(0, &command(0, vec![prepare(&cluster, nonce)]));
-    }
-    cluster
-}
-
-fn prepared_id(cluster: &Cluster, nonce: u64) -> String {
-    cluster.id_in(0, &format!("d{nonce}-"))
-}
-
-fn prepare(cluster: &Cluster, nonce: u64) -> wire::Unit {
-    step(nonce, Kind::Prepare(1), vec![put(&prepared_id(cluster, nonce), "{}")])
-}
-
-/// Returns the transaction's state after the step, and the log index of the step.
-async fn serve(cluster: &Arc<Cluster>, unit: wire::Unit) -> (State, u64) {
-    let steps = wire::Steps { units: vec![unit], wait: true, age_ms: 0 };
-    let (reply, index) = participant::serve(&cluster.leader(0), steps, in_ms(1000)).await.unwrap();
-    assert_eq!(reply.units.len(), 1);
-    (state_of(&reply.units[0]), index)
-}
-
-async fn commit(cluster: &Arc<Cluster>, nonce: u64) -> (State, u64) {
-    serve(cluster, step(nonce, Kind::Resolve(wire::Resolve { commit: true, entry: nonce }), Vec::new())).await
-}
-
-#[tokio::test(start_paused = true)]
-async fn resolves_share_an_entry_with_the_next_prepare_or_each_other() {
-    let cluster = with_prepares(4);
-    let later = async {
-        sleep_ms(2).await;
-        serve(&cluster, prepare(&cluster, 5)).await
-    };
-    let (committed, prepared) = (State::Committed, State::Prepared);
-    let replies = tokio::join!(commit(&cluster, 1), commit(&cluster, 2), later);
-    assert_eq!(replies, ((committed, 5), (committed, 5), (prepared, 5)));
-    assert_eq!(tokio::join!(commit(&cluster, 3), commit(&cluster, 4)), ((committed, 6), (committed, 6)));
-    assert_eq!(cluster.leader(0).machine().header().documents, 4);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_resolve_is_not_delayed_if_it_is_alone_or_awaited() {
-    for (prepares, waiter, delayed) in
-        [(1, "", false), (2, "", true), (2, "read", false), (2, "write", false)]
-    {
-        for (resolve_after_ms, wait_after_ms) in [(0, 1), (1, 0)] {
-            let (cluster, began) = (with_prepares(prepares), tokio::time::Instant::now());
-            let id = prepared_id(&cluster, 1);
-            let resolve = async {
-                sleep_ms(resolve_after_ms).await;
-                commit(&cluster, 1).await;
-                began.elapsed().as_millis()
-            };
-            let wait = async {
-                sleep_ms(wait_after_ms).await;
-                if waiter == "read" {
-                    assert!(cluster.read(&key(&id)).await.is_some());
-                } else if waiter == "write" {
-                    serve(&cluster, step(9, Kind::Prepare(1), vec![put(&id, "{}")])).await;
-                }
-            };
-            let (simulated_ms, ()) = tokio::join!(resolve, wait);
-            assert_eq!(simulated_ms >= 5, delayed, "{prepares} prepares, {waiter:?}: {simulated_ms} ms");
-        }
     }
 }
 

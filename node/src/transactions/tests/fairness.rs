@@ -53,7 +53,7 @@ fn a_wide_transaction_is_not_starved_by_narrow_ones() {
             sleep_ms(3000).await;
             transact(cluster, 0..12, 2000).await?;
             running.set(false);
-            ensure!(overtaken.get() <= 3 * CALLERS, "overtaken by {} transactions", overtaken.get());
+            ensure!(overtaken.get() <= 2 * CALLERS, "overtaken by {} transactions", overtaken.get());
             Ok(())
         };
         futures::try_join!(try_join_all(narrow), wide).map(drop)
