@@ -54,7 +54,7 @@ check_macos() (
   ring=$(cargo pkgid --locked ring) || return
   ring=${ring##*@}
   # Cargo skips a build script if the configuration describes its native library. These two would compile C.
-  CARGO_PROFILE_DEV_OPT_LEVEL=0 nice -n 19 cargo check --locked -p borough --features otlp,s3,kafka \
+  CARGO_PROFILE_DEV_OPT_LEVEL=0 nice -n 19 cargo check --locked -p borough --features otlp,s3,kafka,postgres \
     --target $target --target-dir "$CARGO_TARGET_DIR/macos" \
     --config "target.$target.ring_core_${ring//./_}_.rustc-link-lib=[]" --config "target.$target.jemalloc.rustc-link-lib=[]"
 )
@@ -91,6 +91,15 @@ need_postgres() {
   # Debian keeps the server's programs off the PATH.
   local initdb=(/usr/lib/postgresql/*/bin/initdb)
   command -v initdb >/dev/null || need "${initdb[0]}:postgresql"
+}
+
+# test_with_postgres MARKERS: runs those tests of migrations and the PostgreSQL sink on the debug build.
+test_with_postgres() {
+  need python3:python3 openssl:openssl
+  need_postgres
+  need_python_tools
+  pip install --quiet --disable-pip-version-check -r jepsen-tests/postgres/requirements.txt
+  BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" jepsen-tests/postgres
 }
 
 # jemalloc and ring are C, and libFuzzer is C++.

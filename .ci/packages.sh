@@ -44,7 +44,7 @@ part_cargo-install() {
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   git clone --quiet . "$work/clone"
-  (cd "$work" && CARGO_TARGET_DIR=$work/target cargo install --git "file://$work/clone" --locked --features otlp,s3,kafka --root . borough)
+  (cd "$work" && CARGO_TARGET_DIR=$work/target cargo install --git "file://$work/clone" --locked --features otlp,s3,kafka,postgres --root . borough)
   BINARY=$work/bin/borough on_test_machines -k test_bare_binary
 }
 

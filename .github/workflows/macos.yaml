@@ -18,7 +18,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
-      - run: cargo build --locked --features otlp,s3,kafka
+      - run: cargo build --locked --features otlp,s3,kafka,postgres
       # The cluster tests and the simulation need Linux.
       - run: >
           cargo test --locked --lib --no-fail-fast --features borough/otlp,borough/s3,borough/kafka

@@ -28,7 +28,7 @@ jobs:
       JEMALLOC_SYS_WITH_LG_PAGE: ${{ matrix.page-bits }}
     steps:
       - uses: actions/checkout@v5
-      - run: cargo build --release --locked --features otlp,s3,kafka
+      - run: cargo build --release --locked --features otlp,s3,kafka,postgres
       - name: Check that the tag matches the version
         run: test "$(target/release/borough --version)" = "borough ${GITHUB_REF_NAME#v}"
       - run: .ci/first-command target/release/borough dev

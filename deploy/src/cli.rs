@@ -11,6 +11,7 @@ mod data;
 mod diagnose;
 mod generate;
 mod indexes;
+mod migrate;
 mod security;
 mod service;
 mod subscriptions;
@@ -31,6 +32,7 @@ pub use data::{
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
+pub use migrate::{MigrateCommand, MigrationArgs};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
@@ -154,7 +156,7 @@ pub enum Command {
     /// The collection must record its changes: see `borough collection changes`. Once started, the command retries
     /// through outages. After a crash, the last batch may be printed again.
     Watch(WatchArgs),
-    /// Deliver changes to webhooks and Kafka
+    /// Deliver changes to webhooks, Kafka and PostgreSQL
     #[command(subcommand, after_help = "Example:\n  borough sink run --config sinks.toml")]
     Sink(SinkCommand),
     /// Find documents by any filter, and print them with their ETags
@@ -163,6 +165,9 @@ pub enum Command {
     Count(CountArgs),
     Import(ImportArgs),
     Export(ExportArgs),
+    /// Move in from a running PostgreSQL
+    #[command(subcommand, after_help = "Example:\n  borough migrate plan --from postgres://app@db/shop")]
+    Migrate(MigrateCommand),
     /// Take, list and verify backups
     #[command(subcommand, after_help = "Example:\n  borough backup run --to /var/backups/borough")]
     Backup(BackupCommand),
@@ -413,7 +418,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 81, "a command was added or lost");
+        assert_eq!(count, 87, "a command was added or lost");
     }
 
     #[test]

@@ -23,17 +23,17 @@ use crate::export::one_line;
 use crate::shutdown;
 
 mod advice;
-mod collections;
+pub mod collections;
 mod compare;
 mod indexes;
 mod progress;
 mod pump;
 mod read;
 mod report;
-mod requests;
-mod rows;
+pub mod requests;
+pub mod rows;
 mod schema;
-mod send;
+pub mod send;
 mod unique;
 
 use progress::Progress;
@@ -43,7 +43,7 @@ use rows::{Status, Window, counted};
 use schema::Schema;
 
 /// Time for one request, including the client's own retries.
-const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
+pub const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// Documents that `--dry-run` prints.
 const PREVIEW: usize = 3;
 

@@ -29,6 +29,8 @@ mod hot_keys;
 mod import;
 mod indexes;
 mod logging;
+#[cfg(feature = "postgres")]
+mod migrate;
 mod open_files;
 mod operations;
 mod pid1;
@@ -185,6 +187,12 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::List(args) => failing(documents::list(args)),
         Command::Import(args) => failing(import::run(args)),
         Command::Export(args) => failing(export::run(args)),
+        #[cfg(feature = "postgres")]
+        Command::Migrate(command) => failing(migrate::run(command)),
+        #[cfg(not(feature = "postgres"))]
+        Command::Migrate(_) => {
+            Err(Failure::Usage("migrate needs a build with `--features postgres`".to_owned()))
+        }
         Command::Backup(command) => failing(backup::run(command)),
         Command::Restore(args) => failing(backup::restore(args)),
         Command::Recover(args) => failing(backup::recover(args)),

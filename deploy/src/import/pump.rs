@@ -70,7 +70,7 @@ async fn pump(
             && let Some((destination, documents)) = queue.next()
         {
             in_flight.push(async move {
-                let sent = Sender { client, args, destination: &destination }.send(&documents).await;
+                let sent = Sender::new(client, args, &destination).send(&documents).await;
                 (destination, documents, sent)
             });
         }
@@ -149,7 +149,7 @@ impl Queue {
             };
             self.destination = Some(Arc::clone(&destination));
         }
-        let wave = self.order.start(&Sender { client, args, destination: &destination }, documents).await?;
+        let wave = self.order.start(&Sender::new(client, args, &destination), documents).await?;
         self.add(args, wave);
         Ok(())
     }

@@ -21,12 +21,21 @@ pub fn bytes(documents: &[Document]) -> usize {
 }
 
 /// The documents in requests of at most `batch`, each of them once.
-pub fn split(mut documents: Vec<Document>, batch: usize) -> Vec<Vec<Document>> {
-    documents.sort_by_cached_key(|document| borough_proto::key::hash_id(&document.item.id));
-    let mut requests: Vec<Vec<Document>> = Vec::new();
+pub fn split(documents: Vec<Document>, batch: usize) -> Vec<Vec<Document>> {
+    split_by(documents, batch, |document| (&document.item.id, document.item.bytes()))
+}
+
+/// [`split`] for anything that has an id and a size.
+pub fn split_by<T>(
+    mut documents: Vec<T>,
+    batch: usize,
+    id_and_bytes: fn(&T) -> (&str, usize),
+) -> Vec<Vec<T>> {
+    documents.sort_by_cached_key(|document| borough_proto::key::hash_id(id_and_bytes(document).0));
+    let mut requests: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
     for document in documents {
-        let more = document.item.bytes();
+        let more = id_and_bytes(&document).1;
         match requests.last_mut().filter(|request| request.len() < batch && bytes + more <= REQUEST_BYTES_MAX)
         {
             Some(request) => {
@@ -44,7 +53,7 @@ pub fn split(mut documents: Vec<Document>, batch: usize) -> Vec<Vec<Document>> {
 
 /// The requests as they are sent: of all stretches in turn, and of each in the order of hashes. Engines keep documents in that order,
 /// so neighbours that come one after the other find the same pages.
-pub fn side_by_side(requests: Vec<Vec<Document>>) -> Vec<Vec<Document>> {
+pub fn side_by_side<T>(requests: Vec<Vec<T>>) -> Vec<Vec<T>> {
     let stretch = requests.len().div_ceil(STRETCHES).max(1);
     let mut numbered: Vec<_> = requests.into_iter().enumerate().collect();
     numbered.sort_by_key(|(number, _)| number % stretch);

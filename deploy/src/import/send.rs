@@ -45,7 +45,9 @@ impl Stalls {
 
 pub struct Sender<'a> {
     pub client: &'a Client,
-    pub args: &'a ImportArgs,
+    /// Compare instead of writing.
+    pub verify: bool,
+    pub if_absent: bool,
     pub destination: &'a Destination,
 }
 
@@ -72,11 +74,15 @@ struct Task<'a> {
 
 type Results = Result<Vec<Result<Status, Error>>, Error>;
 
-impl Sender<'_> {
+impl<'a> Sender<'a> {
+    pub fn new(client: &'a Client, args: &ImportArgs, destination: &'a Destination) -> Self {
+        Self { client, verify: args.verify, if_absent: args.if_absent, destination }
+    }
+
     /// The status of each document, and the error that left some without one.
     pub async fn send(&self, documents: &[Document]) -> (Vec<Option<Status>>, Result<()>) {
         let mut tasks = self.tasks(documents);
-        let action = if self.args.verify { Action::Verify } else { Action::Write };
+        let action = if self.verify { Action::Verify } else { Action::Write };
         let result = self.complete(action, &mut tasks).await;
         (tasks.into_iter().map(|task| task.status).collect(), result)
     }
@@ -89,7 +95,7 @@ impl Sender<'_> {
     }
 
     fn tasks<'d>(&self, documents: &'d [Document]) -> Vec<Task<'d>> {
-        let condition = if self.args.if_absent { Condition::Absent } else { Condition::None };
+        let condition = if self.if_absent { Condition::Absent } else { Condition::None };
         documents.iter().map(|row| Task { item: &row.item, condition, status: None, stored: None }).collect()
     }
 
@@ -148,7 +154,7 @@ impl Sender<'_> {
         match result {
             Ok(status) => task.status = Some(status),
             Err(error) if is_transient(&error) || is_collection_full(&error) => return Some(error),
-            Err(Error::AlreadyExists { .. }) if self.args.if_absent => task.status = Some(Status::Kept),
+            Err(Error::AlreadyExists { .. }) if self.if_absent => task.status = Some(Status::Kept),
             // Where preconditions are required, a restore tries to create and then to replace.
             Err(error) if error.status() == PRECONDITION_REQUIRED && self.destination.restore => {
                 task.condition = Condition::Absent
@@ -222,7 +228,7 @@ impl Sender<'_> {
 }
 
 /// It would reject every further row too, so the import stops where it can be resumed.
-fn is_collection_full(error: &Error) -> bool {
+pub fn is_collection_full(error: &Error) -> bool {
     error.problem().and_then(ProblemKind::of) == Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED)
 }
 

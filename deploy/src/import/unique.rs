@@ -79,7 +79,7 @@ impl Order {
         let mut values: Vec<_> =
             documents.iter().map(|row| self.values(&row.item, row.item.text())).collect();
         // With `--if-absent`, no row frees a value.
-        if self.retry.is_none() && !sender.args.if_absent {
+        if self.retry.is_none() && !sender.if_absent {
             match self.add_stored_values(sender, &documents, &mut values).await {
                 Err(error) if matches!(error.downcast_ref(), Some(Error::Forbidden(_))) => {
                     self.retry = Some(Retry::default());

@@ -1,0 +1,6 @@
+//! Moves tables from a running PostgreSQL into Borough.
+
+pub mod connection;
+pub mod key;
+pub mod migration;
+pub mod sql;

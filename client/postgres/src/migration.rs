@@ -1,0 +1,14 @@
+//! The PostgreSQL side of `borough migrate`. It knows documents and their limits, but talks to no cluster.
+//!
+//! The [`slot`] tells only which keys changed. Copying, following and verifying all read rows through a [`table`], so
+//! they share one conversion.
+
+mod catalog;
+pub mod fence;
+mod pgoutput;
+pub mod plan;
+pub mod propose;
+pub mod sequences;
+pub mod slot;
+pub mod source;
+pub mod table;

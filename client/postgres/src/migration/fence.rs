@@ -1,0 +1,124 @@
+//! The triggers that refuse the application's writes from the cutover on. Their function has a schema of its own.
+
+use anyhow::{Result, bail};
+use tokio_postgres::error::SqlState;
+
+use super::catalog::shapes;
+use super::source::Source;
+use crate::sql::TableName;
+
+/// The application queues behind a waiting lock. Giving up before `deadlock_timeout` also keeps it from being chosen
+/// as the victim of a deadlock with us.
+const BUDGET_MS: &str =
+    "SELECT least(setting::int / 2, 500) FROM pg_settings WHERE name = 'deadlock_timeout'";
+const REFUSE: &str = "IF pg_catalog.current_setting('borough.sink', true) IS DISTINCT FROM 'on' THEN
+    RAISE 'table % has moved to Borough', TG_TABLE_NAME USING ERRCODE = 'read_only_sql_transaction'; END IF;";
+const REMOVE_ATTEMPTS: usize = 10;
+
+pub async fn exists(source: &Source) -> Result<bool> {
+    Ok(source
+        .client
+        .query_opt("SELECT FROM pg_namespace WHERE nspname = $1", &[&source.object])
+        .await?
+        .is_some())
+}
+
+/// Fences all tables, or none if one is busy. That one is returned and moved to the front, so that the next attempt takes the locks
+/// in the same order as the application.
+pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Option<TableName>> {
+    let Source { client, object } = source;
+    // This lock lets writes through, so it can wait until PostgreSQL has cancelled an autovacuum.
+    client.batch_execute("BEGIN; SET LOCAL lock_timeout = '3s'").await?;
+    for table in &*tables {
+        if !try_to(source, &format!("LOCK {} IN SHARE UPDATE EXCLUSIVE MODE", table.quoted())).await? {
+            return Ok(Some(table.clone()));
+        }
+    }
+    let mut statements = format!(
+        "SET LOCAL statement_timeout = 0; CREATE SCHEMA IF NOT EXISTS {object}; {}",
+        function(source, REFUSE)
+    );
+    // A statement on a partition does not fire its parent's statement triggers.
+    for part in shapes(client, &*tables).await?.iter().flat_map(|shape| &shape.parts) {
+        statements += &format!(
+            "CREATE OR REPLACE TRIGGER {object} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {0} \
+             EXECUTE FUNCTION {object}.fence();
+             ALTER TABLE ONLY {0} ENABLE ALWAYS TRIGGER {object};",
+            part.name
+        );
+    }
+    let (budget_ms, started) = (budget_ms(source).await?, std::time::Instant::now());
+    for (position, table) in tables.iter().enumerate() {
+        let left_ms = budget_ms.saturating_sub(started.elapsed().as_millis()).max(1);
+        let lock = format!(
+            "SET LOCAL statement_timeout = {left_ms}; LOCK {} IN SHARE ROW EXCLUSIVE MODE",
+            table.quoted()
+        );
+        if !try_to(source, &lock).await? {
+            tables.split_at_mut(position + 1).0.rotate_right(1);
+            return Ok(tables.first().cloned());
+        }
+    }
+    client.batch_execute(&format!("{statements} COMMIT")).await?;
+    Ok(None)
+}
+
+/// Lets writes through again. It waits for no lock, because it leaves the triggers in place.
+pub async fn lift(source: &Source) -> Result<()> {
+    if exists(source).await? {
+        source.client.batch_execute(&function(source, "")).await?;
+    }
+    Ok(())
+}
+
+/// Lifts the fence and drops it, one table at a time.
+pub async fn remove(source: &Source) -> Result<()> {
+    let Source { client, object } = source;
+    lift(source).await?;
+    let budget_ms = budget_ms(source).await?;
+    'tables: for row in
+        client.query("SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = $1", &[object]).await?
+    {
+        let table: &str = row.get(0);
+        for _ in 0..REMOVE_ATTEMPTS {
+            if try_to(
+                source,
+                &format!(
+                    "BEGIN; SET LOCAL lock_timeout = {budget_ms}; DROP TRIGGER {object} ON {table}; COMMIT"
+                ),
+            )
+            .await?
+            {
+                continue 'tables;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+        bail!(
+            "writes are allowed, but a long transaction keeps the trigger on {table} from being dropped; \
+             repeat the command"
+        );
+    }
+    Ok(client
+        .batch_execute(&format!("DROP FUNCTION IF EXISTS {object}.fence; DROP SCHEMA IF EXISTS {object}"))
+        .await?)
+}
+
+fn function(source: &Source, body: &str) -> String {
+    format!(
+        "CREATE OR REPLACE FUNCTION {}.fence() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body} RETURN NULL; \
+         END $$;",
+        source.object
+    )
+}
+
+async fn budget_ms(source: &Source) -> Result<u128> {
+    Ok(source.client.query_one(BUDGET_MS, &[]).await?.get::<_, i32>(0).unsigned_abs().max(1).into())
+}
+
+/// Rolls back after an error. Returns false if a lock was not granted in time.
+async fn try_to(source: &Source, statements: &str) -> Result<bool> {
+    let Err(error) = source.client.batch_execute(statements).await else { return Ok(true) };
+    source.client.batch_execute("ROLLBACK").await?;
+    let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED, SqlState::T_R_DEADLOCK_DETECTED];
+    if error.code().is_some_and(|state| busy.contains(state)) { Ok(false) } else { Err(error.into()) }
+}

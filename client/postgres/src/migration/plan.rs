@@ -1,0 +1,129 @@
+//! The file that says which tables become which collections.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use borough_proto::http_api::{IndexDefinition, valid_collection_name};
+use borough_proto::index::definition;
+use borough_proto::{limits, subscription, wire};
+use serde::Deserialize;
+
+use crate::sql::TableName;
+
+pub(super) const NAME_BYTES_MAX: usize = 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct Plan {
+    pub name: String,
+    pub from: String,
+    /// Whether the cutover creates a subscription for each collection.
+    pub way_back: bool,
+    #[serde(default)]
+    pub collections: BTreeMap<String, Mapping>,
+}
+
+/// How the rows of one table become documents.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Mapping {
+    pub table: TableName,
+    pub key: Vec<String>,
+    /// Number columns that are stored as strings.
+    #[serde(default)]
+    pub strings: BTreeSet<String>,
+    /// From column to field.
+    #[serde(default)]
+    pub rename: BTreeMap<String, String>,
+    #[serde(default)]
+    pub indexes: BTreeMap<String, IndexDefinition>,
+}
+
+impl Plan {
+    /// # Errors
+    /// The first mistake that shows without a database. It quotes no line, because one may hold a password.
+    pub fn parse(text: &str) -> Result<Self> {
+        let plan: Self = toml::from_str(text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            anyhow!("line {}: {}", before.split('\n').count(), error.message())
+        })?;
+        check_name(&plan.name)?;
+        ensure!(!plan.collections.is_empty(), "the plan has no collections");
+        ensure!(
+            !plan.way_back || plan.collections.len() <= limits::SUBSCRIPTIONS_MAX,
+            "way-back allows at most {} collections",
+            limits::SUBSCRIPTIONS_MAX
+        );
+        let mut tables = BTreeSet::new();
+        for (name, mapping) in &plan.collections {
+            ensure!(
+                valid_collection_name(name) && subscription::valid_name(&plan.subscription(name)),
+                "collection {name:?}: the name must match [a-z][a-z0-9_-]* and have at most {} bytes",
+                collection_bytes_max(&plan.name)
+            );
+            ensure!(
+                ![Self::PROGRESS, &plan.sequences()].contains(&name.as_str()),
+                "the name {name} is reserved"
+            );
+            ensure!(tables.insert(&mapping.table), "{} is listed twice", mapping.table);
+            mapping.checked_indexes().with_context(|| format!("collection {name}"))?;
+        }
+        Ok(plan)
+    }
+
+    /// The collection with a document for each migration.
+    pub const PROGRESS: &str = "borough-migrations";
+
+    /// The collection with a counter for each sequence.
+    pub fn sequences(&self) -> String {
+        format!("{}-sequences", self.name)
+    }
+
+    pub fn subscription(&self, collection: &str) -> String {
+        format!("{}.{collection}", self.name)
+    }
+}
+
+impl Mapping {
+    pub(super) fn field<'a>(&'a self, column: &'a str) -> &'a str {
+        self.rename.get(column).map_or(column, String::as_str)
+    }
+
+    pub fn is_sorted(&self) -> bool {
+        self.key.len() > 1
+    }
+
+    /// The lines of TOML that plans and sinks have in common.
+    pub fn to_toml(&self) -> String {
+        let (table, key) = (toml::Value::from(self.table.to_string()), toml::Value::from(self.key.clone()));
+        let mut lines = format!("table = {table}\nkey = {key}\n");
+        if !self.rename.is_empty() {
+            lines += &format!("rename = {}\n", toml::Value::from(self.rename.clone()));
+        }
+        lines
+    }
+
+    pub(super) fn checked_indexes(&self) -> Result<Vec<wire::IndexInfo>> {
+        let collection = wire::CollectionInfo { sort_key: self.is_sorted(), ..Default::default() };
+        let mut map = wire::ClusterMap { collections: vec![collection], ..Default::default() };
+        for (name, index) in &self.indexes {
+            let info = wire::IndexInfo { name: name.clone(), ..index.clone().into() };
+            definition::validate(&info, &map).map_err(|invalid| anyhow!("index {name}: {invalid}"))?;
+            map.indexes.push(info);
+        }
+        Ok(map.indexes)
+    }
+}
+
+/// Leaves room for the prefix of the subscription.
+pub(super) fn collection_bytes_max(migration: &str) -> usize {
+    limits::COLLECTION_NAME_BYTES_MAX - migration.len() - 1
+}
+
+pub(super) fn check_name(name: &str) -> Result<()> {
+    let valid = valid_collection_name(name) && !name.contains('-') && name.len() <= NAME_BYTES_MAX;
+    ensure!(valid, "a migration's name must match [a-z][a-z0-9_]* and have at most {NAME_BYTES_MAX} bytes");
+    Ok(())
+}

@@ -1,0 +1,243 @@
+//! Proposes a plan from a database's schema and rows, in a read-only session.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::http_api::{FieldType, IndexDefinition, IndexField};
+use borough_proto::index::row;
+use borough_proto::{limits, wire};
+use serde_json::value::RawValue;
+
+use super::catalog::{Index, Shape, shapes};
+use super::plan::{Mapping, NAME_BYTES_MAX, collection_bytes_max};
+use super::sequences::Sequence;
+use super::source::Source;
+use super::table::{Table, list};
+use crate::connection::Database;
+use crate::key::Key;
+use crate::sql::TableName;
+
+/// A double keeps this many digits of any number.
+const DOUBLE_DIGITS: usize = 15;
+
+const TABLE_FEATURES: &str = "SELECT format('%s %I', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'c' THEN \
+    'check' ELSE 'exclusion' END, conname)
+        FROM pg_constraint WHERE conrelid = $1 AND contype IN ('f', 'c', 'x')
+    UNION SELECT format('%s of %I', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname)
+        FROM pg_attribute WHERE attrelid = $1 AND (atthasdef OR attidentity <> '') AND NOT attisdropped
+    UNION SELECT format('trigger %I', tgname) FROM pg_trigger WHERE tgrelid = $1 AND NOT tgisinternal
+    UNION SELECT format('policy %I', polname) FROM pg_policy WHERE polrelid = $1
+    UNION SELECT format('rule %I', rulename) FROM pg_rewrite WHERE ev_class = $1
+    UNION SELECT format('NULLS NOT DISTINCT of %s', indexrelid::regclass) FROM pg_index i
+        WHERE indrelid = $1 AND to_json(i) ->> 'indnullsnotdistinct' = 'true' ORDER BY 1";
+const DATABASE_FEATURES: &str =
+    "SELECT format('%s %s', CASE relkind WHEN 'f' THEN 'foreign table' ELSE 'view' END, oid::regclass)
+        FROM pg_class WHERE relkind IN ('v', 'm', 'f') AND oid >= 16384
+    UNION SELECT 'large objects' FROM pg_largeobject_metadata
+    UNION SELECT 'column types, NOT NULL, collations, grants and functions' ORDER BY 1";
+
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Proposal {
+    /// The plan's file.
+    pub text: String,
+    /// Those of its comments that need a decision.
+    pub warnings: Vec<String>,
+}
+
+/// Tests up to `rows_max` rows of each table against Borough's limits.
+pub async fn propose(database: &Database, name: Option<String>, rows_max: usize) -> Result<Proposal> {
+    let own_name: String =
+        database.connect().await?.query_one("SELECT current_database()", &[]).await?.get(0);
+    let name = name.unwrap_or_else(|| free_name(&own_name, NAME_BYTES_MAX, |_| false));
+    let source = Source::connect(database, &name).await?;
+    source.client.batch_execute("SET default_transaction_read_only = on").await?;
+    let from = toml::Value::from(database.to_string());
+    let text = format!(
+        "name = \"{name}\"\n# The password comes from PGPASSWORD or ~/.pgpass.\nfrom = {from}\n\
+         # After the cutover, queue all changes for `borough sink` to write back.\nway-back = true\n\n"
+    );
+    let mut proposal = Proposal { text, warnings: Vec::new() };
+    source.problems().await?.iter().for_each(|problem| proposal.warn(format!("Will fail: {problem}")));
+    source.warning().await?.iter().for_each(|warning| proposal.warn(format!("Warning: {warning}")));
+    source.client.query(DATABASE_FEATURES, &[]).await?.iter().for_each(|row| proposal.omit(row.get(0)));
+    let (names, mut taken) = (source.tables().await?, BTreeSet::from(["partitions".to_owned()]));
+    for (table, shape) in names.iter().zip(shapes(&source.client, &names).await?) {
+        let wish = if table.schema == "public" {
+            table.name.clone()
+        } else {
+            format!("{}_{}", table.schema, table.name)
+        };
+        let collection = free_name(&wish, collection_bytes_max(&name), |name| taken.contains(name));
+        proposal.text.push('\n');
+        match mapping(table, &shape).and_then(|mapping| Table::new(&collection, &mapping, shape)) {
+            Ok(table) => proposal.add(&source, table, rows_max).await?,
+            Err(reason) => proposal.warn(format!("Left out: {table}: {reason}")),
+        }
+        taken.insert(collection);
+    }
+    Ok(proposal)
+}
+
+impl Proposal {
+    fn comment(&mut self, text: &str) {
+        self.text += &format!("# {}\n", text.replace(char::is_control, "?"));
+    }
+
+    fn warn(&mut self, text: String) {
+        self.comment(&text);
+        self.warnings.push(text);
+    }
+
+    fn omit(&mut self, feature: &str) {
+        self.comment(&format!("Not carried over: {feature}"));
+    }
+
+    async fn add(&mut self, source: &Source, mut table: Table, rows_max: usize) -> Result<()> {
+        let name = table.mapping.table.clone();
+        self.text += &format!("[collections.{}]\n{}", table.collection, table.mapping.to_toml());
+        if let Some(field) = table.mapping.rename.get("id") {
+            self.warn(format!(
+                "Warning: {name}: the column id is not the key, so it becomes the field {field}"
+            ));
+        }
+        for index in &table.shape.indexes {
+            if index.plain && index.columns == table.mapping.key {
+                continue;
+            }
+            match add_index(&mut table.mapping, &table.shape, index) {
+                Ok(line) => self.text += &line,
+                Err(reason) if index.unique => {
+                    self.warn(format!("Not carried over: unique index {} of {name} ({reason})", index.name))
+                }
+                Err(reason) => self.omit(&format!("index {} ({reason})", index.name)),
+            }
+        }
+        source
+            .client
+            .query(TABLE_FEATURES, &[&table.shape.oid])
+            .await?
+            .iter()
+            .for_each(|row| self.omit(row.get(0)));
+        if let Err(error) = self.test_rows(source, &table, rows_max).await {
+            self.warn(format!("Will fail: {name}: {error:#}"));
+        }
+        Ok(())
+    }
+
+    async fn test_rows(&mut self, source: &Source, table: &Table, rows_max: usize) -> Result<()> {
+        table.check_rights()?;
+        Sequence::all(source, [table]).await?;
+        let (indexes, name) = (table.mapping.checked_indexes()?, &table.mapping.table);
+        let (mut found, mut after, mut tested) = (BTreeMap::new(), None, 0);
+        while tested < rows_max {
+            let rows = table.page(source, after.as_ref()).await?;
+            if rows.is_empty() {
+                break;
+            }
+            for (key, content) in rows.into_iter().take(rows_max - tested) {
+                let findings = match content {
+                    Ok(json) => findings(table, &indexes, &key, json.get())?,
+                    Err(reason) => vec![format!("Will fail: {name}: {reason}")],
+                };
+                for finding in findings {
+                    found.entry(finding).or_insert_with(|| (0_u64, key.clone())).0 += 1;
+                }
+                (after, tested) = (Some(key), tested + 1);
+            }
+        }
+        for (finding, (count, key)) in found {
+            self.warn(format!("{finding} ({count} of {tested} rows, such as {key})"));
+        }
+        if tested == rows_max {
+            self.comment(&format!("Only the first {tested} rows were tested; see --rows."));
+        }
+        Ok(())
+    }
+}
+
+fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str) -> Result<Vec<String>> {
+    let (name, mut found) = (&table.mapping.table, Vec::new());
+    let document = row::Source { id: &key.id, sort: key.sort.as_deref(), flags: 0, body: json.as_bytes() };
+    for index in indexes.iter().filter(|index| row::rows(index, document).is_err()) {
+        found.push(format!(
+            "Will fail: {name}: index {} cannot hold NaN, infinity or a value this long",
+            index.name
+        ));
+    }
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
+    for column in &table.shape.columns {
+        let value = members.get(table.mapping.field(&column.name)).map_or("", |value| value.get());
+        let digits = || value.trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
+        let remark = match column.kind.as_str() {
+            "bigint" | "numeric" if digits() > DOUBLE_DIGITS => {
+                format!("JavaScript rounds such long numbers; consider strings = [{:?}]", column.name)
+            }
+            "citext" if table.mapping.key.contains(&column.name) => {
+                "keys are case-sensitive in Borough".to_owned()
+            }
+            "citext" if !value.is_ascii() => "Borough ignores the case of A to Z only".to_owned(),
+            _ => continue,
+        };
+        found.push(format!("Warning: {name}, column {}: {remark}", column.name));
+    }
+    Ok(found)
+}
+
+fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
+    let key = shape.keys().next().with_context(|| {
+        format!(
+            "it has no primary key, so updates would fail while it is published. \
+             Run: ALTER TABLE {} ADD row_id bigint GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY;",
+            table.quoted()
+        )
+    })?;
+    let (key, mut rename) = (key.columns.clone(), BTreeMap::new());
+    if key.len() == 1 && key != ["id"] && shape.column("id").is_ok() {
+        rename.insert("id".to_owned(), free_name("id_", NAME_BYTES_MAX, |name| shape.column(name).is_ok()));
+    }
+    Ok(Mapping { table: table.clone(), key, strings: BTreeSet::new(), rename, indexes: BTreeMap::new() })
+}
+
+/// Returns the plan's line for it.
+fn add_index(mapping: &mut Mapping, shape: &Shape, index: &Index) -> Result<String> {
+    ensure!(index.plain, "it is partial, has an expression or is no B-tree");
+    let mut definition = IndexDefinition::new([]);
+    definition.unique = index.unique && !mapping.key.iter().all(|name| index.columns.contains(name));
+    for (name, descending) in index.columns.iter().zip(&index.descending) {
+        let (column, mut field) = (shape.column(name)?, IndexField::string(mapping.field(name)));
+        ensure!(!name.contains('.'), "a column's name has a dot");
+        let is_text_id = field.field == "id" && !mapping.is_sorted() && !column.is_integer();
+        field.kind = if is_text_id {
+            FieldType::String
+        } else {
+            column.field_type().context("a column is not a scalar")?
+        };
+        (field.ignore_case, field.descending) = (column.kind == "citext", *descending);
+        definition.fields.push(field);
+    }
+    let flag = |name, set| if set { format!(", {name} = true") } else { String::new() };
+    let fields = list(definition.fields.iter().map(|field| {
+        let flags = flag("ignoreCase", field.ignore_case) + &flag("descending", field.descending);
+        format!("{{ field = {}, type = \"{}\"{flags} }}", toml::Value::from(field.field.as_str()), field.kind)
+    }));
+    let name =
+        free_name(&index.name, limits::INDEX_NAME_BYTES_MAX, |name| mapping.indexes.contains_key(name));
+    let line = format!("indexes.{name} = {{ fields = [{fields}]{} }}\n", flag("unique", definition.unique));
+    mapping.indexes.insert(name.clone(), definition);
+    mapping.checked_indexes().inspect_err(|_| drop(mapping.indexes.remove(&name)))?;
+    Ok(line)
+}
+
+/// A name like `wish` that matches `[a-z][a-z0-9_]*`.
+fn free_name(wish: &str, bytes_max: usize, is_taken: impl Fn(&str) -> bool) -> String {
+    let mut stem = wish.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    if !stem.starts_with(char::is_alphabetic) {
+        stem.insert(0, 't');
+    }
+    let suffixes = std::iter::once(String::new()).chain((2_u32..).map(|number| format!("_{number}")));
+    suffixes
+        .map(|suffix| format!("{stem:.0$}{suffix}", bytes_max - suffix.len()))
+        .find(|name| !is_taken(name))
+        .unwrap_or(stem)
+}

@@ -1,0 +1,144 @@
+//! A migration's session in the source database: the server's settings, and the locks that allow one worker at a time.
+
+use anyhow::{Result, ensure};
+use tokio_postgres::Client;
+
+use super::plan::{Plan, check_name};
+use crate::connection::Database;
+use crate::sql::TableName;
+
+/// - A marker must be flushed, but must not wait for a standby.
+/// - The server must soon notice a dead worker, and release its lock.
+/// - Keys such as `citext` must compare with their extension's operators.
+const SESSION: &str =
+    "SET synchronous_commit = local; SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off;
+    SET idle_session_timeout = 0; SET tcp_keepalives_idle = 20; SET tcp_keepalives_interval = 5;
+    SET tcp_keepalives_count = 3; SET search_path = pg_catalog;
+    SELECT set_config('search_path', concat_ws(',', 'pg_catalog', \
+        string_agg(DISTINCT extnamespace::regnamespace::text, ',')), false)
+    FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refobjid = e.oid \
+        AND classid = 'pg_opclass'::regclass)";
+
+const PROBLEMS: &str = "SELECT problem FROM (VALUES
+    (pg_is_in_recovery(), 'the server is a standby. Connect to the primary'),
+    (current_setting('wal_level') <> 'logical',
+        'logical replication is off. Run, then restart: ALTER SYSTEM SET wal_level = logical;'),
+    ((SELECT count(*) FROM pg_replication_slots WHERE slot_name <> $1) >= current_setting('max_replication_slots')::int,
+        format('no slot is free. Run, then restart: ALTER SYSTEM SET max_replication_slots = %s;',
+            current_setting('max_replication_slots')::int + 1)),
+    (EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND database IS DISTINCT FROM current_database()),
+        format('the slot %s belongs to another database. Change the plan''s name', $1)),
+    (NOT EXISTS (SELECT FROM pg_roles WHERE (rolname = current_user AND (rolsuper OR rolreplication))
+            OR (rolname = 'rds_replication' AND pg_has_role(oid, 'USAGE'))),
+        format('the role cannot create a slot. Run: ALTER ROLE %I REPLICATION;', current_user)),
+    (NOT has_database_privilege(current_database(), 'CREATE'),
+        format('the role cannot create a publication. Run: GRANT CREATE ON DATABASE %I TO %I;', \
+            current_database(), current_user))
+    ) checks (failed, problem) WHERE failed";
+
+const HOLDERS: &str =
+    "FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND classid = hashtext($1)::oid
+    AND objid = $2::int::oid AND pid <> pg_backend_pid() AND database = (SELECT oid FROM pg_database \
+        WHERE datname = current_database())";
+
+/// An advisory lock, held until the session ends.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Lock {
+    /// Allows writing documents and advancing the slot.
+    Work,
+    /// Held by `cutover` and `abort`, and asks the worker to step back.
+    Priority,
+}
+
+pub struct Source {
+    pub(super) client: Client,
+    /// The name of the slot, the publication and the fence. It needs no quotes.
+    pub(super) object: String,
+}
+
+impl Source {
+    pub async fn connect(database: &Database, migration: &str) -> Result<Self> {
+        check_name(migration)?;
+        let client = database.connect().await?;
+        let version: i32 =
+            client.query_one("SELECT current_setting('server_version_num')::int", &[]).await?.get(0);
+        ensure!(version >= 140_000, "a migration needs PostgreSQL 14 or later");
+        client.batch_execute(SESSION).await?;
+        // Not every operating system supports this. Without it, a dead worker's last statement runs to its end.
+        drop(client.batch_execute("SET client_connection_check_interval = 500").await);
+        Ok(Self { client, object: format!("borough_migrate_{migration}") })
+    }
+
+    /// Missing settings and rights, each with its remedy.
+    pub async fn problems(&self) -> Result<Vec<String>> {
+        Ok(self.client.query(PROBLEMS, &[&self.object]).await?.iter().map(|row| row.get(0)).collect())
+    }
+
+    pub async fn warning(&self) -> Result<Option<&'static str>> {
+        let unlimited =
+            self.client.query_one("SELECT current_setting('max_slot_wal_keep_size') = '-1'", &[]).await?;
+        Ok(unlimited.get::<_, bool>(0).then_some(
+            "a stopped migration retains WAL until the disk is full. To limit that, run: \
+             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf();",
+        ))
+    }
+
+    /// Tells this database from all others but its physical replicas.
+    pub async fn identity(&self) -> Result<String> {
+        let query = "SELECT concat(system_identifier, '/', oid) FROM pg_control_system(), pg_database \
+            WHERE datname = current_database()";
+        Ok(self.client.query_one(query, &[]).await?.get(0))
+    }
+
+    pub async fn is_standby(&self) -> Result<bool> {
+        Ok(self.client.query_one("SELECT pg_is_in_recovery()", &[]).await?.get(0))
+    }
+
+    /// The server's clock, in seconds.
+    pub async fn now(&self) -> Result<f64> {
+        Ok(self.client.query_one("SELECT extract(epoch FROM now())::float8", &[]).await?.get(0))
+    }
+
+    /// The application's tables, without their partitions.
+    pub async fn tables(&self) -> Result<Vec<TableName>> {
+        let query = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace s ON s.oid = relnamespace
+            WHERE relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^(pg_|information_schema$)'
+              AND relname NOT IN ('borough_sinks', 'borough_rejects')
+              AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid \
+                  AND deptype = 'e') ORDER BY 1, 2";
+        let rows = self.client.query(query, &[]).await?;
+        Ok(rows.iter().map(|row| TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1))).collect())
+    }
+
+    /// The planner's estimate for all of the plan's tables.
+    pub async fn estimated_rows(&self, plan: &Plan) -> Result<u64> {
+        let names: Vec<_> = plan.collections.values().map(|mapping| mapping.table.quoted()).collect();
+        let query = "SELECT coalesce(sum(reltuples), 0)::int8 FROM pg_class
+            WHERE relkind = 'r' AND reltuples > 0 AND coalesce(pg_partition_root(oid), \
+                oid) = ANY ($1::text[]::regclass[])";
+        Ok(self.client.query_one(query, &[&names]).await?.get::<_, i64>(0).unsigned_abs())
+    }
+
+    pub async fn try_lock(&self, lock: Lock) -> Result<bool> {
+        self.ask("SELECT pg_try_advisory_lock(hashtext($1), $2)", lock).await
+    }
+
+    pub async fn is_held_by_another(&self, lock: Lock) -> Result<bool> {
+        self.ask(&format!("SELECT count(*) > 0 {HOLDERS}"), lock).await
+    }
+
+    /// Ends the session of a worker that does not step back.
+    pub async fn evict_worker(&self) -> Result<bool> {
+        self.ask(&format!("SELECT count(pg_terminate_backend(pid)) > 0 {HOLDERS}"), Lock::Work).await
+    }
+
+    async fn ask(&self, query: &str, lock: Lock) -> Result<bool> {
+        Ok(self.client.query_one(query, &[&self.object, &(lock as i32)]).await?.get(0))
+    }
+}
+
+/// Whether a statement failed or a session broke, as opposed to a refusal of ours.
+pub fn is_database_error(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| cause.is::<tokio_postgres::Error>())
+}

@@ -1,0 +1,272 @@
+//! Reads a table's rows as documents, in short queries and bounded memory.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::pin;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::document;
+use borough_proto::http_api::FieldType;
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
+use futures::TryStreamExt as _;
+use serde_json::value::RawValue;
+use tokio_postgres::types::ToSql;
+
+use super::catalog::{Column, Shape, shapes};
+use super::plan::{Mapping, Plan};
+use super::source::Source;
+use crate::key::Key;
+use crate::sql::quote_identifier;
+
+const PAGE_ROWS_FIRST: usize = 500;
+const PAGE_ROWS_MAX: usize = 20_000;
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
+/// A row's JSON, or why Borough cannot store it.
+pub type Content = Result<Box<RawValue>, String>;
+
+/// A table that is safe to publish, and fits its mapping.
+pub struct Table {
+    pub collection: String,
+    pub mapping: Mapping,
+    pub(super) shape: Shape,
+    key: Vec<Column>,
+    pub(super) integers: Vec<bool>,
+    /// The columns of a unique index within the key.
+    order: Vec<String>,
+    /// The select list of a document.
+    fields: String,
+    /// Follows the size of the rows.
+    page_rows: Cell<usize>,
+}
+
+impl Table {
+    /// The plan's tables as they are now.
+    ///
+    /// # Errors
+    /// Every table that cannot be migrated, with the reason.
+    pub async fn load(source: &Source, plan: &Plan) -> Result<Vec<Self>> {
+        let shapes = shapes(&source.client, plan.collections.values().map(|mapping| &mapping.table)).await?;
+        let (mut tables, mut problems) = (Vec::new(), Vec::new());
+        for ((collection, mapping), shape) in plan.collections.iter().zip(shapes) {
+            match Self::new(collection, mapping, shape).and_then(|table| table.check_rights().map(|()| table))
+            {
+                Ok(table) => tables.push(table),
+                Err(error) => problems.push(format!("{}: {error:#}", mapping.table)),
+            }
+        }
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(tables)
+    }
+
+    pub(super) fn new(collection: &str, mapping: &Mapping, shape: Shape) -> Result<Self> {
+        let key: Vec<_> =
+            mapping.key.iter().map(|name| shape.column(name).cloned()).collect::<Result<_>>()?;
+        ensure!(mapping.key.iter().collect::<BTreeSet<_>>().len() == key.len(), "its key repeats a column");
+        let index = shape.keys().find(|index| index.columns.iter().all(|name| mapping.key.contains(name)));
+        let index =
+            index.context("it has no primary key, or unique index of NOT NULL columns, within its key")?;
+        shape.check(&mapping.key)?;
+        Ok(Self {
+            collection: collection.to_owned(),
+            mapping: mapping.clone(),
+            integers: key.iter().map(Column::is_integer).collect(),
+            order: index.columns.clone(),
+            fields: fields(mapping, &shape)?,
+            page_rows: Cell::new(PAGE_ROWS_FIRST),
+            key,
+            shape,
+        })
+    }
+
+    pub(super) fn check_rights(&self) -> Result<()> {
+        let grants: BTreeSet<_> = self.shape.parts.iter().filter_map(|part| part.grant.as_deref()).collect();
+        ensure!(
+            grants.is_empty(),
+            "the role must own it and see all its rows. Run: {};",
+            Vec::from_iter(grants).join("; ")
+        );
+        Ok(())
+    }
+
+    /// Changes whenever documents can change without the slot naming their keys.
+    pub fn fingerprint(&self) -> String {
+        let Shape { columns, parts, types, .. } = &self.shape;
+        let text = format!("{:?}", (columns, parts, types, &self.mapping.key, &self.order, &self.fields));
+        format!("{:016x}", borough_proto::key::hash_id(&text))
+    }
+
+    /// How many rows fit into one read.
+    pub fn page_rows(&self) -> usize {
+        self.page_rows.get()
+    }
+
+    /// The rows that follow a key in the order of the table's index. None are left if it is empty.
+    pub async fn page(&self, source: &Source, after: Option<&Key>) -> Result<Vec<(Key, Content)>> {
+        let order = list(self.order.iter().map(|name| column(name)));
+        let values = after.and_then(|key| key.decode(&self.integers)).unwrap_or_default();
+        let bound = |name: &String| self.key.iter().zip(&values).find(|(column, _)| column.name == *name);
+        let (columns, values): (Vec<_>, Vec<_>) = self.order.iter().filter_map(bound).unzip();
+        let bounds = list(columns.iter().zip(1..).map(|(column, n)| format!("${n}::text::{}", column.kind)));
+        let filter = if values.is_empty() { String::new() } else { format!("WHERE ({order}) > ({bounds})") };
+        let clauses = format!("{filter} ORDER BY {order} LIMIT {}", self.page_rows());
+        Ok(self.select(source, &self.fields, &clauses, &values).await?.0)
+    }
+
+    /// The rows that have these keys, or `None` if they are too large for one read.
+    pub async fn rows(&self, source: &Source, keys: &[Key]) -> Result<Option<HashMap<Key, Content>>> {
+        let values = self.valid_values(source, keys).await?;
+        let (rows, complete) = self.select(source, &self.fields, &self.by_keys(), &values).await?;
+        Ok(complete.then(|| rows.into_iter().collect()))
+    }
+
+    /// Those of at most 1,000 keys that no row has.
+    pub async fn absent(&self, source: &Source, keys: Vec<Key>) -> Result<Vec<Key>> {
+        let values = self.valid_values(source, &keys).await?;
+        let rows: HashMap<_, _> =
+            self.select(source, "", &self.by_keys(), &values).await?.0.into_iter().collect();
+        Ok(keys.into_iter().filter(|key| !rows.contains_key(key)).collect())
+    }
+
+    /// Whether the row has the document's values, however the application has spelled them.
+    pub async fn matches(&self, source: &Source, key: &Key, document: &str) -> Result<bool> {
+        let members: BTreeMap<String, &RawValue> = serde_json::from_str(document)?;
+        let columns =
+            self.shape.columns.iter().filter(|column| !column.generated && !self.key.contains(column));
+        let row: BTreeMap<_, _> =
+            columns.map(|column| (&column.name, members.get(self.mapping.field(&column.name)))).collect();
+        let mut values = self.valid_values(source, std::slice::from_ref(key)).await?;
+        values.push(vec![serde_json::to_string(&row)?]);
+        let row = format!("json_populate_record(t.*, (${}::text[])[1]::json)", values.len());
+        let clauses = format!("{} AND to_jsonb(t.*) = to_jsonb({row})", self.by_keys());
+        Ok(!self.select(source, "", &clauses, &values).await?.0.is_empty())
+    }
+
+    fn by_keys(&self) -> String {
+        format!(
+            "WHERE ({}) IN ({})",
+            list(self.mapping.key.iter().map(|name| column(name))),
+            self.typed_keys()
+        )
+    }
+
+    /// A query that turns an array of text for each key column into keys.
+    fn typed_keys(&self) -> String {
+        let casts =
+            self.key.iter().zip(1..).map(|(column, n)| format!("unnest(${n}::text[])::{}", column.kind));
+        format!("SELECT {}", list(casts))
+    }
+
+    /// The parameters for [`Self::typed_keys`]. Leaves out keys that no row can have, such as "x" for an integer.
+    async fn valid_values(&self, source: &Source, keys: &[Key]) -> Result<Vec<Vec<String>>> {
+        let decoded: Vec<_> = keys.iter().filter_map(|key| key.decode(&self.integers)).collect();
+        let by_column = |rows: &[Vec<String>]| -> Vec<Vec<String>> {
+            (0..self.key.len()).map(|n| rows.iter().filter_map(|row| row.get(n).cloned()).collect()).collect()
+        };
+        let (mut valid, mut untested) = (Vec::new(), vec![decoded.as_slice()]);
+        while let Some(rows) = untested.pop() {
+            match source.client.execute_raw(&self.typed_keys(), by_column(rows)).await {
+                Ok(_) => valid.extend_from_slice(rows),
+                // Class 22 is "data exception".
+                Err(error) if !error.code().is_some_and(|state| state.code().starts_with("22")) => {
+                    return Err(error.into());
+                }
+                Err(_) if rows.len() > 1 => untested.extend(rows.chunks(rows.len().div_ceil(2))),
+                Err(_) => {}
+            }
+        }
+        Ok(by_column(&valid))
+    }
+
+    /// Also says whether all rows fitted.
+    async fn select(
+        &self,
+        source: &Source,
+        fields: &str,
+        clauses: &str,
+        parameters: &[impl ToSql],
+    ) -> Result<(Vec<(Key, Content)>, bool)> {
+        // `concat` uses the type's output function, as replication does. A cast to text does not always.
+        let query = format!(
+            "SELECT ARRAY[{}], left(row_to_json(d.*)::text, {DOCUMENT_BYTES_MAX} + 1) \
+             FROM {} t, LATERAL (SELECT {fields}) d {clauses}",
+            list(self.mapping.key.iter().map(|name| format!("concat({})", column(name)))),
+            self.mapping.table.quoted(),
+        );
+        let context = || format!("read {}", self.mapping.table);
+        let mut stream = pin!(source.client.query_raw(&query, parameters).await.with_context(context)?);
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES_MAX
+            && let Some(row) = stream.try_next().await.with_context(context)?
+        {
+            let (values, json): (Vec<&str>, String) = (row.try_get(0)?, row.try_get(1)?);
+            bytes += json.len();
+            let key = Key::encode(&values, &self.integers);
+            let content = content(&key, json).map_err(|error| error.to_string());
+            rows.push((key, content));
+        }
+        if !fields.is_empty() && !rows.is_empty() {
+            self.page_rows.set((PAGE_BYTES_MAX / 2 * rows.len() / bytes).clamp(1, PAGE_ROWS_MAX));
+        }
+        Ok((rows, bytes < PAGE_BYTES_MAX))
+    }
+}
+
+/// Whether a document can have this key.
+pub fn is_storable(key: &Key) -> bool {
+    (1..=ID_BYTES_MAX).contains(&key.id.len())
+        && key.sort.iter().all(|sort| (1..=SORT_BYTES_MAX).contains(&sort.len()))
+}
+
+fn content(key: &Key, json: String) -> Result<Box<RawValue>> {
+    ensure!(
+        is_storable(key),
+        "an id must have 1 to {ID_BYTES_MAX} bytes, and a sort key 1 to {SORT_BYTES_MAX}"
+    );
+    ensure!(json.len() <= DOCUMENT_BYTES_MAX, "its JSON is larger than 1 MiB");
+    document::inspect(json.as_bytes())?;
+    Ok(RawValue::from_string(json)?)
+}
+
+fn fields(mapping: &Mapping, shape: &Shape) -> Result<String> {
+    for name in &mapping.strings {
+        ensure!(
+            shape.column(name)?.field_type() == Some(FieldType::Number),
+            "strings: {name:?} is not a number"
+        );
+    }
+    for (name, field) in &mapping.rename {
+        shape.column(name)?;
+        ensure!((1..64).contains(&field.len()), "rename: a field's name must have 1 to 63 bytes");
+    }
+    let (mut names, mut fields) = (BTreeSet::new(), Vec::new());
+    for found in &shape.columns {
+        let (field, mut value) = (mapping.field(&found.name), column(&found.name));
+        ensure!(names.insert(field), "two columns become the field {field:?}");
+        let is_id = field == "id" && !mapping.is_sorted();
+        ensure!(
+            !is_id || mapping.key.contains(&found.name),
+            "the field `id` must be the key. Add to the plan: rename = {{ id = \"id_\" }}"
+        );
+        if is_id && !found.is_integer() {
+            value = format!("concat({value})");
+        } else if mapping.strings.contains(&found.name) {
+            value += "::text";
+        }
+        fields.push(format!("{value} AS {}", quote_identifier(field)));
+    }
+    for (name, index) in &mapping.indexes {
+        for field in index.fields.iter().filter_map(|field| field.field.split('.').next()) {
+            ensure!(names.contains(field), "index {name}: no column becomes the field {field:?}");
+        }
+    }
+    Ok(fields.join(", "))
+}
+
+fn column(name: &str) -> String {
+    format!("t.{}", quote_identifier(name))
+}
+
+pub(super) fn list(items: impl Iterator<Item = String>) -> String {
+    items.collect::<Vec<_>>().join(", ")
+}

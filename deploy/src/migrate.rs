@@ -1,0 +1,109 @@
+//! `borough migrate`: moves tables from a running PostgreSQL. `borough_postgres::migration` has that side.
+//!
+//! One [`worker`] at a time follows the slot, and in between continues a [`scan`] that copies or verifies a table.
+//! Changed rows go through [`sync`]. The [`state`] is saved before the slot advances, so any step can be repeated.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_client::Client;
+use borough_postgres::connection::Database;
+use borough_postgres::migration::plan::Plan;
+use borough_postgres::migration::propose::propose;
+use borough_postgres::migration::source::{Lock, Source};
+use indicatif::ProgressBar;
+use tokio::time::sleep;
+
+use crate::cli::{MigrateCommand, MigrationArgs};
+use crate::documents::builder;
+use crate::exit::{print, say};
+use crate::import::REQUEST_DEADLINE;
+
+mod abort;
+mod cutover;
+mod follow;
+mod scan;
+mod state;
+mod status;
+mod sync;
+mod worker;
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Time for another command to release its lock.
+const STEP_BACK_MAX: Duration = Duration::from_secs(5);
+/// Requests in flight.
+const CONCURRENCY: usize = 32;
+
+/// # Errors
+/// When the command fails, or `status` finds that it is not safe to switch.
+pub async fn run(command: MigrateCommand) -> Result<()> {
+    match command {
+        MigrateCommand::Plan { from, name, rows } => {
+            let proposal = Box::pin(propose(&Database::parse(from.reveal())?, name, rows)).await?;
+            proposal.warnings.iter().for_each(|warning| say(warning));
+            print(&proposal.text)
+        }
+        MigrateCommand::Run(migration) => Box::pin(follow::run(&Migration::load(&migration)?)).await,
+        MigrateCommand::Status(migration) => Box::pin(status::run(&Migration::load(&migration)?)).await,
+        MigrateCommand::Cutover { migration, no_verify, pause_seconds } => {
+            Box::pin(cutover::run(
+                &Migration::load(&migration)?,
+                !no_verify,
+                Duration::from_secs(pause_seconds),
+            ))
+            .await
+        }
+        MigrateCommand::Abort { migration, go_back, force } => {
+            Box::pin(abort::run(&Migration::load(&migration)?, go_back, force)).await
+        }
+    }
+}
+
+struct Migration {
+    plan: Plan,
+    database: Database,
+    client: Client,
+    /// Hidden until a worker starts.
+    bar: ProgressBar,
+}
+
+impl Migration {
+    fn load(args: &MigrationArgs) -> Result<Self> {
+        let plan = Plan::parse(&crate::text::read_file(&args.plan)?)
+            .with_context(|| args.plan.display().to_string())?;
+        // Writes are conditional, so they need no idempotency keys.
+        let client = builder(&args.target).deadline(REQUEST_DEADLINE).idempotency_keys(false).build()?;
+        Ok(Self { database: Database::parse(&plan.from)?, plan, client, bar: ProgressBar::hidden() })
+    }
+
+    fn note(&self, text: &str) {
+        self.bar.suspend(|| say(text));
+    }
+
+    async fn connect(&self) -> Result<Source> {
+        Source::connect(&self.database, &self.plan.name).await
+    }
+
+    /// Takes the work over from `run`, which waits until this session ends.
+    async fn take_over(&self) -> Result<Source> {
+        let (source, started) = (self.connect().await?, Instant::now());
+        while !source.try_lock(Lock::Priority).await? {
+            ensure!(started.elapsed() < STEP_BACK_MAX, "another cutover or abort is running");
+            sleep(POLL_EVERY).await;
+        }
+        while !source.try_lock(Lock::Work).await? {
+            if started.elapsed() > STEP_BACK_MAX {
+                source.evict_worker().await?;
+            }
+            sleep(POLL_EVERY).await;
+        }
+        Ok(source)
+    }
+
+    /// Fails with the remedies if the server or the role cannot replicate.
+    async fn check_source(source: &Source) -> Result<()> {
+        let problems = source.problems().await?;
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! `borough migrate abort`: removes all that a migration has put into PostgreSQL. After a cutover, that is the way back.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use borough_client::{Error, Json};
+use borough_postgres::migration::plan::Plan;
+use borough_postgres::migration::sequences::Sequence;
+use borough_postgres::migration::source::Source;
+use borough_postgres::migration::table::Table;
+use borough_postgres::migration::{fence, slot};
+
+use super::cutover::Counter;
+use super::state::{Phase, Progress, Stage, State};
+use super::{Migration, POLL_EVERY, scan};
+
+pub async fn run(migration: &Migration, go_back: bool, force: bool) -> Result<()> {
+    let source = migration.take_over().await?;
+    // Protecting the source must not depend on Borough.
+    if force || !fence::exists(&source).await? {
+        clean_up(migration, &source).await?;
+    }
+    let state = State::load(migration, &source)
+        .await
+        .context("cannot read the progress; repeat the command later")?;
+    let Some(mut state) = state else {
+        ensure!(
+            !fence::exists(&source).await?,
+            "the tables were switched to another cluster; check --router, or use --force"
+        );
+        return Ok(());
+    };
+    if state.stage == Stage::Switched && !force {
+        ensure!(
+            go_back,
+            "the cutover is complete. To return to PostgreSQL, stop writing to Borough and add --go-back"
+        );
+        Box::pin(prepare_return(migration, &source, &state)).await?;
+    }
+    state.stage = Stage::Aborting;
+    state.save(migration).await?;
+    // The sink must be idle before the application writes again.
+    state.delete_subscriptions(migration).await?;
+    if fence::exists(&source).await? {
+        clean_up(migration, &source).await?;
+    }
+    migration.client.raw(Plan::PROGRESS).delete(&migration.plan.name).await?;
+    Ok(())
+}
+
+async fn clean_up(migration: &Migration, source: &Source) -> Result<()> {
+    fence::lift(source).await?;
+    slot::remove(source).await?;
+    fence::remove(source).await?;
+    migration.note("removed the migration from PostgreSQL; the tables accept writes");
+    Ok(())
+}
+
+async fn prepare_return(migration: &Migration, source: &Source, state: &State) -> Result<()> {
+    for name in &state.subscriptions {
+        let mut notice = Some(format!("waiting for `borough sink run` to drain {name}"));
+        while !is_drained(migration, name).await? {
+            notice.take().iter().for_each(|notice| migration.note(notice));
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+    let tables = Table::load(source, &migration.plan).await?;
+    for table in &tables {
+        Box::pin(verify(migration, source, table)).await?;
+    }
+    let counters = migration.client.collection::<Counter>(migration.plan.sequences());
+    for sequence in Sequence::all(source, &tables).await? {
+        let counter = counters.get(sequence.name.to_string()).await?;
+        sequence.advance(source, counter.map(|counter| counter.into_value().value)).await?;
+    }
+    for name in &state.subscriptions {
+        ensure!(
+            is_drained(migration, name).await?,
+            "{name} has new changes; stop writing to Borough and repeat the command"
+        );
+    }
+    Ok(())
+}
+
+async fn is_drained(migration: &Migration, subscription: &str) -> Result<bool> {
+    match migration.client.admin().subscription(subscription).await {
+        Err(Error::NotFound(_)) => Ok(true),
+        found => {
+            Ok(found?.backlog.is_some_and(|backlog| backlog.events == 0 && backlog.unavailable_shards == 0))
+        }
+    }
+}
+
+async fn verify(Migration { client, .. }: &Migration, source: &Source, table: &Table) -> Result<()> {
+    let mut progress = Progress { phase: Phase::Sweep(None), ..Progress::default() };
+    while progress.phase != Phase::Done {
+        for key in scan::step(client, source, table, &mut progress, POLL_EVERY).await? {
+            let read = match &key.sort {
+                Some(sort) => client.sorted::<Json>(&table.collection).batch_get([(&key.id, sort)]),
+                None => client.raw(&table.collection).batch_get([&key.id]),
+            };
+            match read.records().await?.pop().transpose()?.flatten() {
+                Some(record) if table.matches(source, &key, &record.text).await? => {}
+                Some(_) | None => bail!(
+                    "{} differs from its collection at {key}. \
+                     Write or delete that document again while the sink runs, or use --force",
+                    table.mapping.table
+                ),
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+"""Changes of rows and schemas reach the collections, or stop the migration with their cause."""
+
+import signal
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from cluster import call
+from migration import ITEMS, PARTITIONED
+from postgres import free_port
+from servers import wait_until
+
+
+def test_changes_that_name_no_rows_are_followed(migration, database):
+    migration.follow(ITEMS + PARTITIONED + "CREATE TYPE mood AS ENUM ('sad')")
+    for change in [
+        "UPDATE parts SET id = 50 WHERE id = 1; DELETE FROM high WHERE id = 11",
+        "ALTER TABLE items ADD mood mood DEFAULT 'sad'; TRUNCATE low",
+        "ALTER TABLE items ALTER n TYPE int USING n * 2; ALTER TABLE parts DETACH PARTITION high",
+        "ALTER TYPE mood RENAME VALUE 'sad' TO 'fine'; ALTER TABLE parts ATTACH PARTITION high DEFAULT",
+        "ALTER TABLE items RENAME n TO m; ALTER TABLE parts DROP n",
+        "TRUNCATE items; INSERT INTO items VALUES (99, 'item 1')",
+        """ALTER PUBLICATION borough_migrate_shop DROP TABLE items; UPDATE items SET m = 5;
+           ALTER PUBLICATION borough_migrate_shop ADD TABLE items""",
+    ]:
+        database.sql(change)
+        migration.converge()
+
+
+def test_a_change_that_cannot_be_followed_stops_with_its_cause(migration, database):
+    worker = migration.follow(ITEMS)
+    database.sql("ALTER TABLE items RENAME name TO title")
+    worker.wait_for('no column becomes the field "name"')
+    assert worker.wait() == 1
+    database.sql("DROP TABLE items")
+    for command in ["run", "status", "cutover"]:
+        assert '"items" does not exist' in migration.refused(command)
+    migration.run("abort")
+
+
+def test_a_table_that_loses_its_key_accepts_updates_again(migration, database):
+    worker = migration.follow(ITEMS)
+    database.sql("ALTER TABLE items DROP CONSTRAINT items_pkey")
+    worker.wait_for("no primary key")
+    database.sql("UPDATE items SET n = 0; ALTER TABLE items ADD PRIMARY KEY (id)")
+    migration.switch()
+
+
+@pytest.mark.slow
+def test_a_worker_outlasts_its_router(migration, database, borough):
+    address, node = f"127.0.0.1:{free_port()}", borough.api("GET", "/admin/v1/cluster")["nodes"][0]["addr"]
+    command = ["router", "--listen", address, "--nodes", node]
+    router = borough.start(*command)
+    router.wait_for("listening")
+    migration.plan(ITEMS)
+    worker = migration.start("run", "--router", f"http://{address}")
+    worker.wait_for("following changes")
+    router.kill()
+    database.sql("UPDATE items SET n = 0")
+    worker.wait_for("retrying")
+    borough.start(*command)
+    migration.converge()
+
+
+def test_rows_that_cannot_be_stored_are_named_and_retain_no_wal(migration, database):
+    worker = migration.follow("CREATE TABLE t (id text PRIMARY KEY, x float8, body text); CREATE INDEX ON t (x)")
+    position = database.value("""WITH rows AS (INSERT INTO t VALUES ('big', 0, repeat('x', 1 << 20)),
+        ('nan', 'NaN', ''), (repeat('k', 257), 0, '')) SELECT pg_current_wal_insert_lsn()""")
+    wait_until(lambda: database.value("SELECT confirmed_flush_lsn > %s FROM pg_replication_slots", [position]))
+    migration.wait_for_status('row "big"')
+    worker.kill()
+    message = migration.refused("cutover", "--no-verify")
+    assert all(f'row "{key}' in message for key in ["big", "nan", "kkk"]), message
+    database.sql("""UPDATE t SET id = left(id, 256), x = 0, body = '';
+        INSERT INTO t SELECT i, 0, repeat('x', 1000000) FROM generate_series(1, 18) i""")
+    migration.switch()
+
+
+def test_a_cycle_of_unique_values_is_resolved(migration, database):
+    migration.follow(ITEMS)
+    database.sql("UPDATE items SET name = NULL; UPDATE items SET name = 'item ' || id % 20 + 1")
+    migration.switch()
+
+
+def test_verification_works_in_both_directions(migration, borough):
+    migration.follow(ITEMS)
+    for key in ["1", "007", "999", "no-number"]:
+        borough.api("PUT", f"/v1/items/{key}", {})
+    borough.api("DELETE", "/v1/items/2")
+    assert "correcting" in migration.run("cutover").stderr
+    migration.compare()
+
+
+def test_an_open_transaction_that_delays_the_slot_is_named(migration, database):
+    migration.plan(ITEMS)
+    with database.connect() as session, session.transaction():
+        session.execute("UPDATE items SET n = 0")
+        migration.start().wait_for(f"process {session.info.backend_pid}")
+        migration.refused("status")
+    migration.converge()
+
+
+def test_a_second_worker_waits_and_a_frozen_one_is_replaced(migration, database, borough):
+    first, second = migration.follow(ITEMS), migration.start()
+    second.wait_for("waiting while another")
+    first.kill()
+    database.sql("UPDATE items SET n = 0")
+    migration.converge()
+    second.child.send_signal(signal.SIGSTOP)
+    database.sql("UPDATE items SET n = 1")
+    migration.switch()
+    borough.api("PUT", "/v1/items/1", {"n": 2})
+    second.child.send_signal(signal.SIGCONT)
+    assert second.wait() == 0
+    assert borough.api("GET", "/v1/items/1")["n"] == 2
+
+
+def test_a_late_write_of_a_killed_worker_changes_nothing(migration, database, borough):
+    held = []
+
+    class Proxy(BaseHTTPRequestHandler):
+        def forward(self):
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
+            request = (borough.url + self.path, self.command, body, dict(self.headers))
+            if "batchWrite" in self.path:
+                held.append(request)
+                return
+            response = call(*request)
+            self.send_response_only(response.status)
+            for name, value in response.headers.items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(response.text.encode())
+
+        do_GET = do_PUT = do_POST = forward
+
+    migration.follow(ITEMS).kill()
+    database.sql("UPDATE items SET n = -1; DELETE FROM items WHERE id = 1; INSERT INTO items VALUES (50)")
+    with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        worker = migration.start("run", "--router", f"http://127.0.0.1:{proxy.server_port}")
+        wait_until(lambda: held, worker.output)
+        worker.kill()
+        proxy.shutdown()
+    database.sql("INSERT INTO items VALUES (1); UPDATE items SET n = -2")
+    migration.switch()
+    assert call(*held[0]).status == 200
+    migration.compare()

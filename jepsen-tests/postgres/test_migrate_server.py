@@ -1,0 +1,96 @@
+"""Settings and faults of the source server. These tests have a server of their own."""
+
+import contextlib
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from migration import ITEMS
+from postgres import programs
+from servers import running_postgres, wait_until
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    """Its transaction ids have wrapped around."""
+    with running_postgres() as server:
+        server.stop()
+        subprocess.run([programs() / "pg_resetwal", "--epoch=3", server.data], check=True, **server.options)
+        server.start()
+        yield server
+
+
+@contextlib.contextmanager
+def setting(postgres, name, value):
+    postgres.admin.sql(f"ALTER SYSTEM SET {name} = '{value}'")
+    postgres.restart()
+    try:
+        yield
+    finally:
+        postgres.admin.sql(f"ALTER SYSTEM RESET {name}")
+        postgres.admin.sql("SELECT pg_reload_conf()")
+
+
+def write_other_wal(postgres):
+    for _ in range(3):
+        postgres.admin.sql("SELECT pg_logical_emit_message(true, 'other', 'x'); SELECT pg_switch_wal()")
+    return postgres.admin.value("SELECT pg_current_wal_lsn()")
+
+
+def test_a_missing_setting_comes_with_its_statement(migration, postgres):
+    with setting(postgres, "wal_level", "replica"):
+        messages = [migration.plan(ITEMS), migration.refused("run")]
+    postgres.restart()
+    assert all("ALTER SYSTEM SET wal_level = logical;" in message for message in messages)
+
+
+def test_a_commit_is_read_only_once_it_is_visible(migration, database, postgres):
+    worker = migration.follow(ITEMS)
+    assert database.value("SELECT txid_current()") > 2**32
+    with ThreadPoolExecutor() as pool, setting(postgres, "synchronous_standby_names", "absent"):
+        pool.submit(database.sql, "UPDATE items SET n = -1")
+        worker.wait_for("to become visible")
+    migration.switch()
+
+
+def test_an_idle_database_retains_no_wal_of_others(migration, postgres):
+    migration.follow(ITEMS)
+    position = write_other_wal(postgres)
+
+    def is_released():
+        # A slot restarts at a list of running transactions, which is otherwise logged every 15 seconds.
+        postgres.admin.sql("CHECKPOINT")
+        return postgres.admin.value("SELECT restart_lsn >= %s FROM pg_replication_slots", [position])
+
+    wait_until(is_released)
+    assert "retained WAL: " in migration.status()
+
+
+def test_a_lost_slot_is_replaced(migration, database, postgres):
+    migration.follow(ITEMS).kill()
+    database.sql("DELETE FROM items WHERE id < 5; UPDATE items SET n = 0")
+    with setting(postgres, "max_slot_wal_keep_size", "1MB"):
+        write_other_wal(postgres)
+        database.sql("CHECKPOINT")
+    assert "lost" in migration.refused("status")
+    assert "the slot was lost" in migration.follow().output()
+    migration.switch()
+
+
+def test_a_failover_that_loses_commits_is_reconciled(migration, database, postgres):
+    worker = migration.follow(ITEMS)
+    backup = [programs() / "pg_basebackup", "--no-sync", "--checkpoint=fast", "-D", "standby", "-d", database.url]
+    subprocess.run(backup, check=True, **postgres.options)
+    database.sql("DELETE FROM items WHERE id < 5; INSERT INTO items VALUES (50)")
+    migration.converge()
+    postgres.stop(crash=True)
+    postgres.data.rename(postgres.home / "old")
+    (postgres.home / "standby").rename(postgres.data)
+    (postgres.data / "standby.signal").touch()
+    postgres.start()
+    worker.wait_for("standby")
+    database.sql("SELECT pg_promote()")
+    worker.wait_for("comparing everything again")
+    assert database.value("SELECT count(*) FROM items") == 20
+    migration.converge()
