@@ -1,6 +1,6 @@
 //! The sinks file. Errors name a line but never quote it, because it may hold a secret.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io::Read as _;
 use std::ops::Range;
@@ -27,6 +27,7 @@ pub struct Tables {
     pub lease: Timeout,
     pub webhook: Vec<Webhook>,
     pub kafka: Vec<Kafka>,
+    pub postgres: Vec<Postgres>,
 }
 
 #[derive(Deserialize)]
@@ -66,6 +67,31 @@ pub struct Sasl {
     pub mechanism: Spanned<String>,
     pub username: String,
     pub password_file: Spanned<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "parsed to report the missing feature"))]
+pub struct Postgres {
+    pub subscription: Spanned<String>,
+    pub collection: Option<String>,
+    #[serde(default)]
+    pub timeout: Timeout,
+    pub url: Spanned<String>,
+    pub password_file: Option<Spanned<PathBuf>>,
+    pub table: Spanned<String>,
+    pub mode: Spanned<Mode>,
+    #[serde(default)]
+    pub key: Vec<String>,
+    #[serde(default)]
+    pub rename: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    Documents,
+    Columns,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -111,21 +137,29 @@ impl Config {
         let mut config = Self { path: path.to_owned(), text: read(path)?, tables: Tables::default() };
         config.tables = toml::from_str(&config.text).map_err(|error| {
             let single = error.message().contains("map, expected a sequence");
-            let hint = if single { "; write [[webhook]] or [[kafka]], with two brackets" } else { "" };
+            let hint =
+                if single { "; write [[webhook]], [[kafka]] or [[postgres]], with two brackets" } else { "" };
             config.error(error.span().unwrap_or_default(), format!("{}{hint}", error.message()))
         })?;
-        let Tables { webhook, kafka, .. } = &config.tables;
+        let Tables { webhook, kafka, postgres, .. } = &config.tables;
         let mut names = BTreeSet::new();
-        for name in
-            webhook.iter().map(|sink| &sink.subscription).chain(kafka.iter().map(|sink| &sink.subscription))
-        {
+        let subscriptions = webhook
+            .iter()
+            .map(|sink| &sink.subscription)
+            .chain(kafka.iter().map(|sink| &sink.subscription))
+            .chain(postgres.iter().map(|sink| &sink.subscription));
+        for name in subscriptions {
             if !names.insert(name.get_ref()) {
                 let cause =
                     "two sinks use this subscription, so each would get only some events; give each its own";
                 return Err(config.error(name.span(), cause));
             }
         }
-        ensure!(!names.is_empty(), "{}: no sinks; add a [[webhook]] or [[kafka]] table", path.display());
+        ensure!(
+            !names.is_empty(),
+            "{}: no sinks; add a [[webhook]], [[kafka]] or [[postgres]] table",
+            path.display()
+        );
         Ok(config)
     }
 

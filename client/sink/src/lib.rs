@@ -1,4 +1,4 @@
-//! Delivers change events to webhooks and Kafka, at least once and in order for each id.
+//! Delivers change events to webhooks, Kafka and PostgreSQL, at least once and in order for each id.
 //!
 //! Each sink is a worker of a subscription, which holds all progress. Any number of processes can share one.
 
@@ -14,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 mod config;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "postgres")]
+mod postgres;
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -30,6 +32,8 @@ const GONE: &str = "the receiver answered 410 Gone; correct `url`, or remove the
 /// The sinks of one file, ready to run.
 pub struct Sinks {
     sinks: Vec<Sink>,
+    #[cfg(feature = "postgres")]
+    postgres: Vec<postgres::Postgres>,
     lease: Duration,
 }
 
@@ -80,7 +84,18 @@ impl Sinks {
                 destination,
             ));
         }
-        Ok(Self { sinks, lease: config.tables.lease.0 })
+        #[cfg(not(feature = "postgres"))]
+        if let Some(table) = config.tables.postgres.first() {
+            let cause =
+                "this build has no PostgreSQL support; use a release, or build with `--features postgres`";
+            return Err(config.error(table.url.span(), cause));
+        }
+        Ok(Self {
+            sinks,
+            #[cfg(feature = "postgres")]
+            postgres: postgres::Postgres::all(config)?,
+            lease: config.tables.lease.0,
+        })
     }
 
     /// Runs until `stop`, then finishes the deliveries in progress. Outages on either side are retried.
@@ -100,6 +115,15 @@ impl Sinks {
             result.inspect_err(|_| stop_all.cancel()).with_context(context)?;
             if sink.gone.load(Ordering::Relaxed) { Err(anyhow!(GONE).context(context())) } else { Ok(()) }
         });
+        #[cfg(feature = "postgres")]
+        let workers = {
+            use futures::future::Either;
+            let tables = self.postgres.iter().map(|sink| async move {
+                let result = sink.run(client, stop_all).await.inspect_err(|_| stop_all.cancel());
+                result.with_context(|| format!("sink {} stopped", sink.subscription))
+            });
+            workers.map(Either::Left).chain(tables.map(Either::Right)).collect::<Vec<_>>()
+        };
         futures::future::join_all(workers).await.into_iter().collect()
     }
 }

@@ -60,3 +60,20 @@ fn kafka_settings_are_checked() {
     fails(&KAFKA.replace("events", "user events"), "line 4: topic must be");
     fails(&format!("{KAFKA}ca = 'short'"), "line 5: ca needs");
 }
+
+#[test]
+fn postgres_settings_are_checked() {
+    let sink = "[[postgres]]\nsubscription = 'a'\nurl = 'postgres://me:MARKER@localhost/shop'\n\
+                table = 'orders'\nmode = 'documents'\n";
+    if !cfg!(feature = "postgres") {
+        return fails(sink, "--features postgres");
+    }
+    load(sink).unwrap();
+    fails(&sink.replace("shop", "shop?sslmode=on"), "line 3: sslmode must be");
+    fails(&sink.replace("orders", "order lines"), "line 4: a table's name must");
+    fails(&sink.replace("documents", "rows"), "line 5: unknown variant");
+    fails(&format!("{sink}key = ['id']"), "line 5: key and rename need");
+    fails(&format!("{sink}password-file = 'absent'"), "line 6: cannot read");
+    fails(&[sink, WEBHOOK].concat(), "two sinks use this subscription");
+    fails(&[sink, &sink.replace("'a'", "'b'")].concat(), "line 9: two sinks write this table");
+}

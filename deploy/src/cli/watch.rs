@@ -53,8 +53,8 @@ pub enum SinkCommand {
     /// Delivery is at least once, and in order for each id.
     #[command(after_help = "Example:\n  borough sink run --config sinks.toml")]
     Run {
-        /// TOML file of `[[webhook]]` tables (subscription, url, secret-file) and `[[kafka]]` tables (subscription,
-        /// brokers, topic)
+        /// TOML file of `[[webhook]]` tables (subscription, url, secret-file), `[[kafka]]` tables (subscription,
+        /// brokers, topic) and `[[postgres]]` tables (subscription, url, table, mode)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
         #[command(flatten)]

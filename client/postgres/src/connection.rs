@@ -1,0 +1,145 @@
+//! Connects to PostgreSQL with libpq's settings. No message contains a password.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use tokio_postgres::config::SslMode;
+use tokio_postgres::{Client, Config};
+
+mod password;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+use settings::Settings;
+
+/// The text of a value must not depend on the defaults of the server or role. With `row_security` off, a policy that
+/// would hide rows raises an error.
+const SESSION: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = 'iso_8601';
+    SET extra_float_digits = 3; SET bytea_output = 'hex'; SET standard_conforming_strings = on;
+    SET row_security = off; SET default_transaction_isolation = 'read committed'";
+
+/// Where a database is and how to log in. It prints as a URL without the password.
+#[derive(Clone)]
+pub struct Database {
+    settings: Settings,
+    mode: tls::Mode,
+    /// Tried in order.
+    servers: Vec<Server>,
+}
+
+#[derive(Clone)]
+struct Server {
+    host: String,
+    port: u16,
+    config: Config,
+}
+
+impl Database {
+    /// Reads a URL or `key=value` pairs. Variables such as `PGPASSWORD` supply the missing settings.
+    ///
+    /// # Errors
+    /// What is wrong, without quoting `text`.
+    pub fn parse(text: &str) -> Result<Self> {
+        let settings = Settings::parse(text, |variable| std::env::var(variable).ok())?;
+        Ok(Self { mode: tls::Mode::of(&settings)?, servers: servers(&settings)?, settings })
+    }
+
+    /// Replaces the password from any other source.
+    #[must_use]
+    pub fn with_password(mut self, password: &str) -> Self {
+        for server in &mut self.servers {
+            server.config.password(password);
+        }
+        self
+    }
+
+    /// Opens a session, which ends when the client is dropped. Reads the password file and certificates anew.
+    ///
+    /// # Errors
+    /// Why each attempt failed.
+    pub async fn connect(&self) -> Result<Client> {
+        let mut causes = Vec::new();
+        for server in &self.servers {
+            let attempts =
+                if server.host.starts_with('/') { &[SslMode::Disable] } else { self.mode.attempts() };
+            // The driver applies the timeout only to the socket, and libpq to the whole login.
+            let timeout = server.config.get_connect_timeout().copied().unwrap_or(Duration::MAX);
+            for &encryption in attempts {
+                match tokio::time::timeout(timeout, Box::pin(self.open(server, encryption))).await {
+                    Ok(Ok(client)) => return Ok(client),
+                    Ok(Err(error)) => causes.push(format!("{error:#}")),
+                    Err(_) => {
+                        causes.push(format!("no answer within {timeout:?}"));
+                        break;
+                    }
+                }
+            }
+        }
+        causes.dedup();
+        if causes.iter().any(|cause| cause.ends_with("password missing")) {
+            causes.push("set PGPASSWORD, or add the password to ~/.pgpass".to_owned());
+        }
+        Err(anyhow!("cannot connect to {self}: {}", causes.join("; ")))
+    }
+
+    async fn open(&self, server: &Server, encryption: SslMode) -> Result<Client> {
+        let mut config = server.config.clone();
+        if config.get_password().is_none()
+            && let Some(password) = password::from_file(&self.settings, &server.host, server.port)
+        {
+            config.password(password);
+        }
+        let mode = if encryption == SslMode::Disable { tls::Mode::Disable } else { self.mode };
+        let connector = tls::connector(&self.settings, mode)?;
+        let (client, connection) = config.ssl_mode(encryption).connect(connector).await?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the client owns the task: it gets its errors and ends it"
+        )]
+        tokio::spawn(connection);
+        client.batch_execute(SESSION).await?;
+        Ok(client)
+    }
+}
+
+fn servers(settings: &Settings) -> Result<Vec<Server>> {
+    let list = |key| settings.get(key).map(|values| values.split(',').collect::<Vec<_>>());
+    let hosts = list("host").or_else(|| list("hostaddr")).unwrap_or_else(|| vec![""]);
+    let (ports, addresses) = (list("port").unwrap_or_else(|| vec![""]), list("hostaddr").unwrap_or_default());
+    ensure!([1, hosts.len()].contains(&ports.len()), "give one port, or one for each host");
+    ensure!([0, hosts.len()].contains(&addresses.len()), "give one hostaddr for each host");
+    let mut servers = Vec::new();
+    for (index, (&host, port)) in hosts.iter().zip(ports.iter().cycle()).enumerate() {
+        let host = if host.is_empty() { "localhost" } else { host };
+        let port = if port.is_empty() { 5432 } else { port.parse().ok().context("the port is invalid")? };
+        let mut config = settings.for_driver()?;
+        config.host(host).port(port);
+        if let Some(address) = addresses.get(index) {
+            config.hostaddr(address.parse().context("hostaddr is invalid")?);
+        }
+        servers.push(Server { host: host.to_owned(), port, config });
+    }
+    Ok(servers)
+}
+
+/// The file that a setting names, or else `default` in the home directory if it exists.
+fn file(settings: &Settings, key: &str, default: &str) -> Option<PathBuf> {
+    let default = || Some(std::env::home_dir()?.join(default)).filter(|path| path.exists());
+    settings.get(key).map(PathBuf::from).or_else(default)
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.settings.url(self.servers.iter().map(|server| (server.host.as_str(), server.port))))
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

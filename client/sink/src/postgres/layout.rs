@@ -1,0 +1,177 @@
+//! A table's columns and key, and how a document becomes its row. This reverses the mapping of `borough migrate`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use borough_client::Json;
+use borough_client::http_api::Record;
+use borough_postgres::key::Key;
+use borough_postgres::sql::{TableName, quote_identifier};
+use serde::Deserialize;
+use serde_json::value::to_raw_value;
+use tokio_postgres::Client;
+
+use super::rows::key_of;
+
+/// A domain has the output function of its base type.
+const CATALOG: &str = "
+    SELECT json_build_object(
+        'is_partitioned', relkind = 'p',
+        'columns', ARRAY(
+            SELECT json_build_object('name', attname, 'sql_type', format_type(atttypid, atttypmod), 'output', proname,
+                                     'is_generated', attgenerated <> '', 'is_required', attnotnull)
+            FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_proc p ON p.oid = typoutput
+            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
+        'unique', ARRAY(
+            SELECT json_build_array(indisprimary, ARRAY(
+                SELECT attname FROM generate_series(0, indnkeyatts - 1) n, pg_attribute
+                WHERE attrelid = c.oid AND attnum = indkey[n] ORDER BY n))
+            FROM pg_index
+            WHERE indrelid = c.oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
+    )::text FROM pg_class c WHERE c.oid = $1::text::regclass";
+
+pub struct Mapping {
+    /// Empty for the primary key.
+    pub key: Vec<String>,
+    /// Fields by column.
+    pub rename: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+struct Catalog {
+    is_partitioned: bool,
+    columns: Vec<Column>,
+    /// For each unique index, whether it is the primary key, and its columns.
+    unique: Vec<(bool, Vec<String>)>,
+}
+
+#[derive(Clone, Deserialize)]
+struct Column {
+    name: String,
+    sql_type: String,
+    output: String,
+    is_generated: bool,
+    is_required: bool,
+}
+
+pub struct Layout {
+    by_field: BTreeMap<String, Column>,
+    key: Vec<Column>,
+    integers: Vec<bool>,
+    /// Takes a JSON array of [`Self::key_values`].
+    pub delete: String,
+    /// Takes an array of [`Self::row`], and returns the values of each row's key.
+    pub insert: String,
+}
+
+impl Layout {
+    pub async fn read(session: &Client, table: &TableName, mapping: &Mapping) -> Result<Self> {
+        let row = session.query_one(CATALOG, &[&table.quoted()]).await?;
+        let Catalog { is_partitioned, columns, unique } = serde_json::from_str(row.try_get(0)?)?;
+        let find = |name: &String| {
+            let found = columns.iter().find(|column| column.name == *name);
+            found
+                .cloned()
+                .with_context(|| format!("the table has no column {name:?}; correct `key` or `rename`"))
+        };
+        let primary = unique.iter().find(|(is_primary, _)| *is_primary && mapping.key.is_empty());
+        let names = primary.map_or(&mapping.key, |(_, names)| names);
+        let key: Vec<_> = names.iter().map(find).collect::<Result<_>>()?;
+        ensure!(
+            unique.iter().any(|(_, index)| BTreeSet::from_iter(index).is_subset(&names.iter().collect())),
+            "the table needs a primary key, or a `key` with all columns of a unique index"
+        );
+        mapping.rename.keys().try_for_each(|name| find(name).map(drop))?;
+        let field = |column: &Column| mapping.rename.get(&column.name).unwrap_or(&column.name).clone();
+        let by_field: BTreeMap<_, _> = columns.iter().map(|column| (field(column), column.clone())).collect();
+        ensure!(by_field.len() == columns.len(), "`rename` gives two columns the same field");
+        let is_integer =
+            |column: &Column| matches!(column.output.as_str(), "int2out" | "int4out" | "int8out");
+        Ok(Self {
+            by_field,
+            integers: key.iter().map(is_integer).collect(),
+            delete: delete(table, is_partitioned, &key),
+            insert: insert(table, &columns, &key),
+            key,
+        })
+    }
+
+    /// The text of each key column. `None` if no row can have this key.
+    pub fn key_values(&self, key: &Key) -> Option<Vec<String>> {
+        key.decode(&self.integers)
+    }
+
+    pub fn key(&self, values: &[String]) -> Key {
+        Key::encode(values, &self.integers)
+    }
+
+    /// A JSON object of the columns' values. These are not parsed, so numbers keep their digits.
+    pub fn row(&self, record: &Record) -> Result<String> {
+        let values = self.key_values(&key_of(record)).context("the sort key does not fit the table's key")?;
+        let mut row = BTreeMap::new();
+        for (column, value) in self.key.iter().zip(&values) {
+            row.insert(&column.name, to_raw_value(value)?);
+        }
+        for (field, value) in serde_json::from_str::<BTreeMap<String, Json>>(&record.text)? {
+            let text = || serde_json::from_str::<String>(value.get()).unwrap_or_else(|_| value.to_string());
+            match self.by_field.get(&field) {
+                Some(column) if column.output == "hstore_out" && value.get().starts_with('{') => {
+                    row.insert(&column.name, hstore(&value)?);
+                }
+                Some(column) => drop(row.insert(&column.name, value)),
+                // Responses add these two, and applications write them back.
+                None if field == "id" && text() == record.id => {}
+                None if field == "sort" && Some(text()) == record.sort => {}
+                None => {
+                    bail!("the table has no column for the field {field:?}; add one, or remove the field")
+                }
+            }
+        }
+        Ok(serde_json::to_string(&row)?)
+    }
+}
+
+/// PostgreSQL converts `hstore` to a JSON object, but not back.
+fn hstore(object: &Json) -> Result<Json> {
+    let quote = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
+    let pairs: BTreeMap<String, Option<String>> = serde_json::from_str(object.get())?;
+    let pairs = pairs.iter().map(|(key, value)| {
+        format!("{}=>{}", quote(key), value.as_deref().map_or_else(|| "NULL".to_owned(), quote))
+    });
+    Ok(to_raw_value(&pairs.collect::<Vec<_>>().join(","))?)
+}
+
+/// Comparing values uses the index. Comparing their text too keeps the document `007` from deleting the row 7.
+fn delete(table: &TableName, is_partitioned: bool, key: &[Column]) -> String {
+    let conditions = key.iter().enumerate().map(|(index, Column { name, sql_type, .. })| {
+        let (column, text) = (quote_identifier(name), format!("(k.value ->> {index})"));
+        format!(r#"t.{column} = {text}::{sql_type} AND format('%s', t.{column}) = {text} COLLATE "C""#)
+    });
+    format!(
+        "DELETE FROM {} {} t USING json_array_elements($1::text::json) k WHERE {}",
+        if is_partitioned { "" } else { "ONLY" },
+        table.quoted(),
+        conditions.collect::<Vec<_>>().join(" AND ")
+    )
+}
+
+fn insert(table: &TableName, columns: &[Column], key: &[Column]) -> String {
+    let (mut names, mut types, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    for column in columns.iter().filter(|column| !column.is_generated) {
+        let name = quote_identifier(&column.name);
+        // A document cannot tell SQL's NULL from JSON's, but such a column holds only the latter.
+        let is_json = column.is_required && matches!(column.output.as_str(), "json_out" | "jsonb_out");
+        values.push(if is_json { format!("coalesce(r.{name}, 'null')") } else { format!("r.{name}") });
+        types.push(format!("{name} {}", column.sql_type));
+        names.push(name);
+    }
+    let key =
+        key.iter().map(|column| format!(r#"format('%s', {}) COLLATE "C""#, quote_identifier(&column.name)));
+    let [names, types, values, key] = [names, types, values, key.collect()].map(|list| list.join(", "));
+    format!(
+        "INSERT INTO {} ({names}) OVERRIDING SYSTEM VALUE
+         SELECT {values} FROM unnest($1::text[]) d(text), json_to_record(d.text::json) r({types})
+         RETURNING ARRAY[{key}]",
+        table.quoted()
+    )
+}

@@ -1,0 +1,129 @@
+"""Mode `columns` of the PostgreSQL sink."""
+
+from servers import PASSWORD, Borough, Database, wait_until
+from sinks import backlog, drain, sink, start, subscribe, write
+
+TYPES = r"""
+CREATE EXTENSION hstore;
+CREATE TYPE mood AS ENUM ('good');
+CREATE TYPE pair AS (a int, b text);
+CREATE DOMAIN positive AS int CHECK (VALUE > 0);
+CREATE TABLE original AS SELECT 1 AS id, 9223372036854775807 AS large, 0.1::real AS small, 'NaN'::float8 AS nan,
+    12345678901234567890.1230 AS exact, 1.5::money AS price, 'a'::char(3) AS padded, 'é"\' AS "Odd ""name"" $1",
+    '\x00ff'::bytea AS bytes, now() AS at, 'infinity'::date AS never, '-1 mon 2 days 3 s'::interval AS span,
+    gen_random_uuid() AS uuid, '{{1,NULL},{3,4}}'::int[] AS grid, '{"b": 1,  "a": null}'::json AS json,
+    '"text"'::jsonb AS text, 'null'::jsonb AS required, 'good'::mood AS mood, (1, 'x')::pair AS pair,
+    1::positive AS positive, '[1,5)'::int4range AS range, '::1'::inet AS address, B'101'::bit(3) AS bits,
+    'a b'::tsvector AS words, hstore('{a,b}'::text[], ARRAY['"\', NULL]) AS tags, true AS value, NULL::int AS r,
+    repeat('x', 1040000) AS t;
+ALTER TABLE original ADD PRIMARY KEY (id), ALTER required SET NOT NULL,
+    ADD serial int GENERATED ALWAYS AS IDENTITY (START 7), ADD twice int GENERATED ALWAYS AS (id * 2) STORED;
+CREATE TABLE "Copy; --" (dropped int, LIKE original INCLUDING ALL);
+ALTER TABLE "Copy; --" DROP dropped;
+"""
+
+
+def test_every_type_comes_back_unchanged(borough: Borough, database: Database) -> None:
+    database.sql(TYPES)
+    subscribe(borough, "types")
+    start(borough, sink(database.url, "types", "columns", table='"Copy; --"'))
+    for _ in range(2):
+        database.sql("UPDATE original SET serial = DEFAULT")
+        borough.api("PUT", "/v1/types/1", database.value("SELECT row_to_json(o)::text FROM original o").encode())
+        drain(borough, "types")
+        assert database.value('SELECT o::text = c::text FROM original o, "Copy; --" c')
+
+
+def test_foreign_keys_and_triggers_do_not_fire(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE TABLE parents (id int PRIMARY KEY, name text);
+        CREATE TABLE children (id int PRIMARY KEY, parent int REFERENCES parents ON DELETE CASCADE);
+        CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''fired''; END';
+        CREATE TRIGGER fail BEFORE INSERT ON parents EXECUTE FUNCTION fail()""")
+    subscribe(borough, "parents")
+    subscribe(borough, "children")
+    start(borough, sink(database.url, "parents", "columns"), sink(database.url, "children", "columns"))
+    for name, document in [("children", {"parent": 1}), ("parents", {"name": "Ada"}), ("parents", {})]:
+        write(borough, name, [(1, document)])
+        drain(borough, name)
+    assert database.sql("SELECT * FROM parents, children") == [(1, None, 1, 1)]
+    borough.api("PUT", "/v1/children/1?ttl=1s", {"parent": 1})
+    wait_until(lambda: not database.sql("TABLE children"))
+
+
+def test_items_of_one_id_swap_values_under_a_mapped_key(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE TABLE lines (line int, cart text, id int, PRIMARY KEY (line, cart), UNIQUE (cart, id))
+            PARTITION BY LIST (cart);
+        CREATE TABLE rest PARTITION OF lines DEFAULT;
+        INSERT INTO lines VALUES (1, 'a', 1), (2, 'a', 2), (3, 'a', 3)""")
+    subscribe(borough, "lines", sortKey=True)
+    mapping = "key = ['cart', 'line']\nrename = { id = 'id_' }"
+    worker = start(borough, sink(database.url, "lines", "columns", mapping))
+    borough.api("PUT", f"/v1/lines/a/{1:019}", {"id_": 2, "id": "a", "sort": f"{1:019}"})
+    worker.wait_for("unique constraint")
+    borough.api("PUT", f"/v1/lines/a/{2:019}", {"id_": 1, "line": 2})
+    for sort in [f"{3:019}", "unpadded"]:
+        borough.api("PUT", f"/v1/lines/a/{sort}", {})
+        borough.api("DELETE", f"/v1/lines/a/{sort}")
+    drain(borough, "lines")
+    assert database.sql("TABLE lines ORDER BY line") == [(1, "a", 2), (2, "a", 1)]
+
+
+def test_unique_values_rotate_but_a_duplicate_displaces_nothing(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE TABLE users (id int PRIMARY KEY, email text NOT NULL);
+        CREATE UNIQUE INDEX ON users (lower(email));
+        INSERT INTO users SELECT n, 'u' || n FROM generate_series(0, 251) n""")
+    subscribe(borough, "users")
+    rotated = [(n, f"U{(n + 1) % 250}") for n in range(250)]
+    write(borough, "users", [(n, {"email": email}) for n, email in [(250, "U251"), *rotated]])
+    start(borough, sink(database.url, "users", "columns"))
+    drain(borough, "users", left=1)
+    assert database.sql("TABLE users ORDER BY id") == [*rotated, (250, "u250"), (251, "u251")]
+
+
+def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE TABLE users (number int PRIMARY KEY, name varchar(3) NOT NULL);
+        INSERT INTO users VALUES (1, 'old'), (7, 'old')""")
+    subscribe(borough, "users")
+    cases: dict[str, tuple[object, str]] = {
+        "1": ({"name": "new", "age": 3}, 'no column for the field "age"'),
+        "2": ({"name": "\0"}, "unsupported Unicode escape"),
+        "3": ({}, "not-null constraint"),
+        "4": ({"name": "long"}, "value too long"),
+        "5": ({"name": "a", "number": 6}, 'would have the key "6"'),
+        "007": ({"name": "a"}, "unique constraint"),
+        "x": ({"name": "a"}, "invalid input syntax"),
+    }
+    write(borough, "users", [(8, {"name": "new"}), *((key, document) for key, (document, _) in cases.items())])
+    worker = start(borough, sink(database.url, "users", "columns"))
+    for _, cause in cases.values():
+        worker.wait_for(cause)
+    drain(borough, "users", left=len(cases))
+    assert database.value("SELECT count(*) FROM borough_rejects") == len(cases)
+    assert database.sql("TABLE users ORDER BY 1") == [(1, "old"), (7, "old"), (8, "new")]
+
+    database.sql("ALTER TABLE users ADD age int")
+    write(borough, "users", [(key, None) for key in cases if key != "1"])
+    drain(borough, "users")
+    assert database.sql("TABLE users ORDER BY 1") == [(1, "new", 3), (7, "old", None), (8, "new", None)]
+    assert database.sql("TABLE borough_rejects") == []
+
+
+def test_each_obstacle_is_named_with_its_remedy(borough: Borough, database: Database) -> None:
+    database.sql(f"CREATE ROLE writer LOGIN PASSWORD '{PASSWORD}'; CREATE SCHEMA shop")
+    subscribe(borough, "users")
+    write(borough, "users", [(1, {})])
+    settings = sink(database.url_of("writer"), "users", "columns", table="shop.users")
+    for message, remedy in [
+        ("does not exist", "CREATE TABLE shop.users (id int); ALTER TABLE shop.users ENABLE ROW LEVEL SECURITY"),
+        ('GRANT USAGE ON SCHEMA "shop" TO "writer"', ""),
+        ('GRANT SELECT, INSERT, DELETE ON "shop"."users" TO "writer"', ""),
+        ('ALTER ROLE "writer" BYPASSRLS', ""),
+        ('GRANT SET ON PARAMETER session_replication_role TO "writer"', ""),
+        ("needs a primary key", "ALTER TABLE shop.users ADD PRIMARY KEY (id)"),
+        ('GRANT USAGE, CREATE ON SCHEMA "shop" TO "writer"', ""),
+    ]:
+        start(borough, settings).wait_for(message)
+        assert backlog(borough, "users") == 1
+        database.sql(remedy or message)
+    drain(borough, "users")
+    assert database.sql("TABLE shop.users") == [(1,)]
