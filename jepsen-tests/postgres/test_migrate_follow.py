@@ -4,22 +4,25 @@ import signal
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import psycopg
 import pytest
 
 from cluster import call
-from migration import ITEMS, PARTITIONED
+from migration import ITEMS, PARTITIONED, Migration
 from postgres import free_port
-from servers import wait_until
+from servers import Borough, Database, wait_until
 
 
-def test_changes_that_name_no_rows_are_followed(migration, database):
-    migration.follow(ITEMS + PARTITIONED + "CREATE TYPE mood AS ENUM ('sad')")
+def test_changes_that_name_no_rows_are_followed(migration: Migration, database: Database) -> None:
+    migration.follow(ITEMS + PARTITIONED + "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE spot (x int)")
     for change in [
         "UPDATE parts SET id = 50 WHERE id = 1; DELETE FROM high WHERE id = 11",
         "ALTER TABLE items ADD mood mood DEFAULT 'sad'; TRUNCATE low",
         "ALTER TABLE items ALTER n TYPE int USING n * 2; ALTER TABLE parts DETACH PARTITION high",
         "ALTER TYPE mood RENAME VALUE 'sad' TO 'fine'; ALTER TABLE parts ATTACH PARTITION high DEFAULT",
         "ALTER TABLE items RENAME n TO m; ALTER TABLE parts DROP n",
+        "ALTER TABLE parts ADD spot spot; UPDATE parts SET spot = ROW(1)",
+        "ALTER TABLE spot RENAME x TO y",
         "TRUNCATE items; INSERT INTO items VALUES (99, 'item 1')",
         """ALTER PUBLICATION borough_migrate_shop DROP TABLE items; UPDATE items SET m = 5;
            ALTER PUBLICATION borough_migrate_shop ADD TABLE items""",
@@ -28,7 +31,7 @@ def test_changes_that_name_no_rows_are_followed(migration, database):
         migration.converge()
 
 
-def test_a_change_that_cannot_be_followed_stops_with_its_cause(migration, database):
+def test_a_change_that_cannot_be_followed_stops_with_its_cause(migration: Migration, database: Database) -> None:
     worker = migration.follow(ITEMS)
     database.sql("ALTER TABLE items RENAME name TO title")
     worker.wait_for('no column becomes the field "name"')
@@ -39,16 +42,46 @@ def test_a_change_that_cannot_be_followed_stops_with_its_cause(migration, databa
     migration.run("abort")
 
 
-def test_a_table_that_loses_its_key_accepts_updates_again(migration, database):
+def test_dropping_a_key_never_breaks_updates(migration: Migration, database: Database) -> None:
+    migration.follow(f"""{ITEMS} {PARTITIONED} CREATE TABLE t (id int NOT NULL, n int);
+        CREATE UNIQUE INDEX "it's" ON t (id); ALTER TABLE t REPLICA IDENTITY USING INDEX "it's";""").kill()
+    database.sql("REINDEX TABLE CONCURRENTLY items")
+    for table, drop in {
+        "items": "ALTER TABLE items DROP CONSTRAINT items_pkey",
+        "parts": "ALTER TABLE parts DROP CONSTRAINT parts_pkey",
+        "t": 'DROP INDEX "it\'s"',
+    }.items():
+        with pytest.raises(psycopg.errors.DependentObjectsStillExist, match="borough_migrate_shop"):
+            database.sql(drop)
+        database.sql(f"{drop} CASCADE; UPDATE {table} SET n = 0")
+    assert "no primary key" in migration.refused("run")
+    for table in ["items", "parts", "t"]:
+        database.sql(f"ALTER TABLE {table} ADD PRIMARY KEY (id), REPLICA IDENTITY DEFAULT")
+    migration.follow()
+    database.sql("DROP TABLE low")
+    migration.switch()
+
+
+def test_a_new_replica_identity_is_protected_too(migration: Migration, database: Database) -> None:
+    migration.follow(ITEMS + "CREATE UNIQUE INDEX other ON items (id)")
+    database.sql("ALTER TABLE items REPLICA IDENTITY USING INDEX other")
+    migration.converge()
+    with pytest.raises(psycopg.errors.DependentObjectsStillExist):
+        database.sql("DROP INDEX other")
+
+
+def test_a_table_whose_replica_identity_is_turned_off_accepts_updates_again(
+    migration: Migration, database: Database
+) -> None:
     worker = migration.follow(ITEMS)
-    database.sql("ALTER TABLE items DROP CONSTRAINT items_pkey")
-    worker.wait_for("no primary key")
-    database.sql("UPDATE items SET n = 0; ALTER TABLE items ADD PRIMARY KEY (id)")
+    database.sql("ALTER TABLE items REPLICA IDENTITY NOTHING")
+    worker.wait_for("no replica identity")
+    database.sql("UPDATE items SET n = 0; ALTER TABLE items REPLICA IDENTITY DEFAULT")
     migration.switch()
 
 
 @pytest.mark.slow
-def test_a_worker_outlasts_its_router(migration, database, borough):
+def test_a_worker_outlasts_its_router(migration: Migration, database: Database, borough: Borough) -> None:
     address, node = f"127.0.0.1:{free_port()}", borough.api("GET", "/admin/v1/cluster")["nodes"][0]["addr"]
     command = ["router", "--listen", address, "--nodes", node]
     router = borough.start(*command)
@@ -63,7 +96,7 @@ def test_a_worker_outlasts_its_router(migration, database, borough):
     migration.converge()
 
 
-def test_rows_that_cannot_be_stored_are_named_and_retain_no_wal(migration, database):
+def test_rows_that_cannot_be_stored_are_named_and_retain_no_wal(migration: Migration, database: Database) -> None:
     worker = migration.follow("CREATE TABLE t (id text PRIMARY KEY, x float8, body text); CREATE INDEX ON t (x)")
     position = database.value("""WITH rows AS (INSERT INTO t VALUES ('big', 0, repeat('x', 1 << 20)),
         ('nan', 'NaN', ''), (repeat('k', 257), 0, '')) SELECT pg_current_wal_insert_lsn()""")
@@ -77,13 +110,14 @@ def test_rows_that_cannot_be_stored_are_named_and_retain_no_wal(migration, datab
     migration.switch()
 
 
-def test_a_cycle_of_unique_values_is_resolved(migration, database):
-    migration.follow(ITEMS)
-    database.sql("UPDATE items SET name = NULL; UPDATE items SET name = 'item ' || id % 20 + 1")
+def test_a_cycle_of_unique_values_is_resolved(migration: Migration, database: Database) -> None:
+    # One transaction in Borough cannot hold all of it.
+    migration.follow(ITEMS + "INSERT INTO items SELECT i, 'item ' || i FROM generate_series(21, 120) i")
+    database.sql("UPDATE items SET name = NULL; UPDATE items SET name = 'item ' || id % 120 + 1")
     migration.switch()
 
 
-def test_verification_works_in_both_directions(migration, borough):
+def test_verification_works_in_both_directions(migration: Migration, borough: Borough) -> None:
     migration.follow(ITEMS)
     for key in ["1", "007", "999", "no-number"]:
         borough.api("PUT", f"/v1/items/{key}", {})
@@ -92,7 +126,7 @@ def test_verification_works_in_both_directions(migration, borough):
     migration.compare()
 
 
-def test_an_open_transaction_that_delays_the_slot_is_named(migration, database):
+def test_an_open_transaction_that_delays_the_slot_is_named(migration: Migration, database: Database) -> None:
     migration.plan(ITEMS)
     with database.connect() as session, session.transaction():
         session.execute("UPDATE items SET n = 0")
@@ -101,7 +135,9 @@ def test_an_open_transaction_that_delays_the_slot_is_named(migration, database):
     migration.converge()
 
 
-def test_a_second_worker_waits_and_a_frozen_one_is_replaced(migration, database, borough):
+def test_a_second_worker_waits_and_a_frozen_one_is_replaced(
+    migration: Migration, database: Database, borough: Borough
+) -> None:
     first, second = migration.follow(ITEMS), migration.start()
     second.wait_for("waiting while another")
     first.kill()

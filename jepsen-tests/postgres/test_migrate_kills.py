@@ -7,9 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from migration import Migration
+from servers import Borough, Database
+
 
 @pytest.mark.parametrize(("kills", "accounts"), [(6, 2000), pytest.param(100, 100_000, marks=pytest.mark.slow)])
-def test_kills_under_load_leave_no_difference(migration, database, borough, kills, accounts):
+def test_kills_under_load_leave_no_difference(
+    migration: Migration, database: Database, borough: Borough, kills: int, accounts: int
+) -> None:
     seed = int(os.environ.get("SEED", random.randrange(2**32)))
     print(f"SEED={seed}")
     schedule = random.Random(seed)
@@ -48,7 +53,7 @@ def test_kills_under_load_leave_no_difference(migration, database, borough, kill
 
 
 @pytest.mark.slow
-def test_a_transaction_larger_than_one_look_at_the_slot(migration, database):
+def test_a_transaction_larger_than_one_look_at_the_slot(migration: Migration, database: Database) -> None:
     migration.follow("CREATE TABLE t (id int PRIMARY KEY)").kill()
     database.sql("INSERT INTO t SELECT generate_series(1, 110000)")
     database.sql("INSERT INTO t VALUES (0)")

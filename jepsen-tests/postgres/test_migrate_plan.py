@@ -2,16 +2,16 @@
 
 import re
 
-from migration import ITEMS, PARTITIONED
-from servers import PASSWORD
+from migration import ITEMS, PARTITIONED, Migration
+from servers import PASSWORD, Borough, Database
 
 
-def apply_remedies(database, message):
+def apply_remedies(database: Database, message: str) -> None:
     for statement in re.findall(r"Run: (.*;)", message):
         database.sql(statement)
 
 
-def test_unsafe_tables_are_refused_and_the_remedies_work(migration, database):
+def test_unsafe_tables_are_refused_and_the_remedies_work(migration: Migration, database: Database) -> None:
     plan = migration.plan(f"""{PARTITIONED} ALTER TABLE low REPLICA IDENTITY NOTHING;
         CREATE TABLE keyless (id int);
         CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE);
@@ -38,7 +38,18 @@ def test_unsafe_tables_are_refused_and_the_remedies_work(migration, database):
     migration.switch()
 
 
-def test_the_plan_lists_losses_and_failures(migration):
+def test_a_generated_column_in_the_replica_identity_breaks_no_update(migration: Migration, database: Database) -> None:
+    plan = migration.plan("""CREATE TABLE t (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (id * 2) STORED);
+        ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1)""")
+    assert ("Left out" in plan) == (int(database.value("SHOW server_version_num")) >= 180000)
+    apply_remedies(database, plan)
+    migration.plan()
+    migration.follow()
+    database.sql("UPDATE t SET id = 2")
+    migration.switch()
+
+
+def test_the_plan_lists_losses_and_failures(migration: Migration) -> None:
     plan = migration.plan("""CREATE EXTENSION citext;
         CREATE TABLE t (code text PRIMARY KEY, id bigint CHECK (id > 0), score float8 DEFAULT 0, email citext UNIQUE,
                         parent text REFERENCES t, body text);
@@ -54,7 +65,7 @@ def test_the_plan_lists_losses_and_failures(migration):
         assert text in plan
 
 
-def test_an_edited_plan_is_checked_and_followed(migration, database, borough):
+def test_an_edited_plan_is_checked_and_followed(migration: Migration, database: Database, borough: Borough) -> None:
     migration.plan("""CREATE TABLE t (n int PRIMARY KEY, id bigint, owner text NOT NULL);
         INSERT INTO t VALUES (1, 9007199254740993, 'ada')""")
     migration.edit("rename", "#rename")
@@ -71,7 +82,7 @@ def test_an_edited_plan_is_checked_and_followed(migration, database, borough):
     assert "line 1" in migration.refused("run")
 
 
-def test_missing_rights_and_row_security_come_with_their_statements(migration, database):
+def test_missing_rights_and_row_security_come_with_their_statements(migration: Migration, database: Database) -> None:
     role = database.name
     plan = migration.plan(f"""{ITEMS} CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}';
         CREATE SEQUENCE s; ALTER TABLE items ALTER n SET DEFAULT nextval('s');
@@ -86,7 +97,7 @@ def test_missing_rights_and_row_security_come_with_their_statements(migration, d
     migration.run("abort", "--go-back")
 
 
-def test_documents_of_others_are_never_taken_over(migration, borough):
+def test_documents_of_others_are_never_taken_over(migration: Migration, borough: Borough) -> None:
     migration.plan(ITEMS)
     borough.run("collection", "create", "items")
     borough.run("put", "items", "x", "{}")

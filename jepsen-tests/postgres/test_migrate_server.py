@@ -2,17 +2,18 @@
 
 import contextlib
 import subprocess
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from migration import ITEMS
+from migration import ITEMS, Migration
 from postgres import programs
-from servers import running_postgres, wait_until
+from servers import Database, Postgres, running_postgres, wait_until
 
 
 @pytest.fixture(scope="module")
-def postgres():
+def postgres() -> Iterator[Postgres]:
     """Its transaction ids have wrapped around."""
     with running_postgres() as server:
         server.stop()
@@ -22,7 +23,7 @@ def postgres():
 
 
 @contextlib.contextmanager
-def setting(postgres, name, value):
+def setting(postgres: Postgres, name: str, value: str) -> Iterator[None]:
     postgres.admin.sql(f"ALTER SYSTEM SET {name} = '{value}'")
     postgres.restart()
     try:
@@ -32,20 +33,20 @@ def setting(postgres, name, value):
         postgres.admin.sql("SELECT pg_reload_conf()")
 
 
-def write_other_wal(postgres):
+def write_other_wal(postgres: Postgres) -> object:
     for _ in range(3):
         postgres.admin.sql("SELECT pg_logical_emit_message(true, 'other', 'x'); SELECT pg_switch_wal()")
     return postgres.admin.value("SELECT pg_current_wal_lsn()")
 
 
-def test_a_missing_setting_comes_with_its_statement(migration, postgres):
+def test_a_missing_setting_comes_with_its_statement(migration: Migration, postgres: Postgres) -> None:
     with setting(postgres, "wal_level", "replica"):
         messages = [migration.plan(ITEMS), migration.refused("run")]
     postgres.restart()
     assert all("ALTER SYSTEM SET wal_level = logical;" in message for message in messages)
 
 
-def test_a_commit_is_read_only_once_it_is_visible(migration, database, postgres):
+def test_a_commit_is_read_only_once_it_is_visible(migration: Migration, database: Database, postgres: Postgres) -> None:
     worker = migration.follow(ITEMS)
     assert database.value("SELECT txid_current()") > 2**32
     with ThreadPoolExecutor() as pool, setting(postgres, "synchronous_standby_names", "absent"):
@@ -54,11 +55,11 @@ def test_a_commit_is_read_only_once_it_is_visible(migration, database, postgres)
     migration.switch()
 
 
-def test_an_idle_database_retains_no_wal_of_others(migration, postgres):
+def test_an_idle_database_retains_no_wal_of_others(migration: Migration, postgres: Postgres) -> None:
     migration.follow(ITEMS)
     position = write_other_wal(postgres)
 
-    def is_released():
+    def is_released() -> object:
         # A slot restarts at a list of running transactions, which is otherwise logged every 15 seconds.
         postgres.admin.sql("CHECKPOINT")
         return postgres.admin.value("SELECT restart_lsn >= %s FROM pg_replication_slots", [position])
@@ -67,7 +68,7 @@ def test_an_idle_database_retains_no_wal_of_others(migration, postgres):
     assert "retained WAL: " in migration.status()
 
 
-def test_a_lost_slot_is_replaced(migration, database, postgres):
+def test_a_lost_slot_is_replaced(migration: Migration, database: Database, postgres: Postgres) -> None:
     migration.follow(ITEMS).kill()
     database.sql("DELETE FROM items WHERE id < 5; UPDATE items SET n = 0")
     with setting(postgres, "max_slot_wal_keep_size", "1MB"):
@@ -78,9 +79,27 @@ def test_a_lost_slot_is_replaced(migration, database, postgres):
     migration.switch()
 
 
-def test_a_failover_that_loses_commits_is_reconciled(migration, database, postgres):
+def test_the_fence_stops_a_logical_subscription(migration: Migration, database: Database, postgres: Postgres) -> None:
+    migration.follow(ITEMS)
+    migration.switch()
+    postgres.admin.sql("CREATE TABLE items (id int PRIMARY KEY); CREATE PUBLICATION upstream FOR TABLE items")
+    postgres.admin.sql("SELECT pg_create_logical_replication_slot('upstream', 'pgoutput')")
+    database.sql(f"""CREATE SUBSCRIPTION upstream CONNECTION '{postgres.admin.url}' PUBLICATION upstream
+        WITH (create_slot = false, copy_data = false, disable_on_error)""")
+    try:
+        postgres.admin.sql("INSERT INTO items VALUES (50)")
+        wait_until(lambda: database.sql("""SELECT 1 FROM pg_subscription WHERE NOT subenabled
+            UNION SELECT 1 FROM items WHERE id = 50"""))
+    finally:
+        database.sql("DROP SUBSCRIPTION upstream")
+    migration.compare()
+
+
+def test_a_failover_that_loses_commits_is_reconciled(
+    migration: Migration, database: Database, postgres: Postgres
+) -> None:
     worker = migration.follow(ITEMS)
-    backup = [programs() / "pg_basebackup", "--no-sync", "--checkpoint=fast", "-D", "standby", "-d", database.url]
+    backup = [f"{programs()}/pg_basebackup", "--no-sync", "--checkpoint=fast", "-D", "standby", "-d", database.url]
     subprocess.run(backup, check=True, **postgres.options)
     database.sql("DELETE FROM items WHERE id < 5; INSERT INTO items VALUES (50)")
     migration.converge()

@@ -36,10 +36,13 @@ pub struct Column {
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Index {
+    pub oid: u32,
     pub name: String,
     pub primary: bool,
     pub unique: bool,
     immediate: bool,
+    /// Without it, the table or its partitions would have no replica identity.
+    identity: bool,
     /// A B-tree of all rows, without expressions.
     pub plain: bool,
     pub columns: Vec<String>,
@@ -53,6 +56,8 @@ pub struct Part {
     /// Changes when it is rewritten, truncated or attached.
     storage: String,
     logged: bool,
+    /// From version 18 on, PostgreSQL refuses updates if a full replica identity has a generated column.
+    pub publishable: bool,
     /// The statement that gives this role a right that it lacks.
     pub grant: Option<String>,
     /// The columns of the replica identity.
@@ -87,6 +92,10 @@ impl Shape {
             .filter(move |index| index.unique && index.plain && index.columns.iter().all(required))
     }
 
+    pub fn identity_index(&self) -> Option<&Index> {
+        self.indexes.iter().find(|index| index.identity)
+    }
+
     /// Checks that publishing leaves the application's writes working, and reports the `key` of every changed row.
     pub fn check(&self, key: &[String]) -> Result<()> {
         ensure!(!self.inherits, "it is a partition or uses inheritance; only whole tables can be migrated");
@@ -101,10 +110,15 @@ impl Shape {
             );
             ensure!(self.column(name)?.required, "the key column {name:?} must be NOT NULL");
         }
-        for Part { name, logged, identity, .. } in &self.parts {
+        for Part { name, logged, publishable, identity, .. } in &self.parts {
             ensure!(
                 *logged,
                 "changes of unlogged and foreign tables are not replicated. Run: ALTER TABLE {name} SET LOGGED;"
+            );
+            ensure!(
+                *publishable,
+                "its replica identity includes a generated column, so updates fail while it is published. \
+                 Run: ALTER TABLE {name} REPLICA IDENTITY DEFAULT;"
             );
             let fix = format!("Run: ALTER TABLE {name} REPLICA IDENTITY FULL;");
             ensure!(

@@ -15,7 +15,8 @@ SELECT (SELECT json_build_object(
     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
   'indexes', ARRAY(
     SELECT json_build_object(
-      'name', x.relname, 'primary', i.indisprimary, 'unique', i.indisunique, 'immediate', i.indimmediate,
+      'oid', x.oid::int8, 'name', x.relname, 'primary', i.indisprimary, 'unique', i.indisunique, 'immediate', i.indimmediate,
+      'identity', CASE WHEN c.relreplident = 'd' OR c.relkind = 'p' THEN i.indisprimary ELSE i.indisreplident END,
       'plain', i.indpred IS NULL AND i.indexprs IS NULL AND x.relam = (SELECT oid FROM pg_am WHERE amname = 'btree'),
       'descending', ARRAY(SELECT flags & 1 = 1 FROM unnest(i.indoption) flags),
       'columns', ARRAY(
@@ -31,6 +32,8 @@ SELECT (SELECT json_build_object(
       'name', format('%s.%I', p.relnamespace::regnamespace, p.relname),
       'storage', concat_ws(' ', p.oid, p.relfilenode, attached),
       'logged', p.relpersistence = 'p' AND p.relkind <> 'f',
+      'publishable', current_setting('server_version_num')::int < 180000 OR p.relreplident <> 'f'
+        OR NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = p.oid AND attgenerated <> '' AND NOT attisdropped),
       'grant', CASE
         WHEN NOT pg_has_role(p.relowner, 'USAGE') AND (SELECT rolsuper FROM pg_roles WHERE oid = p.relowner)
           THEN format('ALTER TABLE %s.%I OWNER TO %I', p.relnamespace::regnamespace, p.relname, current_user)
@@ -50,7 +53,11 @@ SELECT (SELECT json_build_object(
   -- Renaming an enum's label or a composite type's member changes values without a write.
   'types', CASE WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND atttypid >= 16384) THEN hashtextextended(concat(
     ARRAY(SELECT enumlabel FROM pg_enum ORDER BY oid),
-    ARRAY(SELECT attname FROM pg_attribute JOIN pg_class t ON t.oid = attrelid AND t.relkind = 'c' ORDER BY attrelid, attnum)), 0) END
+    ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = ANY (ARRAY(
+      SELECT oid FROM pg_class WHERE relkind = 'c'
+      UNION SELECT t.typrelid FROM pg_attribute JOIN pg_type used ON used.oid = atttypid
+        JOIN pg_type t ON t.oid IN (used.oid, used.typelem) WHERE attrelid = c.oid
+    )) ORDER BY attrelid, attnum)), 0) END
   )::text
   FROM pg_class c JOIN pg_namespace s ON s.oid = c.relnamespace
   WHERE s.nspname = (parse_ident(wanted))[1]::name AND c.relname = (parse_ident(wanted))[2]::name AND c.relkind IN ('r', 'p'))

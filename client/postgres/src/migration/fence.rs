@@ -47,6 +47,14 @@ pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Opti
             part.name
         );
     }
+    // Only row triggers fire for a logical subscription, and are copied to new partitions.
+    for table in tables.iter().map(TableName::quoted) {
+        statements += &format!(
+            "CREATE OR REPLACE TRIGGER \"{object}-rows\" AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW \
+             EXECUTE FUNCTION {object}.fence();
+             ALTER TABLE {table} ENABLE ALWAYS TRIGGER \"{object}-rows\";"
+        );
+    }
     let (budget_ms, started) = (budget_ms(source).await?, std::time::Instant::now());
     for (position, table) in tables.iter().enumerate() {
         let left_ms = budget_ms.saturating_sub(started.elapsed().as_millis()).max(1);
@@ -71,25 +79,26 @@ pub async fn lift(source: &Source) -> Result<()> {
     Ok(())
 }
 
-/// Lifts the fence and drops it, one table at a time.
+/// Lifts the fence and drops it, one trigger at a time.
 pub async fn remove(source: &Source) -> Result<()> {
     let Source { client, object } = source;
     lift(source).await?;
     let budget_ms = budget_ms(source).await?;
-    'tables: for row in
-        client.query("SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = $1", &[object]).await?
-    {
-        let table: &str = row.get(0);
+    // The copies on partitions go with their originals.
+    let triggers = "SELECT tgrelid::regclass::text, quote_ident(tgname) FROM pg_trigger \
+        WHERE tgfoid = to_regproc($1::text || '.fence') AND tgparentid = 0";
+    'triggers: for row in client.query(triggers, &[object]).await? {
+        let (table, trigger): (&str, &str) = (row.get(0), row.get(1));
         for _ in 0..REMOVE_ATTEMPTS {
             if try_to(
                 source,
                 &format!(
-                    "BEGIN; SET LOCAL lock_timeout = {budget_ms}; DROP TRIGGER {object} ON {table}; COMMIT"
+                    "BEGIN; SET LOCAL lock_timeout = {budget_ms}; DROP TRIGGER {trigger} ON {table}; COMMIT"
                 ),
             )
             .await?
             {
-                continue 'tables;
+                continue 'triggers;
             }
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         }

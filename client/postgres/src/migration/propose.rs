@@ -55,7 +55,8 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     let from = toml::Value::from(database.to_string());
     let text = format!(
         "name = \"{name}\"\n# The password comes from PGPASSWORD or ~/.pgpass.\nfrom = {from}\n\
-         # After the cutover, queue all changes for `borough sink` to write back.\nway-back = true\n\n"
+         # After the cutover, queue all changes for `borough sink` to write back. The sink must then run,\n\
+         # or Borough refuses writes once a backlog is full.\nway-back = true\n\n"
     );
     let mut proposal = Proposal { text, warnings: Vec::new() };
     source.problems().await?.iter().for_each(|problem| proposal.warn(format!("Will fail: {problem}")));

@@ -16,7 +16,7 @@ use super::pgoutput::{Message, Tuple, decode};
 use super::source::Source;
 use super::table::{Table, list};
 use crate::key::Key;
-use crate::sql::TableName;
+use crate::sql::{TableName, quote_literal};
 
 /// PostgreSQL applies this limit only between transactions.
 const PEEK_MESSAGES: i32 = 100_000;
@@ -32,15 +32,17 @@ pub struct Status {
     pub history: Option<String>,
     /// `None` if the slot is missing or lost.
     pub retained_bytes: Option<u64>,
+    /// The tables and indexes that the publication depends on.
     published: BTreeSet<u32>,
 }
 
 impl Status {
     /// Whether the slot has seen every change of the tables since `history` was recorded.
     pub fn continues(&self, history: Option<&str>, tables: &[Table]) -> bool {
+        let indexes = tables.iter().filter_map(|table| Some(table.shape.identity_index()?.oid));
         self.retained_bytes.is_some()
             && self.history.as_deref() == history
-            && self.published == tables.iter().map(|table| table.shape.oid).collect()
+            && self.published == tables.iter().map(|table| table.shape.oid).chain(indexes).collect()
     }
 }
 
@@ -53,7 +55,8 @@ pub async fn status(source: &Source) -> Result<Status> {
                 FROM pg_publication WHERE pubname = $1),
             (SELECT (pg_current_wal_insert_lsn() - restart_lsn)::int8 FROM pg_replication_slots \
                 WHERE slot_name = $1 AND wal_status <> 'lost'),
-            ARRAY(SELECT prrelid FROM tables)";
+            ARRAY(SELECT refobjid FROM tables t JOIN pg_depend ON classid = 'pg_publication_rel'::regclass \
+                AND objid = t.oid AND refclassid = 'pg_class'::regclass)";
     let row = source.client.query_one(query, &[&source.object]).await?;
     Ok(Status {
         history: row.get(0),
@@ -64,8 +67,7 @@ pub async fn status(source: &Source) -> Result<Status> {
 
 /// Replaces the publication and then the slot. `observer` is a second session, which finds what that waits for.
 pub async fn create(source: &Source, observer: &Source, tables: &[Table], note: impl Fn(&str)) -> Result<()> {
-    let (Source { client, object }, tables) =
-        (source, list(tables.iter().map(|table| table.mapping.table.quoted())));
+    let (Source { client, object }, tables) = (source, list(tables.iter().map(entry)));
     drop_slot(source).await?;
     let statements = format!(
         "DROP PUBLICATION IF EXISTS {object}; CREATE PUBLICATION {object} FOR TABLE {tables} \
@@ -94,6 +96,16 @@ pub async fn create(source: &Source, observer: &Source, tables: &[Table], note: 
     }
 }
 
+/// PostgreSQL refuses the updates of a published table without a replica identity. This filter passes every row, but
+/// depends on the identity's index. So dropping that is refused, and with `CASCADE` it also ends the table's publication.
+fn entry(Table { mapping, shape, .. }: &Table) -> String {
+    let filter = shape.identity_index().map(|index| {
+        let name = TableName::new(&mapping.table.schema, &index.name).quoted();
+        format!(" WHERE ({}::regclass IS NOT NULL)", quote_literal(&name))
+    });
+    mapping.table.quoted() + filter.as_deref().unwrap_or_default()
+}
+
 /// Drops the slot and the publication, if they exist.
 pub async fn remove(source: &Source) -> Result<()> {
     drop_slot(source).await?;
@@ -109,7 +121,7 @@ pub async fn unpublish_keyless(Source { client, object }: &Source) -> Result<()>
             .await?
             .iter()
             .flat_map(|shape| &shape.parts)
-            .any(|part| part.identity.is_empty())
+            .any(|part| part.identity.is_empty() || !part.publishable)
         {
             client
                 .batch_execute(&format!("ALTER PUBLICATION {object} DROP TABLE ONLY {}", table.quoted()))

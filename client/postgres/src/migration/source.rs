@@ -63,7 +63,7 @@ impl Source {
         let client = database.connect().await?;
         let version: i32 =
             client.query_one("SELECT current_setting('server_version_num')::int", &[]).await?.get(0);
-        ensure!(version >= 140_000, "a migration needs PostgreSQL 14 or later");
+        ensure!(version >= 150_000, "a migration needs PostgreSQL 15 or later");
         client.batch_execute(SESSION).await?;
         // Not every operating system supports this. Without it, a dead worker's last statement runs to its end.
         drop(client.batch_execute("SET client_connection_check_interval = 500").await);
