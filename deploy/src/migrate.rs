@@ -1,7 +1,8 @@
 //! `borough migrate`: moves tables from a running PostgreSQL. `borough_postgres::migration` has that side.
 //!
 //! One [`worker`] at a time follows the slot, and in between continues a [`scan`] that copies or verifies a table.
-//! Changed rows go through [`sync`]. The [`state`] is saved before the slot advances, so any step can be repeated.
+//! Changed rows go through [`sync`], and all writes through the [`lease`]. The [`state`] is saved before the slot advances,
+//! so any step can be repeated.
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ use crate::import::REQUEST_DEADLINE;
 mod abort;
 mod cutover;
 mod follow;
+mod lease;
 mod scan;
 mod state;
 mod status;
@@ -71,7 +73,7 @@ impl Migration {
     fn load(args: &MigrationArgs) -> Result<Self> {
         let plan = Plan::parse(&crate::text::read_file(&args.plan)?)
             .with_context(|| args.plan.display().to_string())?;
-        // Writes are conditional, so they need no idempotency keys.
+        // Without idempotency keys, the client never resends a write that may still be applied.
         let client = builder(&args.target).deadline(REQUEST_DEADLINE).idempotency_keys(false).build()?;
         Ok(Self { database: Database::parse(&plan.from)?, plan, client, bar: ProgressBar::hidden() })
     }
@@ -84,10 +86,10 @@ impl Migration {
         Source::connect(&self.database, &self.plan.name).await
     }
 
-    /// Takes the work over from `run`, which waits until this session ends.
-    async fn take_over(&self) -> Result<Source> {
-        let (source, started) = (self.connect().await?, Instant::now());
-        while !source.try_lock(Lock::Priority).await? {
+    /// Takes the work over from `run`. Returns the session for the work, and one that keeps all other commands away.
+    async fn take_over(&self) -> Result<(Source, Source)> {
+        let (source, guard, started) = (self.connect().await?, self.connect().await?, Instant::now());
+        while !guard.try_lock(Lock::Priority).await? {
             ensure!(started.elapsed() < STEP_BACK_MAX, "another cutover or abort is running");
             sleep(POLL_EVERY).await;
         }
@@ -97,7 +99,7 @@ impl Migration {
             }
             sleep(POLL_EVERY).await;
         }
-        Ok(source)
+        Ok((source, guard))
     }
 
     /// Fails with the remedies if the server or the role cannot replicate.

@@ -1,6 +1,8 @@
 """Changes of rows and schemas reach the collections, or stop the migration with their cause."""
 
+import os
 import signal
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -152,14 +154,17 @@ def test_a_second_worker_waits_and_a_frozen_one_is_replaced(
     assert borough.api("GET", "/v1/items/1")["n"] == 2
 
 
-def test_a_late_write_of_a_killed_worker_changes_nothing(migration, database, borough):
+@pytest.mark.parametrize("phase", ["copy", "follow"])
+def test_a_late_write_of_a_killed_worker_changes_nothing(
+    migration: Migration, database: Database, borough: Borough, phase: str
+) -> None:
     held = []
 
     class Proxy(BaseHTTPRequestHandler):
-        def forward(self):
+        def forward(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
             request = (borough.url + self.path, self.command, body, dict(self.headers))
-            if "batchWrite" in self.path:
+            if self.path.startswith(("/v1:transact", "/v1/items:batchWrite")):
                 held.append(request)
                 return
             response = call(*request)
@@ -171,15 +176,39 @@ def test_a_late_write_of_a_killed_worker_changes_nothing(migration, database, bo
 
         do_GET = do_PUT = do_POST = forward
 
-    migration.follow(ITEMS).kill()
-    database.sql("UPDATE items SET n = -1; DELETE FROM items WHERE id = 1; INSERT INTO items VALUES (50)")
+    migration.plan(ITEMS)
+    if phase == "follow":
+        migration.follow().kill()
+        database.sql("UPDATE items SET n = -1; DELETE FROM items WHERE id = 1; INSERT INTO items VALUES (50)")
     with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         worker = migration.start("run", "--router", f"http://127.0.0.1:{proxy.server_port}")
         wait_until(lambda: held, worker.output)
         worker.kill()
         proxy.shutdown()
-    database.sql("INSERT INTO items VALUES (1); UPDATE items SET n = -2")
+    database.sql("DELETE FROM items WHERE id IN (1, 2, 50); INSERT INTO items VALUES (1); UPDATE items SET n = -2")
+    migration.follow()
+    late = [call(*held[0]).status]
     migration.switch()
-    assert call(*held[0]).status == 200
+    late.append(call(*held[0]).status)
     migration.compare()
+    assert late == [412, 412]
+
+
+def test_a_terminal_shows_a_progress_bar(migration: Migration, borough: Borough) -> None:
+    migration.plan(ITEMS)
+    screen, terminal = os.openpty()
+    with open(screen, "rb", buffering=0) as output, open(terminal, "wb") as stderr:
+        command = [str(borough.binary), "migrate", "run", str(migration.file)]
+        with subprocess.Popen(command, stderr=stderr, env=borough.env | {"TERM": "xterm"}) as worker:
+            try:
+                os.set_blocking(screen, False)
+                shown = bytearray()
+
+                def is_complete() -> bool:
+                    shown.extend(output.read() or b"")
+                    return b"100% following changes" in shown
+
+                wait_until(is_complete, lambda: shown)
+            finally:
+                worker.kill()

@@ -9,18 +9,22 @@ use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{fence, slot};
 
 use super::cutover::Counter;
+use super::lease::Lease;
 use super::state::{Phase, Progress, Stage, State};
 use super::{Migration, POLL_EVERY, scan};
 
 pub async fn run(migration: &Migration, go_back: bool, force: bool) -> Result<()> {
-    let source = migration.take_over().await?;
+    let (source, _guard) = migration.take_over().await?;
     // Protecting the source must not depend on Borough.
     if force || !fence::exists(&source).await? {
         clean_up(migration, &source).await?;
+    } else {
+        slot::remove(&source).await?;
+        migration.note("the migration retains no WAL");
     }
     let state = State::load(migration, &source)
         .await
-        .context("cannot read the progress; repeat the command later")?;
+        .context("cannot read the progress; repeat the command later, or use --force")?;
     let Some(mut state) = state else {
         ensure!(
             !fence::exists(&source).await?,
@@ -37,6 +41,7 @@ pub async fn run(migration: &Migration, go_back: bool, force: bool) -> Result<()
     }
     state.stage = Stage::Aborting;
     state.save(migration).await?;
+    Lease::revoke(migration).await?;
     // The sink must be idle before the application writes again.
     state.delete_subscriptions(migration).await?;
     if fence::exists(&source).await? {
@@ -92,7 +97,7 @@ async fn is_drained(migration: &Migration, subscription: &str) -> Result<bool> {
 async fn verify(Migration { client, .. }: &Migration, source: &Source, table: &Table) -> Result<()> {
     let mut progress = Progress { phase: Phase::Sweep(None), ..Progress::default() };
     while progress.phase != Phase::Done {
-        for key in scan::step(client, source, table, &mut progress, POLL_EVERY).await? {
+        for key in scan::step(client, None, source, table, &mut progress, POLL_EVERY).await? {
             let read = match &key.sort {
                 Some(sort) => client.sorted::<Json>(&table.collection).batch_get([(&key.id, sort)]),
                 None => client.raw(&table.collection).batch_get([&key.id]),

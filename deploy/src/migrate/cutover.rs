@@ -2,10 +2,12 @@
 //!
 //! Saving [`Stage::Switched`] decides it. Before that, the next worker lifts the fence; afterwards it only cleans up.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_client::http_api::{SubscriptionOptions, WhenFull};
+use borough_postgres::key::Key;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::{fence, slot};
@@ -13,8 +15,9 @@ use futures::{TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use super::lease::{Lease, Write};
 use super::state::{Progress, Stage, State};
-use super::status::{index_obstacles, require_none, row_obstacles, warn_of_other_tables};
+use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_other_tables};
 use super::worker::Worker;
 use super::{CONCURRENCY, Migration, POLL_EVERY};
 use crate::exit::print;
@@ -32,7 +35,7 @@ pub struct Counter {
 }
 
 pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Result<()> {
-    let source = migration.take_over().await?;
+    let (source, guard) = migration.take_over().await?;
     let state = State::load_started(migration, &source).await?;
     if state.stage != Stage::Switched {
         ensure!(
@@ -46,9 +49,10 @@ pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Re
         if verify {
             worker.verify_again();
         }
-        Box::pin(switch(migration, &source, &mut worker, pause_max)).await?;
+        Box::pin(switch(migration, &source, &guard, &mut worker, pause_max)).await?;
     }
     slot::remove(&source).await.context("switched, but the slot remains; repeat the command")?;
+    Lease::revoke(migration).await.context("switched, but the lease remains; repeat the command")?;
     if migration.plan.way_back {
         let url = toml::Value::from(migration.database.to_string());
         for (collection, mapping) in &migration.plan.collections {
@@ -57,8 +61,7 @@ pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Re
                 "[[postgres]]\nsubscription = \"{name}\"\nurl = {url}\nmode = \"columns\"\n{lines}\n"
             ))?;
         }
-        migration
-            .note("start `borough sink run` with this output: Borough refuses writes once a backlog is full");
+        migration.note(&format!("warning: start `borough sink run` with this output now. {NO_SINK}"));
     }
     Ok(())
 }
@@ -66,6 +69,7 @@ pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Re
 async fn switch(
     migration: &Migration,
     source: &Source,
+    guard: &Source,
     worker: &mut Worker<'_>,
     pause_max: Duration,
 ) -> Result<()> {
@@ -73,12 +77,11 @@ async fn switch(
     // Recorded before they exist, so that the next worker can delete them.
     worker.state.subscriptions =
         plan.collections.keys().filter(|_| plan.way_back).map(|name| plan.subscription(name)).collect();
-    // After a timeout, `source` may still be busy.
-    let spare = migration.connect().await?;
     let paused = raise_fence(migration, source, worker).await?;
     let drained = timeout(pause_max, Box::pin(drain(migration, source, worker))).await;
     if let Err(error) = drained.context("the last changes took longer than --pause-seconds").flatten() {
-        fence::lift(&spare)
+        // `source` may still be busy. And while `guard` lives, the fence cannot be that of a later cutover.
+        fence::lift(guard)
             .await
             .with_context(|| format!("{error:#}; the tables still refuse writes, so repeat the command"))?;
         return Err(error.context("the cutover failed, and the tables accept writes again"));
@@ -131,16 +134,21 @@ async fn catch_up(worker: &mut Worker<'_>, quick: Duration) -> Result<()> {
 async fn drain(migration: &Migration, source: &Source, worker: &mut Worker<'_>) -> Result<()> {
     let Migration { client, plan, .. } = migration;
     catch_up(worker, Duration::MAX).await?;
-    let sequences = stream::iter(Sequence::all(source, worker.tables()).await?.into_iter().map(anyhow::Ok));
-    let counters = sequences.try_for_each_concurrent(CONCURRENCY, |sequence| async move {
-        let counter = Counter { value: sequence.value(source).await? };
-        Ok(client.collection(plan.sequences()).put(sequence.name.to_string(), &counter).await.map(drop)?)
-    });
+    // Several columns can share a sequence.
+    let mut counters = BTreeMap::new();
+    for sequence in Sequence::all(source, worker.tables()).await? {
+        let counter = serde_json::value::to_raw_value(&Counter { value: sequence.value(source).await? })?;
+        counters.insert(Key::new(sequence.name.to_string(), None), counter);
+    }
+    let writes = counters.into_iter().map(|(key, json)| Write { key, document: Some(json) }).collect();
+    if let Some((_, error)) = worker.lease.write(&plan.sequences(), writes).await?.pop() {
+        return Err(error.into());
+    }
     let collections = stream::iter(plan.collections.keys().filter(|_| plan.way_back).map(anyhow::Ok));
     let subscriptions = collections.try_for_each_concurrent(CONCURRENCY, |collection| async move {
         let mut options = SubscriptionOptions::new(collection);
         options.when_full = WhenFull::Refuse;
         Ok(client.admin().put_subscription(&plan.subscription(collection), &options).await.map(drop)?)
     });
-    tokio::try_join!(counters, subscriptions).map(drop)
+    subscriptions.await
 }

@@ -5,6 +5,7 @@ use borough_client::Error;
 use borough_postgres::migration::slot;
 use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
+use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
 
 use super::Migration;
@@ -13,6 +14,8 @@ use crate::exit::print;
 use crate::import::rows::counted;
 
 const LAG_SECONDS_MAX: f64 = 5.0;
+pub const NO_SINK: &str = "Without a sink, Borough refuses the application's writes once a backlog is full. \
+    To give up the way back, run `borough subscription delete` for each subscription";
 
 pub async fn run(migration: &Migration) -> Result<()> {
     let source = migration.connect().await?;
@@ -28,7 +31,8 @@ pub async fn run(migration: &Migration) -> Result<()> {
             slot.history.is_none(),
             "switched, but the slot may remain; repeat `borough migrate cutover`"
         );
-        return print("switched to Borough\n");
+        print("switched to Borough\n")?;
+        return way_back(migration, &state, source.now().await?).await;
     }
     let (now, tables) = (source.now().await?, Table::load(&source, &migration.plan).await?);
     let mut obstacles = row_obstacles(&state);
@@ -60,7 +64,35 @@ pub async fn run(migration: &Migration) -> Result<()> {
         obstacles.push("`borough migrate run` is not running".to_owned());
     }
     require_none(&obstacles)?;
+    if migration.plan.way_back {
+        migration.note(
+            "warning: from the cutover on, `borough sink run` must run, or Borough refuses the application's writes \
+             once a backlog is full. If it will not, set way-back = false in the plan",
+        );
+    }
     print("ready to cut over\n")
+}
+
+/// Shows the backlogs, and fails if no sink keeps up with them.
+async fn way_back(migration: &Migration, state: &State, now: f64) -> Result<()> {
+    let mut late = Vec::new();
+    for name in &state.subscriptions {
+        let backlog = match migration.client.admin().subscription(name).await {
+            Err(Error::NotFound(_)) => continue,
+            found => found?.backlog.unwrap_or_default(),
+        };
+        print(&format!("{name}: {} for the sink\n", counted(backlog.events, "change")))?;
+        let oldest_ms = backlog.oldest.as_deref().and_then(parse_time);
+        if oldest_ms.is_some_and(|oldest_ms| now - oldest_ms as f64 / 1000.0 > LAG_SECONDS_MAX) {
+            late.push(name.as_str());
+        }
+    }
+    ensure!(
+        late.is_empty(),
+        "changes have waited for over {LAG_SECONDS_MAX} s in {}; start `borough sink run`, or read its log. {NO_SINK}",
+        late.join(", ")
+    );
+    Ok(())
 }
 
 pub fn require_none(obstacles: &[String]) -> Result<()> {

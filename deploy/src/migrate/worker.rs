@@ -15,6 +15,7 @@ use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 
+use super::lease::Lease;
 use super::state::{Phase, Progress, Stage, State};
 use super::sync::{Failure, sync};
 use super::{Migration, scan};
@@ -34,6 +35,7 @@ pub struct Worker<'a> {
     source: &'a Source,
     /// Reads the slot.
     reader: Source,
+    pub lease: Lease,
     pub state: State,
     jobs: Vec<Job>,
     position: u64,
@@ -95,6 +97,7 @@ impl<'a> Worker<'a> {
             migration,
             source,
             reader,
+            lease: Lease::take(migration).await?,
             state,
             jobs,
             position: 0,
@@ -129,7 +132,7 @@ impl<'a> Worker<'a> {
             let end = if self.position < mark { Box::pin(self.follow(mark)).await? } else { mark };
             if end >= mark {
                 for job in &mut self.jobs {
-                    Box::pin(job.settle(self.migration, source)).await?;
+                    Box::pin(job.settle(self.migration, &self.lease, source)).await?;
                 }
                 self.state.followed_until = Some(now);
             }
@@ -157,7 +160,7 @@ impl<'a> Worker<'a> {
             let Job { table, progress, suspects, .. } = job;
             let was_copying = progress.is_copying();
             bar.set_message(format!("{}: {}", table.collection, progress.phase.name()));
-            suspects.extend(scan::step(client, self.source, table, progress, time).await?);
+            suspects.extend(scan::step(client, Some(&self.lease), self.source, table, progress, time).await?);
             if was_copying && !progress.is_copying() {
                 self.migration.note(&format!(
                     "{}: copied {}",
@@ -221,7 +224,7 @@ impl<'a> Worker<'a> {
                 if changed.everything {
                     job.progress.restart();
                 }
-                job.sync(migration, source, changed.keys).await?;
+                job.sync(migration, &self.lease, source, changed.keys).await?;
             }
         }
         Ok(peek.end())
@@ -244,12 +247,16 @@ impl<'a> Worker<'a> {
 }
 
 impl Job {
-    async fn sync(&mut self, migration: &Migration, source: &Source, keys: BTreeSet<Key>) -> Result<()> {
+    async fn sync(
+        &mut self,
+        migration: &Migration,
+        lease: &Lease,
+        source: &Source,
+        keys: BTreeSet<Key>,
+    ) -> Result<()> {
         self.suspects.retain(|key| !keys.contains(key));
         self.failures.retain(|key, _| !keys.contains(key));
-        for (key, failure) in
-            Box::pin(sync(&migration.client, source, &self.table, Vec::from_iter(keys))).await?
-        {
+        for (key, failure) in Box::pin(sync(lease, source, &self.table, Vec::from_iter(keys))).await? {
             if !failure.taken && self.failures.len() < FAILURES_SHOWN {
                 migration.note(&format!(
                     "cannot store {}, row {key}: {}",
@@ -266,17 +273,17 @@ impl Job {
     }
 
     /// Finishes a round, once the slot has been followed past the scan.
-    async fn settle(&mut self, migration: &Migration, source: &Source) -> Result<()> {
+    async fn settle(&mut self, migration: &Migration, lease: &Lease, source: &Source) -> Result<()> {
         let mut different = take(&mut self.suspects);
         different.retain(|key| !self.failures.contains_key(key));
         if let Some(key) = different.first() {
             let count = counted(different.len() as u64, "difference");
             migration.note(&format!("{}: correcting {count}, such as {key}", self.table.collection));
         }
-        self.sync(migration, source, different).await?;
+        self.sync(migration, lease, source, different).await?;
         let taken =
             self.failures.iter().filter(|(_, failure)| failure.taken).map(|(key, _)| key.clone()).collect();
-        self.sync(migration, source, taken).await?;
+        self.sync(migration, lease, source, taken).await?;
         if self.progress.phase == Phase::Done && self.progress.incomplete && self.failures.is_empty() {
             self.progress.restart();
         }
@@ -313,8 +320,8 @@ async fn create_collections(migration: &Migration, state: &State, tables: &[Tabl
         };
         let remedy = "delete it, or choose another name in the plan";
         ensure!(
-            found.sort_key == options.sort_key && found.default_ttl.is_none(),
-            "collection {name} has a default TTL or another kind of key; {remedy}"
+            found.sort_key == options.sort_key && found.default_ttl.is_none() && !found.require_preconditions,
+            "collection {name} has a default TTL, required preconditions or another kind of key; {remedy}"
         );
         ensure!(
             is_ours || !plan.collections.contains_key(&name) || is_empty(client, &name).await?,
