@@ -28,6 +28,7 @@ def test_changes_that_name_no_rows_are_followed(migration: Migration, database: 
         "TRUNCATE items; INSERT INTO items VALUES (99, 'item 1')",
         """ALTER PUBLICATION borough_migrate_shop DROP TABLE items; UPDATE items SET m = 5;
            ALTER PUBLICATION borough_migrate_shop ADD TABLE items""",
+        "ALTER PUBLICATION borough_migrate_shop DROP TABLE items; ALTER TABLE items ALTER id TYPE bigint USING id + 1",
     ]:
         database.sql(change)
         migration.converge()

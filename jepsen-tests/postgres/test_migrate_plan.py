@@ -103,4 +103,7 @@ def test_documents_of_others_are_never_taken_over(migration: Migration, borough:
     borough.run("put", "items", "x", "{}")
     before = migration.footprint()
     assert "not empty" in migration.refused("run")
+    borough.api("DELETE", "/admin/v1/collections/items")
+    borough.api("PUT", "/admin/v1/collections/items", {"requirePreconditions": True})
+    assert "required preconditions" in migration.refused("run")
     assert migration.footprint() == before
