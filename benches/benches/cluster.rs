@@ -8,6 +8,8 @@
 mod backup;
 #[path = "cluster/cold.rs"]
 mod cold;
+#[path = "cluster/counters.rs"]
+mod counters;
 #[path = "cluster/direct.rs"]
 mod direct;
 #[path = "cluster/feed.rs"]
@@ -154,6 +156,8 @@ enum Command {
     Split(split::Args),
     /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
     Transactions(transactions::CostArgs),
+    /// Counter updates to large documents, as a transaction and as a batch right after it.
+    Counters(counters::Args),
     /// An `IN` of 50 values relative to a query of one, and `:update` relative to PUT.
     Queries(queries::Args),
     /// Time to index existing documents, and the latency of a steady load meanwhile.
@@ -282,6 +286,7 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Scrub(scrub) => Box::pin(scrub::run(&mut cluster, &binary(args)?, scrub)).await?,
             Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
             Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
+            Command::Counters(args) => counters::run(&cluster, args).await?,
             Command::Queries(args) => Box::pin(queries::run(&cluster, args)).await?,
             Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,
             Command::Join { rate, connections, keys, value_bytes } => {

@@ -19,6 +19,8 @@ mod eviction;
 mod fsync;
 mod parts;
 mod rewrite;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use std::collections::HashMap;
@@ -298,14 +300,14 @@ impl SledSpace {
     }
 
     /// Translates `batch` into operations on the tree.
-    fn operations(&self, tree: &Tree, batch: &Batch, chunked: bool) -> Result<Vec<Op>, Fault> {
+    fn operations(&self, open: &Open, batch: &Batch, chunked: bool) -> Result<Vec<Op>, Fault> {
         let mut ops = Vec::with_capacity(batch.changes.len());
         if chunked {
             // Keep only the last change of each key, or chunks of an earlier one would be left behind.
             let mut seen = std::collections::HashSet::with_capacity(batch.changes.len());
             for (key, value) in batch.changes.iter().rev() {
                 if seen.insert(key) {
-                    self.change(tree, &mut ops, key, value.as_ref())?;
+                    self.change(open, &mut ops, key, value.as_ref())?;
                 }
             }
         } else {
@@ -318,9 +320,9 @@ impl SledSpace {
     }
 
     /// Puts `value` under `key`, in chunks when it is large, and removes chunks of the value that it replaces.
-    fn change(&self, tree: &Tree, ops: &mut Vec<Op>, key: &[u8], value: Option<&Bytes>) -> Result<(), Fault> {
+    fn change(&self, open: &Open, ops: &mut Vec<Op>, key: &[u8], value: Option<&Bytes>) -> Result<(), Fault> {
         let stored_key = tagged(VALUE, key);
-        let stale = match tree.get(&stored_key)? {
+        let stale = match open.db.get(&stored_key)? {
             Some(old) => match value::decode(key, &old)? {
                 (CHUNKED, manifest) => Manifest::from_payload(manifest)?.chunks(CHUNK_BYTES),
                 _ => 0,
@@ -341,7 +343,13 @@ impl SledSpace {
                 };
                 ops.push((stored_key, Some(value::encode(CHUNKED, key, &manifest.to_payload()))));
                 for chunk in value.chunks(CHUNK_BYTES) {
-                    ops.push((chunk_key(key, kept), Some(chunk.to_vec())));
+                    let chunk_key = chunk_key(key, kept);
+                    // A counter changes few chunks. Without the others, its batch need not be staged.
+                    if kept < stale && open.db.get(&chunk_key)?.is_some_and(|old| old == chunk) {
+                        open.eviction.scanned(chunk.len())?;
+                    } else {
+                        ops.push((chunk_key, Some(chunk.to_vec())));
+                    }
                     kept += 1;
                 }
             }
@@ -395,10 +403,10 @@ impl Space for SledSpace {
             self.chunked.store(true, Ordering::Relaxed);
         }
         let chunked = self.chunked.load(Ordering::Relaxed);
-        self.with_open("apply", |Open { db, eviction }| {
+        self.with_open("apply", |open @ Open { db, eviction }| {
             drop(self.between_batches()?);
             eviction.begin(db, || data_bytes(&self.dir))?;
-            let ops = self.operations(db, &batch, chunked)?;
+            let ops = self.operations(open, &batch, chunked)?;
             self.rewrite.repeat(&ops);
             let weight = parts::weight(&ops);
             eviction.accessed(ops.len(), weight)?;

@@ -1,0 +1,26 @@
+use super::*;
+use crate::store::tests::{batch, id, noise, put};
+
+#[test]
+fn an_overwrite_writes_only_the_chunks_that_differ() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = SledEngine::open(dir.path(), 1 << 20, 1).unwrap();
+    let mut value = noise(1, 1 << 20).to_vec();
+    engine.open_space(id(1, 0)).unwrap().apply(batch([put("a", &value)])).unwrap();
+    let space = engine.slots.enter(id(1, 0)).open().unwrap();
+    let overwrite = |value: &[u8]| {
+        let batch = batch([put("a", value)]);
+        let ops = space.with_open("test", |open| space.operations(open, &batch, true)).unwrap();
+        space.apply(batch).unwrap();
+        assert!(space.get(b"a").unwrap().unwrap() == value);
+        ops.len()
+    };
+    value[0] ^= 1;
+    value[500_000] ^= 1;
+    assert_eq!(overwrite(&value), 3, "the manifest and two chunks");
+    value.push(7);
+    assert_eq!(overwrite(&value), 2, "the manifest and the last chunk");
+    let chunks = value.len().div_ceil(CHUNK_BYTES);
+    assert_eq!(overwrite(&value[..2 * CHUNK_BYTES]), 1 + (chunks - 2), "the manifest and the removals");
+    assert_eq!(overwrite(&value), 1 + (chunks - 2), "the manifest and the chunks that were removed");
+}
