@@ -74,6 +74,22 @@ fn is_broken_pipe(error: &(dyn std::error::Error + 'static)) -> bool {
 #[error("stdout is closed")]
 struct StdoutClosed;
 
+/// Hides the password in a database's URL or libpq settings. After `password=`, it hides all the rest.
+pub fn mask_password(text: &str) -> String {
+    let in_url = text.split_once("://").and_then(|(scheme, rest)| {
+        let (user, password) = rest.rsplit_once('@')?.0.split_once(':')?;
+        let start = scheme.len() + "://:".len() + user.len();
+        Some((start, start + password.len()))
+    });
+    let in_setting = text.to_ascii_lowercase().match_indices("password").find_map(|(start, word)| {
+        let value = text.get(start + word.len()..)?.trim_start().strip_prefix('=')?;
+        Some((text.len() - value.len(), text.len()))
+    });
+    let hidden = in_url.into_iter().chain(in_setting).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+    let Some((start, end)) = hidden else { return text.to_owned() };
+    format!("{}***{}", text.split_at(start).0, text.split_at(end).1)
+}
+
 /// One line for a person on stderr.
 pub fn say(line: &str) {
     // With stderr closed there is nobody to tell.

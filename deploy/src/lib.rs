@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use futures::FutureExt as _;
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
@@ -60,11 +60,21 @@ use exit::Failure;
 /// Parses the command line, runs the command and answers the exit code.
 pub fn run() -> ExitCode {
     // Wrong usage ends here, with exit code 2.
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|error| without_passwords(error).exit());
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
+}
+
+/// A usage error quotes arguments, and those of `migrate` can hold a database's password.
+fn without_passwords(error: clap::Error) -> clap::Error {
+    let partial = Cli::command().ignore_errors(true).try_get_matches();
+    if !partial.is_ok_and(|matches| matches.subcommand_name() == Some("migrate")) {
+        return error;
+    }
+    let masked = std::env::args_os().map(|argument| exit::mask_password(&argument.to_string_lossy()));
+    Cli::try_parse_from(masked).err().unwrap_or(error)
 }
 
 fn start(cli: Cli) -> Result<(), Failure> {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::cli::{MigrateCommand, MigrationArgs};
 use crate::documents::builder;
-use crate::exit::{print, say};
+use crate::exit::{mask_password, print, say};
 use crate::import::REQUEST_DEADLINE;
 
 mod abort;
@@ -71,6 +71,12 @@ struct Migration {
 
 impl Migration {
     fn load(args: &MigrationArgs) -> Result<Self> {
+        let path = args.plan.to_string_lossy();
+        let masked = mask_password(&path);
+        ensure!(
+            masked == path || args.plan.exists(),
+            "cannot read {masked}: expected the file from `borough migrate plan`"
+        );
         let plan = Plan::parse(&crate::text::read_file(&args.plan)?)
             .with_context(|| args.plan.display().to_string())?;
         // Without idempotency keys, the client never resends a write that may still be applied.
@@ -102,9 +108,16 @@ impl Migration {
         Ok((source, guard))
     }
 
-    /// Fails with the remedies if the server or the role cannot replicate.
-    async fn check_source(source: &Source) -> Result<()> {
-        let problems = source.problems().await?;
+    async fn way_back_problems(&self, source: &Source) -> Result<Vec<String>> {
+        if !self.plan.way_back {
+            return Ok(Vec::new());
+        }
+        source.way_back_problems(self.plan.collections.values().map(|mapping| &mapping.table)).await
+    }
+
+    /// Fails with the remedies if the server or the role cannot replicate, or cannot keep the way back.
+    async fn check_source(&self, source: &Source) -> Result<()> {
+        let problems = [source.problems().await?, self.way_back_problems(source).await?].concat();
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `borough migrate abort`: removes all that a migration has put into PostgreSQL. After a cutover, that is the way back.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use borough_client::{Error, Json};
 use borough_postgres::migration::plan::Plan;
 use borough_postgres::migration::sequences::Sequence;
@@ -16,15 +16,21 @@ use super::{Migration, POLL_EVERY, scan};
 pub async fn run(migration: &Migration, go_back: bool, force: bool) -> Result<()> {
     let (source, _guard) = migration.take_over().await?;
     // Protecting the source must not depend on Borough.
-    if force || !fence::exists(&source).await? {
+    let is_free = force || !fence::exists(&source).await?;
+    if is_free {
         clean_up(migration, &source).await?;
     } else {
         slot::remove(&source).await?;
         migration.note("the migration retains no WAL");
     }
-    let state = State::load(migration, &source)
-        .await
-        .context("cannot read the progress; repeat the command later, or use --force")?;
+    let state = State::load(migration, &source).await.map_err(|error| {
+        let context = match (is_free, error.is::<Error>()) {
+            (false, _) => "cannot read the progress; repeat the command later, or use --force",
+            (true, true) => "cannot read the progress; repeat the command later",
+            (true, false) => "nothing was removed from Borough",
+        };
+        error.context(context)
+    })?;
     let Some(mut state) = state else {
         ensure!(
             !fence::exists(&source).await?,
@@ -61,7 +67,10 @@ async fn clean_up(migration: &Migration, source: &Source) -> Result<()> {
 
 async fn prepare_return(migration: &Migration, source: &Source, state: &State) -> Result<()> {
     for name in &state.subscriptions {
-        let mut notice = Some(format!("waiting for `borough sink run` to drain {name}"));
+        let mut notice = Some(format!(
+            "waiting for `borough sink run` to drain {name}. \
+             If this lasts, the cause is in the sink's log or the table borough_rejects"
+        ));
         while !is_drained(migration, name).await? {
             notice.take().iter().for_each(|notice| migration.note(notice));
             tokio::time::sleep(POLL_EVERY).await;

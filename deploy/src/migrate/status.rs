@@ -57,6 +57,7 @@ pub async fn run(migration: &Migration) -> Result<()> {
     }
     warn_of_other_tables(migration, &source).await?;
     obstacles.extend(index_obstacles(migration).await?);
+    obstacles.extend(migration.way_back_problems(&source).await?);
     if !slot.continues(state.history.as_deref(), &tables) {
         obstacles.push("the slot is missing, lost or out of date".to_owned());
     }

@@ -70,7 +70,7 @@ impl<'a> Worker<'a> {
                 state
             }
             None => {
-                Migration::check_source(source).await?;
+                migration.check_source(source).await?;
                 ensure!(
                     slot::status(source).await?.history.is_none() && !fence::exists(source).await?,
                     "the database has a migration of this name to another cluster; check --router, or abort that one"
@@ -78,7 +78,7 @@ impl<'a> Worker<'a> {
                 State { database: source.identity().await?, ..State::default() }
             }
         };
-        Migration::check_source(source).await?;
+        migration.check_source(source).await?;
         let tables = load_tables(migration, source).await?;
         Sequence::all(source, &tables).await?;
         create_collections(migration, &state, &tables).await?;

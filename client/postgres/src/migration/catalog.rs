@@ -27,7 +27,7 @@ pub struct Column {
     /// Tells a column from a dropped one of the same name.
     number: i16,
     pub generated: bool,
-    required: bool,
+    pub(super) required: bool,
     /// The type as SQL, quoted by the server, without domains and modifiers.
     pub kind: String,
     /// `pg_type.typcategory`.
@@ -98,7 +98,11 @@ impl Shape {
 
     /// Checks that publishing leaves the application's writes working, and reports the `key` of every changed row.
     pub fn check(&self, key: &[String]) -> Result<()> {
-        ensure!(!self.inherits, "it is a partition or uses inheritance; only whole tables can be migrated");
+        ensure!(
+            !self.inherits,
+            "it is a partition or uses inheritance. Name the partitioned table instead, \
+             or separate each child with ALTER TABLE child NO INHERIT parent"
+        );
         ensure!(
             !self.partitioned || self.indexes.iter().any(|index| index.primary && index.immediate),
             "a partitioned table needs a primary key that is not deferrable, or updates would fail in new partitions"

@@ -11,7 +11,10 @@ use crate::sql::TableName;
 /// as the victim of a deadlock with us.
 const BUDGET_MS: &str =
     "SELECT least(setting::int / 2, 500) FROM pg_settings WHERE name = 'deadlock_timeout'";
-const REFUSE: &str = "IF pg_catalog.current_setting('borough.sink', true) IS DISTINCT FROM 'on' THEN
+/// A foreign key's action runs its statement even if no row matches. So within another trigger, updates and deletes
+/// are left to the row triggers.
+const REFUSE: &str = "IF pg_catalog.current_setting('borough.sink', true) IS DISTINCT FROM 'on'
+    AND NOT (TG_LEVEL = 'STATEMENT' AND TG_OP IN ('UPDATE', 'DELETE') AND pg_catalog.pg_trigger_depth() > 1) THEN
     RAISE 'table % has moved to Borough', TG_TABLE_NAME USING ERRCODE = 'read_only_sql_transaction'; END IF;";
 const REMOVE_ATTEMPTS: usize = 10;
 

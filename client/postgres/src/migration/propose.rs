@@ -30,6 +30,10 @@ const TABLE_FEATURES: &str = "SELECT format('%s %I', CASE contype WHEN 'f' THEN 
     UNION SELECT format('rule %I', rulename) FROM pg_rewrite WHERE ev_class = $1
     UNION SELECT format('NULLS NOT DISTINCT of %s', indexrelid::regclass) FROM pg_index i
         WHERE indrelid = $1 AND to_json(i) ->> 'indnullsnotdistinct' = 'true' ORDER BY 1";
+/// The other tables whose changes a foreign key passes on to this one.
+const CASCADES: &str = "SELECT DISTINCT confrelid::regclass::text FROM pg_constraint
+    WHERE conrelid = $1 AND confrelid <> $1 AND conparentid = 0
+      AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')) ORDER BY 1";
 const DATABASE_FEATURES: &str =
     "SELECT format('%s %s', CASE relkind WHEN 'f' THEN 'foreign table' ELSE 'view' END, oid::regclass)
         FROM pg_class WHERE relkind IN ('v', 'm', 'f') AND oid >= 16384
@@ -63,6 +67,9 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     source.warning().await?.iter().for_each(|warning| proposal.warn(format!("Warning: {warning}")));
     source.client.query(DATABASE_FEATURES, &[]).await?.iter().for_each(|row| proposal.omit(row.get(0)));
     let (names, mut taken) = (source.tables().await?, BTreeSet::from(["partitions".to_owned()]));
+    for problem in source.way_back_problems(names.iter()).await? {
+        proposal.warn(format!("Will fail: {problem}"));
+    }
     for (table, shape) in names.iter().zip(shapes(&source.client, &names).await?) {
         let wish = if table.schema == "public" {
             table.name.clone()
@@ -120,6 +127,13 @@ impl Proposal {
             .await?
             .iter()
             .for_each(|row| self.omit(row.get(0)));
+        for row in source.client.query(CASCADES, &[&table.shape.oid]).await? {
+            self.warn(format!(
+                "Warning: {name}: if {} stays in PostgreSQL, its deletes and updates that cascade to a row here \
+                 fail after the cutover. Migrate both, or drop the foreign key",
+                row.get::<_, &str>(0)
+            ));
+        }
         if let Err(error) = self.test_rows(source, &table, rows_max).await {
             self.warn(format!("Will fail: {name}: {error:#}"));
         }
@@ -131,10 +145,27 @@ impl Proposal {
         Sequence::all(source, [table]).await?;
         let (indexes, name) = (table.mapping.checked_indexes()?, &table.mapping.table);
         let (mut found, mut after, mut tested) = (BTreeMap::new(), None, 0);
+        // The sink does not write generated columns, and has its own conversion for `hstore`.
+        let mut intact: Vec<_> = table
+            .shape
+            .columns
+            .iter()
+            .filter(|column| !column.generated && column.kind != "hstore")
+            .collect();
         while tested < rows_max {
             let rows = table.page(source, after.as_ref()).await?;
             if rows.is_empty() {
                 break;
+            }
+            let storable = rows.iter().take(rows_max - tested).filter(|(_, content)| content.is_ok());
+            let keys: Vec<_> = storable.map(|(key, _)| key.clone()).collect();
+            for (column, key) in table.round_trip_losses(source, &intact, &keys).await? {
+                intact.retain(|other| *other != column);
+                self.warn(format!(
+                    "Warning: {name}, column {}: its value does not survive the way to JSON and back in rows such as \
+                     {key}. When such a document changes, the way back alters the value or rejects the document",
+                    column.name
+                ));
             }
             for (key, content) in rows.into_iter().take(rows_max - tested) {
                 let findings = match content {

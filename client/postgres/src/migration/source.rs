@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 use super::plan::{Plan, check_name};
 use crate::connection::Database;
@@ -73,6 +74,25 @@ impl Source {
     /// Missing settings and rights, each with its remedy.
     pub async fn problems(&self) -> Result<Vec<String>> {
         Ok(self.client.query(PROBLEMS, &[&self.object]).await?.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// The rights that this role lacks to run the sink for these tables, each with its remedy.
+    pub async fn way_back_problems(&self, tables: impl Iterator<Item = &TableName>) -> Result<Vec<String>> {
+        // Trying also covers hosted servers, which allow it without a grant.
+        let attempt = "SELECT set_config('session_replication_role', 'replica', true)";
+        let is_denied = match self.client.batch_execute(attempt).await {
+            Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => true,
+            other => other.map(|()| false)?,
+        };
+        let query = "SELECT format('the sink lacks a right, which matters unless way-back = false. \
+                Run: GRANT %s TO %I;', missing, current_user)
+            FROM (SELECT 'SET ON PARAMETER session_replication_role' WHERE $1
+                UNION ALL SELECT format('CREATE ON SCHEMA %I', nspname) FROM pg_namespace s
+                WHERE nspname = ANY ($2::text[]) AND NOT has_schema_privilege(s.oid, 'CREATE') AND NOT EXISTS (
+                    SELECT FROM pg_class WHERE relnamespace = s.oid AND relname = 'borough_rejects')
+            ) rights (missing)";
+        let schemas: Vec<_> = tables.map(|table| &table.schema).collect();
+        Ok(self.client.query(query, &[&is_denied, &schemas]).await?.iter().map(|row| row.get(0)).collect())
     }
 
     pub async fn warning(&self) -> Result<Option<&'static str>> {

@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
-use anyhow::{Context as _, Result, ensure};
-use borough_proto::document;
+use anyhow::{Context as _, Error, Result, bail, ensure};
+use borough_proto::document::{self, DocumentError};
 use borough_proto::http_api::FieldType;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use futures::TryStreamExt as _;
 use serde_json::value::RawValue;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 
 use super::catalog::{Column, Shape, shapes};
@@ -21,6 +22,8 @@ use crate::sql::quote_identifier;
 const PAGE_ROWS_FIRST: usize = 500;
 const PAGE_ROWS_MAX: usize = 20_000;
 const PAGE_BYTES_MAX: usize = 16 << 20;
+const NOT_UTF8: &str = " (its text must be UTF-8. In a SQL_ASCII database, update each Latin-1 value c to \
+    convert_from(convert(convert_to(c, 'SQL_ASCII'), 'LATIN1', 'UTF8'), 'SQL_ASCII'))";
 
 /// A row's JSON, or why Borough cannot store it.
 pub type Content = Result<Box<RawValue>, String>;
@@ -142,6 +145,60 @@ impl Table {
         Ok(!self.select(source, "", &clauses, &values).await?.0.is_empty())
     }
 
+    /// Those of the columns that do not survive the way to JSON and back in one of these rows, each with such a row.
+    pub(super) async fn round_trip_losses<'a>(
+        &self,
+        source: &Source,
+        columns: &[&'a Column],
+        keys: &[Key],
+    ) -> Result<Vec<(&'a Column, Key)>> {
+        let mut losses = Vec::new();
+        if columns.is_empty() || self.survive(source, columns, keys).await? {
+            return Ok(losses);
+        }
+        for &column in columns {
+            if self.survive(source, &[column], keys).await? {
+                continue;
+            }
+            let mut suspects = keys;
+            while suspects.len() > 1 {
+                let (first, second) = suspects.split_at(suspects.len() / 2);
+                suspects = if self.survive(source, &[column], first).await? { second } else { first };
+            }
+            losses.extend(suspects.first().map(|key| (column, key.clone())));
+        }
+        Ok(losses)
+    }
+
+    /// Converts the values as the sink does.
+    async fn survive(&self, source: &Source, columns: &[&Column], keys: &[Key]) -> Result<bool> {
+        let before = list(columns.iter().map(|found| column(&found.name)));
+        let after = list(columns.iter().map(|found| {
+            let value = format!("r.{}", quote_identifier(&found.name));
+            let is_json = found.required && matches!(found.kind.as_str(), "json" | "jsonb");
+            if is_json { format!("coalesce({value}, 'null')") } else { value }
+        }));
+        // Without the CASE, the server may convert other rows too, and fail on one of those.
+        let clauses = format!(
+            "{} AND CASE {} THEN EXISTS (\
+             SELECT FROM (SELECT {before}) s, json_populate_record(t.*, row_to_json(s.*)) r \
+             WHERE ROW({before})::text <> ROW({after})::text) END LIMIT 1",
+            self.by_keys(),
+            self.by_keys().replacen("WHERE", "WHEN", 1)
+        );
+        let values = self.valid_values(source, keys).await?;
+        // The classes of invalid data, violated constraints and exceeded limits.
+        let is_refusal = |state: &SqlState| matches!(state.code().get(..2), Some("22" | "23" | "54"));
+        match self.select(source, "", &clauses, &values).await {
+            Err(error)
+                if error.downcast_ref().and_then(tokio_postgres::Error::code).is_some_and(is_refusal) =>
+            {
+                Ok(false)
+            }
+            found => Ok(found?.0.is_empty()),
+        }
+    }
+
     fn by_keys(&self) -> String {
         format!(
             "WHERE ({}) IN ({})",
@@ -193,11 +250,15 @@ impl Table {
             list(self.mapping.key.iter().map(|name| format!("concat({})", column(name)))),
             self.mapping.table.quoted(),
         );
-        let context = || format!("read {}", self.mapping.table);
-        let mut stream = pin!(source.client.query_raw(&query, parameters).await.with_context(context)?);
+        let explain = |error: tokio_postgres::Error| {
+            let is_encoding = error.code() == Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE);
+            let hint = if is_encoding { NOT_UTF8 } else { "" };
+            Error::new(error).context(format!("read {}{hint}", self.mapping.table))
+        };
+        let mut stream = pin!(source.client.query_raw(&query, parameters).await.map_err(explain)?);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < PAGE_BYTES_MAX
-            && let Some(row) = stream.try_next().await.with_context(context)?
+            && let Some(row) = stream.try_next().await.map_err(explain)?
         {
             let (values, json): (Vec<&str>, String) = (row.try_get(0)?, row.try_get(1)?);
             bytes += json.len();
@@ -224,7 +285,13 @@ fn content(key: &Key, json: String) -> Result<Box<RawValue>> {
         "an id must have 1 to {ID_BYTES_MAX} bytes, and a sort key 1 to {SORT_BYTES_MAX}"
     );
     ensure!(json.len() <= DOCUMENT_BYTES_MAX, "its JSON is larger than 1 MiB");
-    document::inspect(json.as_bytes())?;
+    match document::inspect(json.as_bytes()) {
+        Err(DocumentError::Malformed { reason, .. }) if reason.contains("number out of range") => bail!(
+            "a number's magnitude is above 1.8e308. List its column in the plan's `strings`, \
+             or change the number if it is inside an array or JSON"
+        ),
+        other => drop(other?),
+    }
     Ok(RawValue::from_string(json)?)
 }
 
