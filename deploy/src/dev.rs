@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cli::DevArgs;
 use crate::exit::{Failure, print, say};
-use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server};
+use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server, Zones};
 use crate::shutdown;
 
 mod describe;
@@ -24,6 +24,8 @@ mod describe;
 const DEFAULT_PORT: u16 = 8080;
 /// From the start of the processes to a cluster that serves.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
+/// The longest one-way delay that the default `raft.*` settings allow.
+const DEFAULT_DELAY_MAX: Duration = Duration::from_millis(165);
 /// How often the children and `dev.json` are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A child that lived this long starts again without a pause.
@@ -36,12 +38,23 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// # Errors
 /// When the port or the directory is in use, or a process does not come up.
 pub async fn run(args: DevArgs) -> Result<(), Failure> {
+    let zones = zones(&args)?;
     let dir = &args.data_dir;
     let _lock = claim(dir).map_err(|error| Failure::DataDir(format!("{error:#}")))?;
-    Ok(run_in(&args, dir).await?)
+    Ok(run_in(&args, zones, dir).await?)
 }
 
-async fn run_in(args: &DevArgs, dir: &Path) -> Result<()> {
+fn zones(args: &DevArgs) -> Result<Option<Zones>, Failure> {
+    let Some(count) = args.zones else { return Ok(None) };
+    if u16::from(count) > args.nodes {
+        return Err(Failure::Usage(format!(
+            "--zones {count} needs a node in each zone; pass --nodes {count}"
+        )));
+    }
+    Ok(Some(Zones::new(count, args.delay.unwrap_or_default())?))
+}
+
+async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> {
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
     check_port(args.port)?;
@@ -57,11 +70,17 @@ async fn run_in(args: &DevArgs, dir: &Path) -> Result<()> {
         secure: args.secure,
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
-    let mut cluster = LocalCluster::prepare(options)?;
+    let mut cluster = LocalCluster::prepare_in(options, zones)?;
     // More than were asked for when the directory has more.
     let nodes = cluster.nodes.len();
     let plural = if nodes == 1 { "" } else { "s" };
-    say(&format!("borough dev: {nodes} node{plural} and a router in {}", dir.display()));
+    let routers = args.zones.map_or("a router".to_owned(), |count| format!("{count} routers"));
+    say(&format!("borough dev: {nodes} node{plural} and {routers} in {}", dir.display()));
+    if args.delay.is_some_and(|delay| delay > DEFAULT_DELAY_MAX) {
+        say(&format!(
+            "borough dev: a delay above {DEFAULT_DELAY_MAX:?} needs longer raft.* timeouts; `borough doctor` prints them"
+        ));
+    }
     for (old, new) in &cluster.moved_ports {
         say(&format!("borough dev: port {old} is in use; using {new} instead"));
     }
@@ -93,6 +112,9 @@ async fn serve(
         None => ready_message(cluster.router.port.number()),
     })?;
     say(&format!("borough dev: web console at {}/console", cluster.router_url()));
+    for (zone, router) in cluster.zone_routers() {
+        say(&format!("borough dev: router of zone {zone} at {}", router.url()));
+    }
     let mut supervisors = BTreeMap::new();
     loop {
         for server in cluster.servers() {
@@ -200,13 +222,15 @@ fn clear(dir: &Path) -> Result<()> {
         let name = entry.file_name();
         let (Some(name), path) = (name.to_str(), entry.path()) else { continue };
         let number = |name: &str| name.strip_prefix("node-").is_some_and(|rest| rest.parse::<u32>().is_ok());
+        let zone =
+            |name: &str| matches!(name.strip_prefix("router-").map(str::as_bytes), Some([b'b'..=b'z']));
         let removed = if path.is_dir() && number(name) {
             if let Some(pid) = describe::running(&path) {
                 bail!("{} is in use by process {pid}; stop it first", path.display());
             }
             std::fs::remove_dir_all(&path)
         } else if matches!(name, "layout.json" | "dev.json" | "router.log" | Secure::TOKEN_FILE)
-            || name.strip_suffix(".log").is_some_and(number)
+            || name.strip_suffix(".log").is_some_and(|name| number(name) || zone(name))
         {
             std::fs::remove_file(&path)
         } else {
@@ -299,9 +323,16 @@ mod tests {
         for name in ["node-1", "node-12", "node-x", "other"] {
             std::fs::create_dir(dir.path().join(name)).unwrap();
         }
-        for name in
-            ["node-1.log", "router.log", "layout.json", "dev.json", "node-1/file", "notes.log", "other/file"]
-        {
+        for name in [
+            "node-1.log",
+            "router.log",
+            "router-b.log",
+            "layout.json",
+            "dev.json",
+            "node-1/file",
+            "notes.log",
+            "other/file",
+        ] {
             std::fs::write(dir.path().join(name), "x").unwrap();
         }
         clear(dir.path()).unwrap();

@@ -71,7 +71,7 @@ impl Cluster {
                 (made.path().to_owned(), Some(made))
             }
         };
-        let links = options.links.then(Links::default);
+        let links = options.links.then(|| Links::in_zones(options.delays.clone()));
         let mut nodes: Vec<Node> = Vec::new();
         for number in 1..=options.nodes {
             let seed = nodes.first().map(|first| first.addr.clone());
@@ -377,6 +377,7 @@ fn prepare_router(dir: &Path, number: usize, seeds: &[String], options: &Options
     let end = End::Router(u8::try_from(number).context("too many routers")?);
     let shim = shim(dir, &name, options.preload.as_ref())?;
     let mut router = Router::prepare(dir, &name, seeds, options.links.then_some(end), shim)?;
+    router.server.launch.env.extend(options.zone_of(number).filter(|_| !options.delays.is_empty()));
     router.use_binary(options.binary.clone())?;
     Ok(router)
 }

@@ -33,6 +33,8 @@ macro_rules! deref {
     };
 }
 
+pub use borough_launch::proxy;
+
 pub mod binary;
 pub mod breakpoint;
 pub mod callers;
@@ -50,7 +52,6 @@ pub mod nemesis;
 pub mod preload;
 pub mod prober;
 pub mod process;
-pub mod proxy;
 pub mod record;
 pub mod register;
 pub mod replicas;

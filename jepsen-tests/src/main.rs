@@ -92,9 +92,9 @@ struct RunArgs {
     /// Target requests per second across all clients
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Number of routers
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
-    routers: u8,
+    /// Number of routers (default: 2, or one in each zone)
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
+    routers: Option<u8>,
     /// Show workloads and nemeses
     #[arg(long)]
     list: bool,
@@ -293,7 +293,7 @@ fn plan(workload: Workload, args: RunArgs) -> Plan {
         shards: args.shards,
         callers: args.concurrency,
         rate: f64::from(args.rate),
-        routers: usize::from(args.routers),
+        routers: args.routers.map_or(plan.routers, usize::from),
         ..plan
     })
 }

@@ -22,6 +22,7 @@ mod reorder;
 mod reshape;
 mod resharding;
 mod router_links;
+pub(crate) mod zones;
 
 pub use director::Director;
 
@@ -64,6 +65,7 @@ pub enum Nemesis {
     CopiedDirectory,
     NewAddresses,
     RouterLinks,
+    Zones,
     Split,
     Reshard,
     Mix,
@@ -92,7 +94,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -124,6 +126,7 @@ impl Nemesis {
         Self::CopiedDirectory,
         Self::NewAddresses,
         Self::RouterLinks,
+        Self::Zones,
         Self::Split,
         Self::Reshard,
         Self::Mix,
@@ -162,6 +165,7 @@ impl Nemesis {
             Self::CopiedDirectory => "copied-directory",
             Self::NewAddresses => "new-addresses",
             Self::RouterLinks => "router-links",
+            Self::Zones => "zones",
             Self::Split => "split",
             Self::Reshard => "reshard",
             Self::Mix => "mix",
@@ -207,12 +211,13 @@ impl Nemesis {
             }
             Self::NewAddresses => "one node, then a majority, then all restart on new ports",
             Self::RouterLinks => "routers cannot reach a leader; writes must resume within 5 s",
+            Self::Zones => "three zones with uneven delays between them; one is killed or isolated",
             Self::Split => "shards are split one after another",
             Self::Reshard => "shards are split and merged in turns, sometimes with a pause or a cancel",
             Self::Upgrade => "a rolling upgrade from --other-binary, and a rollback later",
             Self::Mix => {
                 "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
-                 new-addresses and router-links; ring and bridge need five nodes, disk faults need Linux"
+                 new-addresses, router-links and zones; ring and bridge need five nodes, disk faults need Linux"
             }
         }
     }
@@ -233,6 +238,7 @@ impl Nemesis {
             | Self::LinkDelay
             | Self::LinkLoss
             | Self::RouterLinks
+            | Self::Zones
             | Self::Mix => true,
             Self::None
             | Self::KillMinority
@@ -292,10 +298,10 @@ impl Nemesis {
         matches!(self, Self::ClockJump | Self::ClockDrift)
     }
 
-    /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, and the checks after
-    /// operator mistakes assume that no other fault is active.
+    /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, the checks after
+    /// operator mistakes assume that no other fault is active, and zones are slow for the whole run.
     fn mixes(self) -> bool {
-        !matches!(self, Self::None | Self::Mix | Self::BitFlip)
+        !matches!(self, Self::None | Self::Mix | Self::BitFlip | Self::Zones)
             && !matches!(self, Self::CopiedDirectory | Self::NewAddresses | Self::RouterLinks)
             && !self.needs_clocks()
             && !self.needs_other_build()
@@ -366,7 +372,7 @@ impl Nemesis {
             | Self::PartitionRing
             | Self::PartitionBridge => 3000..9000,
             Self::LinkDelay | Self::LinkLoss | Self::LinkReorder | Self::CutCallers => 3000..7000,
-            Self::DiskFull | Self::SlowFsync => 2000..7000,
+            Self::DiskFull | Self::SlowFsync | Self::Zones => 2000..7000,
             Self::FailingFsync => 1000..4000,
             Self::PowerLoss => 300..4000,
             Self::PowerLossAll => 100..2500,

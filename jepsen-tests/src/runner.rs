@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::checker::{self, epoch};
 use crate::cluster::{Cluster, Options, Preload};
-use crate::nemesis::{Director, Nemesis, schedule};
+use crate::nemesis::{Director, Nemesis, schedule, zones};
 use crate::prober::Prober;
 use crate::record::{
     Call, Found, Kind, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of,
@@ -258,12 +258,21 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     if plan.workload == Workload::Feed {
         env.push(("BOROUGH_LIMITS__CHANGES_BYTES_MAX".to_owned(), CHANGES_BYTES_MAX.to_string()));
     }
+    let (mut zones, mut delays) = (Vec::new(), Vec::new());
+    if plan.nemeses.contains(&Nemesis::Zones) {
+        (zones, delays) = (zones::NAMES.map(str::to_owned).to_vec(), zones::delays(plan.seed));
+        // A release would refuse the setting.
+        let leaders = zones::leader_zones(plan.seed).filter(|_| !plan.nemeses.contains(&Nemesis::Upgrade));
+        env.extend(leaders.map(|names| ("BOROUGH_PLACEMENT__LEADER_ZONES".to_owned(), names)));
+    }
     let journal = plan.needs_journal();
     Options {
         nodes: plan.nodes,
         shards: plan.shards,
         replicas: if plan.nodes >= 5 { 5 } else { 3 },
         env,
+        zones,
+        delays,
         routers: plan.routers,
         links: plan.nemeses.iter().any(|nemesis| nemesis.needs_links()),
         preload: plan.preload().map(|library| Preload { library: library.to_owned(), journal }),
@@ -393,7 +402,9 @@ fn write_file(records: &[Record], path: &Path) -> anyhow::Result<()> {
 
 /// A history in which nothing happened breaks no promise, and shows nothing.
 fn enough(plan: &Plan, calls: &[Call], director: &Director) -> anyhow::Result<()> {
-    let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * 3);
+    // Between zones, transactions on the same documents take turns for several round trips each.
+    let per_second = if plan.nemeses.contains(&Nemesis::Zones) { 1 } else { 3 };
+    let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * per_second);
     ensure!(ok >= least, "only {ok} calls succeeded; at least {least} are needed");
     let read = |call: &Call| call.f == plan.workload.read_function() && call.end == Kind::Ok;
     ensure!(calls.iter().any(read), "no read succeeded");

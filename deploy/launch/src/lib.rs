@@ -9,3 +9,4 @@ pub mod local_cluster;
 pub mod plain_http;
 pub mod process;
 pub mod processors;
+pub mod proxy;

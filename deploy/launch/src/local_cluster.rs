@@ -19,6 +19,7 @@ mod secure;
 mod server;
 mod share;
 mod startup;
+mod zones;
 
 use layout::Layout;
 pub use layout::{Identity, Runtime, node_dir, read_identity, read_runtime, replace_json, was_removed};
@@ -26,9 +27,12 @@ pub use port::Port;
 pub use secure::Secure;
 pub use server::{Role, Server};
 pub use startup::start_servers;
+use zones::Network;
+pub use zones::Zones;
 
 use crate::plain_http::Http;
 use crate::process::Launch;
+use crate::proxy::End;
 
 /// The shards that a new cluster starts with. Fewer shards put more writes into each Raft round.
 pub const SHARDS: u32 = 8;
@@ -111,6 +115,9 @@ pub struct LocalCluster {
     pub router: Server,
     /// Ports from the previous run that were in use, each with its replacement.
     pub moved_ports: Vec<(u16, u16)>,
+    /// In the second and later zones.
+    more_routers: Vec<Server>,
+    network: Option<Network>,
     options: Options,
     layout: Layout,
     client: Client,
@@ -128,7 +135,12 @@ impl LocalCluster {
     }
 
     /// Reads the directory and reserves ports, without starting anything.
-    pub fn prepare(mut options: Options) -> Result<Self> {
+    pub fn prepare(options: Options) -> Result<Self> {
+        Self::prepare_in(options, None)
+    }
+
+    /// [`Self::prepare`] for a cluster that may have zones. The current runtime carries the links between them.
+    pub fn prepare_in(mut options: Options, zones: Option<Zones>) -> Result<Self> {
         let dir = &options.data_dir;
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         options.data_dir = dir.canonicalize().with_context(|| format!("resolve {}", dir.display()))?;
@@ -156,9 +168,27 @@ impl LocalCluster {
             client = client.ca_file(secure.ca()).bearer_token(secure.token.reveal());
         }
         let client = client.build()?;
-        let mut cluster = Self { nodes: BTreeMap::new(), router, moved_ports, options, layout, client };
+        let (nodes, more_routers, network) = (BTreeMap::new(), Vec::new(), zones.map(Network::new));
+        let mut cluster = Self { nodes, router, moved_ports, more_routers, network, options, layout, client };
+        cluster.place_routers()?;
         cluster.apply_layout()?;
         Ok(cluster)
+    }
+
+    /// Gives each zone a router like the first.
+    fn place_routers(&mut self) -> Result<()> {
+        let Some(network) = &mut self.network else { return Ok(()) };
+        self.layout.more_router_ports.resize(network.zones.count() - 1, 0);
+        for (number, saved) in (2..).zip(&mut self.layout.more_router_ports) {
+            let name = format!("router-{}", network.zones.name(number));
+            let port = reserve(saved, &mut self.moved_ports)?;
+            let mut router = Server::new(Role::Router, &name, self.options.launch(), port);
+            router.args.clone_from(&self.router.args);
+            router.secure.clone_from(&self.router.secure);
+            network.place(&mut router, End::Router, number)?;
+            self.more_routers.push(router);
+        }
+        network.place(&mut self.router, End::Router, 1)
     }
 
     /// Creates the servers that the layout lists, updates seeds and processor shares, and saves the layout.
@@ -173,12 +203,16 @@ impl LocalCluster {
             node.args.extend(self.layout.engine.iter().map(|engine| format!("--engine={engine}")));
             node.args.extend_from_slice(&self.options.node_args);
             node.secure.clone_from(&self.router.secure);
+            if let Some(network) = &mut self.network {
+                network.place(&mut node, End::Node, number)?;
+            }
             self.nodes.insert(number, node);
         }
         let addrs: Vec<String> = self.nodes.values().map(|node| node.addr.clone()).collect();
+        let processes = self.servers().count();
         for (index, server) in self.servers().enumerate() {
             server.seeds = addrs.iter().filter(|addr| **addr != server.addr).cloned().collect();
-            server.launch.env = share::settings(index, addrs.len() + 1);
+            server.launch.env = share::settings(index, processes);
         }
         self.layout.save(self.data_dir())
     }
@@ -187,12 +221,27 @@ impl LocalCluster {
     pub async fn start_all(&mut self) -> Result<()> {
         let Options { shards, replicas, auto_split, .. } = self.options;
         let request = borough_proto::wire::InitRequest { shards, replicas, auto_split, ..Default::default() };
-        startup::start_with(self.nodes.values_mut().collect(), vec![&mut self.router], request).await
+        let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers).collect();
+        startup::start_with(self.nodes.values_mut().collect(), routers, request).await
     }
 
-    /// The nodes, then the router.
+    /// The nodes, then the routers.
     pub fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
-        self.nodes.values_mut().chain([&mut self.router])
+        self.nodes.values_mut().chain([&mut self.router]).chain(&mut self.more_routers)
+    }
+
+    pub fn zones(&self) -> Option<Zones> {
+        self.network.as_ref().map(|network| network.zones)
+    }
+
+    /// Each zone's name and router, starting with [`Self::router`]. Empty without zones.
+    pub fn zone_routers(&self) -> impl Iterator<Item = (char, &Server)> {
+        let zones = self.zones();
+        (1..).zip(self.routers()).filter_map(move |(number, router)| Some((zones?.name(number), router)))
+    }
+
+    fn routers(&self) -> impl Iterator<Item = &Server> {
+        std::iter::once(&self.router).chain(&self.more_routers)
     }
 
     /// `http://127.0.0.1:PORT`, or `https://` in a secure cluster.
@@ -264,11 +313,13 @@ impl LocalCluster {
     pub async fn missing(&mut self) -> Result<Option<String>> {
         self.take_removed();
         self.servers().try_for_each(Server::check_startup)?;
-        let url = format!("{}/readyz", self.router_url());
-        if self.router.secure.is_none()
-            && let Err(error) = Http::new().get(&url, REQUEST_TIMEOUT).await
-        {
-            return Ok(Some(format!("the router is not ready: {error:#}")));
+        for router in self.routers() {
+            if router.secure.is_none()
+                && let Err(error) =
+                    Http::new().get(&format!("{}/readyz", router.url()), REQUEST_TIMEOUT).await
+            {
+                return Ok(Some(format!("the {} is not ready: {error:#}", router.name())));
+            }
         }
         Ok(match self.status().await {
             Ok(status) => match unready(&status, self.nodes.len()) {
@@ -298,9 +349,10 @@ impl LocalCluster {
         None
     }
 
-    /// Stops the router, so that requests in flight can finish, then all nodes at once.
+    /// Stops the routers, so that requests in flight can finish, then all nodes at once.
     pub async fn stop(&mut self) {
-        self.router.shut_down().await;
+        let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers);
+        futures::future::join_all(routers.map(Server::shut_down)).await;
         futures::future::join_all(self.nodes.values_mut().map(Server::shut_down)).await;
     }
 }

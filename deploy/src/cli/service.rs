@@ -1,13 +1,17 @@
 //! Options of the commands that run services.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
+use crate::local_cluster::Zones;
 use crate::settings::{Flag, FlagValue};
 
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "Example:\n  borough dev --nodes 3 --port 8080 --fresh")]
+#[command(
+    after_help = "Examples:\n  borough dev --nodes 3 --port 8080 --fresh\n  borough dev --zones 3 --delay 35ms"
+)]
 pub struct DevArgs {
     /// Number of nodes; nodes already in the directory always start
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -33,6 +37,17 @@ pub struct DevArgs {
     /// Number of shards in a new cluster; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
+    /// Spread the nodes over this many zones, named a, b, c and so on, with a router in each
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=i64::from(Zones::COUNT_MAX)))]
+    pub zones: Option<u8>,
+    /// One-way delay on every link between zones, such as 35ms; not on macOS
+    #[arg(long, requires = "zones", value_name = "DURATION", value_parser = delay)]
+    pub delay: Option<Duration>,
+}
+
+fn delay(text: &str) -> Result<Duration, &'static str> {
+    let delay = super::time::duration(text).ok().filter(|delay| *delay <= Duration::from_millis(500));
+    delay.ok_or("expected a positive duration with a unit, such as 35ms, and at most 500ms")
 }
 
 #[derive(Debug, Clone, Args)]

@@ -1,4 +1,4 @@
-//! `dev.json`: where the router is, and each node's id, process, addresses and directory.
+//! `dev.json`: where the routers are, and each node's id, process, addresses and directory.
 //!
 //! It tells what is, not what was started: a node that was killed has `"pid": null`, and one that was
 //! started again or added by hand, in a `node-N` beside the others, is there with its own process. One that the cluster has
@@ -20,6 +20,16 @@ struct Dev {
     router: String,
     router_pid: Option<u32>,
     nodes: Vec<Node>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    zones: Vec<Zone>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Zone {
+    name: char,
+    router: String,
+    router_pid: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -30,6 +40,9 @@ struct Node {
     addr: String,
     admin: String,
     data_dir: PathBuf,
+    /// Unknown for a node that was started by hand.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<char>,
 }
 
 /// The file and what was last written to it.
@@ -90,9 +103,12 @@ fn look(cluster: &LocalCluster) -> Dev {
             addr: addr(|runtime| &runtime.addr, child.map(|child| child.addr.clone())),
             admin: addr(|runtime| &runtime.admin, child.map(|child| child.admin.clone())),
             data_dir: dir,
+            zone: cluster.zones().filter(|_| child.is_some() && pid == own).map(|zones| zones.name(number)),
         });
     }
-    Dev { router: cluster.router_url(), router_pid: cluster.router.pid(), nodes }
+    let routers = cluster.zone_routers();
+    let zones = routers.map(|(name, router)| Zone { name, router: router.url(), router_pid: router.pid() });
+    Dev { router: cluster.router_url(), router_pid: cluster.router.pid(), nodes, zones: zones.collect() }
 }
 
 /// The process that a node's directory says it belongs to, if it is alive and one of ours: after a kill the

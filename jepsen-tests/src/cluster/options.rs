@@ -1,6 +1,7 @@
 //! What a cluster is started with.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// What to start.
 #[derive(Debug, Clone)]
@@ -12,6 +13,8 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// Zones of the nodes in turn; none when empty.
     pub zones: Vec<String>,
+    /// One-way delays from each of the zones to each, which need `links`. With them, the routers are in zones too.
+    pub delays: Vec<Vec<Duration>>,
     pub routers: usize,
     /// Whether everything sent to a node passes a proxy that can hold, delay and break it ([`Links`](crate::proxy::Links)).
     pub links: bool,
@@ -37,9 +40,13 @@ pub struct Preload {
 impl Options {
     /// The environment of the node that is started as the `number`th, from 1.
     pub(super) fn env_of(&self, number: usize) -> Vec<(String, String)> {
+        self.env.iter().cloned().chain(self.zone_of(number)).collect()
+    }
+
+    /// The variable that names the zone of the `number`th node or router. A router of a release ignores it.
+    pub(super) fn zone_of(&self, number: usize) -> Option<(String, String)> {
         let zone = self.zones.iter().cycle().nth(number - 1);
-        let zone = zone.map(|zone| ("BOROUGH_ZONE".to_owned(), zone.clone()));
-        self.env.iter().cloned().chain(zone).collect()
+        zone.map(|zone| ("BOROUGH_ZONE".to_owned(), zone.clone()))
     }
 }
 
@@ -51,6 +58,7 @@ impl Default for Options {
             replicas: 3,
             env: Vec::new(),
             zones: Vec::new(),
+            delays: Vec::new(),
             routers: 1,
             links: false,
             preload: None,

@@ -21,7 +21,7 @@ use super::machine::{self, Order, restart_excused};
 use super::processes::{choose, kill, kill_router, launch, launch_router, roll, roll_back};
 use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, copies, damage, membership, partitions, reorder,
-    reshape, resharding, router_links,
+    reshape, resharding, router_links, zones,
 };
 use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
@@ -45,6 +45,7 @@ enum Undo {
     Launch(Vec<usize>),
     Resume(usize),
     LaunchRouter(usize),
+    LaunchZone(zones::Killed),
     Links,
     /// With the calls that were cut before.
     Callers(u64),
@@ -248,6 +249,7 @@ impl Director {
             }
             Undo::Resume(node) => self.resume(field, node)?,
             Undo::LaunchRouter(at) => launch_router(field, at).await?,
+            Undo::LaunchZone(killed) => zones::restore(field, killed).await?,
             Undo::Links => {
                 let effects: u64 =
                     field.with(|cluster| cluster.links.iter().map(|links| links.clear(fault)).sum());
@@ -447,6 +449,14 @@ impl Director {
             }
             Nemesis::CopiedDirectory => Ok((None, copies::start_copies(field, event.fault, &mut rng).await?)),
             Nemesis::RouterLinks => Ok((None, router_links::cut(field, event.fault, &mut rng).await?)),
+            Nemesis::Zones => {
+                let zone = rng.random_range(0..zones::NAMES.len());
+                if rng.random_bool(0.5) {
+                    return Ok((Some(Undo::Links), zones::isolate(field, event.fault, zone)?));
+                }
+                let (killed, met) = zones::kill(field, &self.some_awake(field).await?, zone)?;
+                Ok((Some(Undo::LaunchZone(killed)), met))
+            }
             Nemesis::Split | Nemesis::Reshard => {
                 Ok((None, resharding::series(field, event.nemesis == Nemesis::Reshard, &mut rng).await?))
             }

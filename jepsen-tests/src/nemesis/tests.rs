@@ -66,7 +66,7 @@ fn mix_makes_what_the_machine_can() {
     };
     let (with, without) = (met(true), met(false));
     assert!(with.contains(&Nemesis::PowerLossAll) && with.contains(&Nemesis::DiskFull));
-    for nemesis in [Nemesis::BitFlip, Nemesis::ClockJump, Nemesis::Upgrade] {
+    for nemesis in [Nemesis::BitFlip, Nemesis::ClockJump, Nemesis::Upgrade, Nemesis::Zones] {
         assert!(!with.contains(&nemesis), "{nemesis:?}");
     }
     assert!(without.iter().all(|nemesis| !nemesis.needs_preload()), "{without:?}");
@@ -84,6 +84,16 @@ fn each_nemesis_has_a_schedule_of_its_own_beside_the_others() {
     assert!(of_lane(&both, 1).iter().all(|(_, nemesis, ..)| *nemesis == Nemesis::Membership));
     let faults: std::collections::BTreeSet<usize> = both.iter().map(|event| event.fault).collect();
     assert_eq!(faults.len() * 2, both.len(), "their numbers are distinct");
+}
+
+#[test]
+fn zones_are_unevenly_far_apart_and_odd_seeds_place_the_leaders() {
+    for seed in 0..20 {
+        let delays = zones::delays(seed);
+        let distinct: std::collections::BTreeSet<_> = delays.iter().flatten().collect();
+        assert_eq!(distinct.len(), 4, "{delays:?}");
+        assert_eq!(zones::leader_zones(seed).is_some(), seed % 2 == 1);
+    }
 }
 
 #[test]

@@ -25,8 +25,8 @@ pub(super) const CUT_HOLD_MAX: &str = "1s";
 const PATIENCE: Duration = Duration::from_secs(30);
 const CUTS_PER_CHAIN: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(100);
-/// Reading a cut with documents of 1 MiB takes CPU time from the load.
-const COMBINED_PAUSE: Duration = Duration::from_secs(1);
+/// Reading a cut with documents of 1 MiB takes CPU time from the load, and a cut across zones holds writes for long.
+const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Backups {
     seeds: Vec<String>,
@@ -38,7 +38,8 @@ impl Backups {
     pub fn new(cluster: &Cluster, workload: Workload) -> Result<Self> {
         let dir = cluster.dir().join("backup");
         std::fs::create_dir(&dir)?;
-        let pause = if workload == Workload::Combined { COMBINED_PAUSE } else { PAUSE };
+        let is_slow = workload == Workload::Combined || !cluster.options().delays.is_empty();
+        let pause = if is_slow { LONG_PAUSE } else { PAUSE };
         Ok(Self { seeds: cluster.seeds(), storage: Storage::directory(&dir)?, pause })
     }
 

@@ -29,8 +29,9 @@ fn plans(length: Duration, seed: u64) -> impl Iterator<Item = Plan> {
         let seed = seed.wrapping_add(number);
         let possible = move |row: &Vec<Nemesis>| {
             // It takes long, and has splits, merges and moves of its own.
-            let combines =
-                |nemesis: &Nemesis| matches!(nemesis, Nemesis::None | Nemesis::Reshard | Nemesis::Mix);
+            let combines = |nemesis: &Nemesis| {
+                matches!(nemesis, Nemesis::None | Nemesis::Reshard | Nemesis::Zones | Nemesis::Mix)
+            };
             !(workload == Workload::Combined && !row.iter().any(combines)
                 || workload == Workload::Backup && row.contains(&Nemesis::NewAddresses))
         };

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 
 use super::default_artefacts;
 use crate::binary;
-use crate::nemesis::{Means, Nemesis, PAST_ROUTERS, left_out, schedule};
+use crate::nemesis::{Means, Nemesis, PAST_ROUTERS, left_out, schedule, zones};
 use crate::preload;
 use crate::proxy::End;
 use crate::workload::{Through, Workload};
@@ -65,6 +65,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(workload: Workload, nemeses: Vec<Nemesis>, length: Duration, seed: u64) -> Self {
         let nodes = nemeses.iter().map(|nemesis| nemesis.nodes_wanted()).max().unwrap_or(3).max(3);
+        let routers = if nemeses.contains(&Nemesis::Zones) { zones::NAMES.len() } else { 2 };
         Self {
             workload,
             nemeses,
@@ -74,7 +75,7 @@ impl Plan {
             shards: 8,
             callers: 12,
             rate: 300.0,
-            routers: 2,
+            routers,
             artefacts: None,
             engine: None,
             through: Through::Rest,

@@ -1,8 +1,8 @@
-//! `borough dev` with real nodes, when something gets in the way of its start.
+//! `borough dev` with real nodes, when something changes between its starts or gets in their way.
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use borough::local_cluster::{node_dir, read_runtime};
@@ -11,7 +11,7 @@ use jepsen_tests::http::Http;
 use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(50);
 
@@ -55,6 +55,35 @@ async fn dev_keeps_its_data_when_one_or_all_of_its_ports_are_taken() -> anyhow::
             "{status}: {}",
             dev.stderr()
         );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn dev_has_a_router_in_each_slow_zone_and_starts_again_without_them() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let zoned = ["--zones", "3", "--delay", "20ms"].map(str::to_owned).to_vec();
+    for (flags, zones, status) in [(zoned, ["a", "b", "c"], 201), (Vec::new(), [""; 3], 200)] {
+        let args = [dev_args(dir.path(), "2"), flags.clone()].concat();
+        let mut dev = Process::start("dev", dir.path(), &args, &[])?;
+        let http = Http::new(&dev.line("ready: ", LIMIT).await?)?;
+        until(LIMIT, "the nodes to be in their zones", || async {
+            let nodes = jepsen_tests::cluster::status(&http).await?.nodes;
+            ensure!(nodes.iter().map(|node| node.zone.as_str()).eq(zones), "{nodes:?}");
+            Ok(())
+        })
+        .await?;
+        let started = Instant::now();
+        http.put("/v1/users/1", &json!({})).expect(status).await?;
+        ensure!(flags.is_empty() || started.elapsed() >= Duration::from_millis(40), "a write left no zone");
+        let described: Value = serde_json::from_slice(&std::fs::read(dir.path().join("dev.json"))?)?;
+        let third = described.pointer("/zones/2/router").and_then(Value::as_str);
+        ensure!(third.is_some() != flags.is_empty(), "{described}");
+        if let Some(url) = third {
+            Http::new(url)?.get("/v1/users/1").expect(200).await?;
+        }
+        dev.signal(Signal::SIGINT)?;
+        ensure!(dev.wait_end(LIMIT).await?.success(), "{}", dev.stderr());
     }
     Ok(())
 }

@@ -19,6 +19,9 @@ pub struct Layout {
     pub engine: Option<String>,
     /// 0 until one is picked.
     pub router_port: u16,
+    /// Of the routers in the second and later zones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub more_router_ports: Vec<u16>,
     /// By number, from 1.
     pub nodes: Vec<Ports>,
 }

@@ -14,7 +14,10 @@ struct Pair {
 
 /// Node 1 connected to node 2.
 async fn pair() -> Pair {
-    let links = Links::default();
+    pair_over(Links::default()).await
+}
+
+async fn pair_over(links: Links) -> Pair {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = listener.local_addr().unwrap().to_string();
     let proxy = links.attach(WAY.1, &target).unwrap();
@@ -81,6 +84,20 @@ async fn a_lossy_link_breaks_and_a_slow_one_delivers_late() {
     links.set(0, vec![(WAY, Rule { reset: 1.0, ..Rule::default() })]);
     client.write_u8(2).await.unwrap();
     assert!(receive(&mut server).await.is_err());
+}
+
+#[tokio::test]
+async fn only_links_between_zones_are_slow_and_healing_keeps_them_so() {
+    let (far, none) = (Duration::from_millis(40), Duration::ZERO);
+    let zones = Links::in_zones(vec![vec![none, far], vec![far, none]]);
+    let Pair { links, mut client, mut server } = pair_over(zones).await;
+    links.heal();
+    let sent = Instant::now();
+    client.write_u8(1).await.unwrap();
+    assert_eq!(receive(&mut server).await.unwrap(), 1);
+    assert!(sent.elapsed() >= far);
+    assert_eq!(links.shared.distance((End::Router(1), End::Node(3))), Some(none));
+    assert_eq!(links.shared.distance((End::Outside, End::Node(2))), None);
 }
 
 #[test]

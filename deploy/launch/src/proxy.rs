@@ -15,12 +15,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio::task::JoinSet;
+
+use crate::process::POLL;
 
 const CHUNK_BYTES: usize = 16 << 10;
 /// Chunks on their way in one direction of a connection, at most.
 const CHUNKS_MAX: usize = 256;
+/// How late the runtime's timer may be.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
+const ANY_PORT: &str = "127.0.0.1:0";
 
 /// Who is at one end of a link, by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +41,25 @@ impl End {
         match self {
             Self::Node(number) => Some(Ipv4Addr::new(127, 0, 1, number)),
             Self::Router(number) => Some(Ipv4Addr::new(127, 0, 2, number)),
+            Self::Outside => None,
+        }
+    }
+
+    /// Checks that this system has those addresses. macOS has only 127.0.0.1.
+    pub(crate) fn check_addresses() -> anyhow::Result<()> {
+        for address in [Self::Node(1), Self::Router(1)].into_iter().filter_map(Self::outbound) {
+            std::net::TcpListener::bind((address, 0))
+                .with_context(|| format!("it lacks the loopback address {address}"))?;
+        }
+        Ok(())
+    }
+
+    /// Its zone, from 0, when nodes and routers are each put into `zones` zones in turn.
+    pub fn zone(self, zones: usize) -> Option<usize> {
+        match self {
+            Self::Node(number) | Self::Router(number) => {
+                usize::from(number).checked_sub(1)?.checked_rem(zones)
+            }
             Self::Outside => None,
         }
     }
@@ -88,6 +111,8 @@ struct Fault {
 
 #[derive(Debug)]
 struct Shared {
+    /// From each zone to each; empty without zones.
+    delays: Vec<Vec<Duration>>,
     /// By fault, so that faults may overlap.
     faults: Mutex<BTreeMap<usize, Fault>>,
     changed: watch::Sender<()>,
@@ -97,38 +122,47 @@ struct Shared {
 #[derive(Debug)]
 pub struct Links {
     shared: Arc<Shared>,
-    tasks: TaskTracker,
-    stop: CancellationToken,
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Default for Links {
     fn default() -> Self {
-        let shared = Shared { faults: Mutex::default(), changed: watch::Sender::new(()) };
-        Self { shared: Arc::new(shared), tasks: TaskTracker::new(), stop: CancellationToken::new() }
+        Self::in_zones(Vec::new())
     }
 }
 
 impl Links {
+    /// Links that always take the one-way delay `delays[from][to]` between the [zones](End::zone) of their ends. The delay of
+    /// a rule comes on top.
+    pub fn in_zones(delays: Vec<Vec<Duration>>) -> Self {
+        let shared = Shared { delays, faults: Mutex::default(), changed: watch::Sender::new(()) };
+        Self { shared: Arc::new(shared), tasks: Mutex::default() }
+    }
+
     /// Puts a proxy in front of `target`, the address on which `end` listens, and gives the proxy's address.
     ///
     /// # Errors
     /// When no port can be bound.
     pub fn attach(&self, end: End, target: &str) -> anyhow::Result<String> {
-        let listener = listener()?;
+        self.attach_at(ANY_PORT, end, target)
+    }
+
+    /// [`Self::attach`] with the proxy at `address`.
+    pub(crate) fn attach_at(&self, address: &str, end: End, target: &str) -> anyhow::Result<String> {
+        let listener = listen_at(address)?;
         let address = listener.local_addr().context("address of a proxy")?.to_string();
         let (shared, target) = (Arc::clone(&self.shared), target.to_owned());
-        let (tasks, stop) = (self.tasks.clone(), self.stop.clone());
-        self.tasks.spawn(async move {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(async move {
+            let mut connections = JoinSet::new();
             loop {
-                let accepted = tokio::select! {
-                    () = stop.cancelled() => return,
-                    accepted = listener.accept() => accepted,
+                let Ok((client, peer)) = listener.accept().await else {
+                    // Its caller gave up, or no file descriptor is left.
+                    tokio::time::sleep(POLL).await;
+                    continue;
                 };
-                // What cannot be accepted was given up by its caller.
-                let Ok((client, peer)) = accepted else { continue };
+                while connections.try_join_next().is_some() {}
                 let way = (End::of(peer.ip()), end);
-                let carried = carry(client, target.clone(), way, Arc::clone(&shared));
-                tasks.spawn(stop.clone().run_until_cancelled_owned(carried));
+                connections.spawn(carry(client, target.clone(), way, Arc::clone(&shared)));
             }
         });
         Ok(address)
@@ -154,16 +188,15 @@ impl Links {
     }
 }
 
-impl Drop for Links {
-    fn drop(&mut self) {
-        self.stop.cancel();
-        self.tasks.close();
-    }
-}
-
 impl Shared {
     fn faults(&self) -> MutexGuard<'_, BTreeMap<usize, Fault>> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The delay between the zones of a way's ends.
+    fn distance(&self, (from, to): Way) -> Option<Duration> {
+        let zones = self.delays.len();
+        self.delays.get(from.zone(zones)?)?.get(to.zone(zones)?).copied()
     }
 
     /// The sum of what all faults want.
@@ -213,8 +246,12 @@ impl Shared {
 ///
 /// # Errors
 /// When none can be bound.
-pub(crate) fn listener() -> anyhow::Result<TcpListener> {
-    let bound = std::net::TcpListener::bind("127.0.0.1:0").context("bind a proxy")?;
+pub fn listener() -> anyhow::Result<TcpListener> {
+    listen_at(ANY_PORT)
+}
+
+fn listen_at(address: &str) -> anyhow::Result<TcpListener> {
+    let bound = std::net::TcpListener::bind(address).context("bind a proxy")?;
     bound.set_nonblocking(true).context("bind a proxy")?;
     TcpListener::from_std(bound).context("bind a proxy")
 }
@@ -243,6 +280,18 @@ async fn carry(mut client: TcpStream, target: String, way: Way, shared: Arc<Shar
     }
 }
 
+/// A thread sleeps for the last part, because the timer's error would show in measured latencies.
+async fn wait_until(due: Instant) {
+    let left = move || due.saturating_duration_since(Instant::now());
+    if left() > TIMER_SLACK {
+        tokio::time::sleep(left().saturating_sub(TIMER_SLACK)).await;
+    }
+    if !left().is_zero() {
+        // It fails only when the runtime is stopping.
+        let _ = tokio::task::spawn_blocking(move || std::thread::sleep(left())).await;
+    }
+}
+
 /// A chunk and when it came; an empty one is the end.
 type Chunk = (Instant, std::io::Result<Vec<u8>>);
 
@@ -252,6 +301,7 @@ async fn pump(
     way: Way,
     shared: &Shared,
 ) -> std::io::Result<()> {
+    let distance = shared.distance(way).unwrap_or_default();
     let (sender, mut chunks) = mpsc::channel::<Chunk>(CHUNKS_MAX);
     let read = async move {
         loop {
@@ -271,8 +321,8 @@ async fn pump(
             let rule = shared.pass(way).await;
             if !rule.delay.is_zero() {
                 shared.met(way, |rule| !rule.delay.is_zero());
-                tokio::time::sleep_until((came + rule.delay).into()).await;
             }
+            wait_until(came + distance + rule.delay).await;
             // It may have been held meanwhile.
             shared.pass(way).await;
             let chunk = chunk?;
@@ -295,5 +345,4 @@ async fn pump(
 }
 
 #[cfg(test)]
-#[path = "proxy_tests.rs"]
 mod tests;
