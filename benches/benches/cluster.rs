@@ -26,6 +26,8 @@ mod overload;
 mod queries;
 #[path = "cluster/recover.rs"]
 mod recover;
+#[path = "cluster/regions.rs"]
+mod regions;
 #[path = "cluster/scrub.rs"]
 mod scrub;
 #[path = "cluster/split.rs"]
@@ -103,6 +105,8 @@ enum Command {
     Feed(feed::Args),
     /// Time from when a delayed job is due until a worker has it, while many others wait.
     Jobs(jobs::Args),
+    /// Latencies in round trips on three zones with a delay between them, and the share of stale reads that stay local.
+    Regions(regions::Args),
     /// Read latency right after a node is paused.
     Pause,
     /// Count elections while a closed-loop load saturates all CPUs. None are expected.
@@ -215,7 +219,7 @@ fn run(cli: &Cli) -> Result<()> {
         let dir = tempfile::tempdir().context("make a directory for the cluster")?;
         let args = &cli.cluster;
         let shards = if matches!(cli.command, Command::Split(_)) { 1 } else { args.shards };
-        let options = local_cluster::Options {
+        let mut options = local_cluster::Options {
             nodes: args.nodes,
             shards,
             engine: Some(args.engine.clone()),
@@ -223,7 +227,13 @@ fn run(cli: &Cli) -> Result<()> {
             node_args: args.node_arg.clone(),
             ..local_cluster::Options::new(binary(args)?, dir.path())
         };
-        let mut cluster = LocalCluster::start(options).await?;
+        let mut zones = None;
+        if let Command::Regions(across) = &cli.command {
+            zones = Some(across.zones()?);
+            options.node_args.push(regions::LEADER_ZONES.to_owned());
+        }
+        let mut cluster = LocalCluster::prepare_in(options, zones)?;
+        cluster.start_all().await?;
         cluster.wait_ready(READY_WITHIN).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;
         println!("{} nodes, {shards} shards, engine {}", args.nodes, args.engine);
@@ -246,6 +256,7 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
+            Command::Regions(args) => Box::pin(regions::run(&cluster, args)).await?,
             Command::Pause => overload::pause(&cluster).await?,
             Command::Steady { seconds, connections } => {
                 let load = Options {
