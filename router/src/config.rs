@@ -31,6 +31,9 @@ pub struct Config {
     /// gRPC addresses of nodes, `host:port`. One that answers is enough: it names the others.
     #[garde(custom(node_count), inner(custom(addr)))]
     pub nodes: Vec<String>,
+    /// Reads that any replica may answer go first to the nodes with this `zone`. Empty: to any replica.
+    #[garde(length(max = 64))]
+    pub zone: String,
     /// Serve the web console at `/console`.
     #[garde(skip)]
     pub console: bool,
@@ -181,6 +184,7 @@ impl Default for Config {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             nodes: Vec::new(),
+            zone: String::new(),
             console: true,
             outbound_address: String::new(),
             threads: 0,

@@ -3,6 +3,7 @@
 //! Heads that pass hyper's bounds never get here: a target longer than 64 KiB, more than 100 fields or some 400 KiB. What it
 //! answers to those, and to what is no HTTP, `listener` completes.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,7 @@ use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::listen::Listener;
 use borough_proto::metrics::recorder;
+use borough_proto::wire::NodeState;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
@@ -93,9 +95,11 @@ pub async fn run_with_handle(
     let bound = tcp.local_addr();
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let forwarder = Forwarder::start(config.nodes.clone(), settings(&config, &security), &tasks, &stop);
+    forwarder.prefer_zone(&config.zone);
     let app = Arc::new(App::new(config, forwarder, security));
     tasks.spawn(stop.clone().run_until_cancelled_owned(recorder::upkeep()));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(check_zone(Arc::clone(&app))));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
     info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
     on_bound(bound, Handle(Arc::clone(&app)));
@@ -150,6 +154,25 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
             warn!(in_flight, "drain timed out; exiting with requests in flight");
             Err(RunError::DrainTimeout { after: app.config.drain_timeout })
         }
+    }
+}
+
+/// Warns whenever the cluster turns out to have no node in the router's zone.
+async fn check_zone(app: Arc<App>) {
+    let (zone, watch) = (&app.config.zone, app.forwarder.watch());
+    let (mut epochs, mut was_missing) = (watch.epochs(), false);
+    epochs.mark_changed();
+    while !zone.is_empty() && epochs.changed().await.is_ok() {
+        let map = watch.map();
+        let members = map.nodes().iter().filter(|node| node.state() != NodeState::Removed);
+        let zones: BTreeSet<&String> = members.map(|node| &node.zone).collect();
+        let is_missing = !zones.is_empty() && !zones.contains(zone);
+        match (was_missing, is_missing) {
+            (false, true) => warn!(zone, ?zones, "no node is in this router's zone; reads go to any replica"),
+            (true, false) => info!(zone, "a node is in this router's zone now"),
+            (false, false) | (true, true) => {}
+        }
+        was_missing = is_missing;
     }
 }
 

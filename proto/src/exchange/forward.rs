@@ -3,7 +3,7 @@
 //! A write keeps its session and sequence through all attempts, so it is never applied twice. How it ends is one of three:
 //! an answer, *not applied* (no attempt can have been proposed) or *unknown* (I9). One deadline spans all attempts (I8).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,9 +11,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::pool::{Pool, PoolSettings};
+use super::route::local_replicas;
 use super::sequence::Sessions;
 use super::tries::Tries;
 use super::watch::MapWatch;
+use crate::cluster_map::ClusterMap;
 use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
 use crate::problem::ProblemKind;
@@ -136,6 +138,7 @@ pub struct Forwarder {
     pub(super) attempt: Duration,
     pub(super) retries: overload::Extra,
     hedges: overload::Extra,
+    zone: OnceLock<String>,
 }
 
 impl Forwarder {
@@ -153,6 +156,7 @@ impl Forwarder {
             attempt: settings.attempt,
             retries: overload::Extra::retries(settings.pool.caller),
             hedges: overload::Extra::hedges(settings.pool.caller),
+            zone: OnceLock::new(),
         });
         let (watching, stop) = (Arc::clone(&this), stop.clone());
         tracker.spawn(async move {
@@ -161,6 +165,22 @@ impl Forwarder {
             watching.watch.run(&watching.pool, &stop).await;
         });
         this
+    }
+
+    /// Sends reads that any replica may answer to `zone` first. An empty name is no zone, and only the first zone counts.
+    pub fn prefer_zone(&self, zone: &str) {
+        if !zone.is_empty() {
+            self.zone.get_or_init(|| zone.to_owned());
+        }
+    }
+
+    pub(super) fn zone(&self) -> Option<&str> {
+        self.zone.get().map(String::as_str)
+    }
+
+    /// The nodes that are asked first where any replica may answer. Empty if all are alike.
+    fn local_replicas(&self, map: &ClusterMap, shard: &wire::ShardInfo) -> Vec<NodeId> {
+        local_replicas(map, shard, self.zone(), |node| self.pool.backlog(node))
     }
 
     /// The cluster map, as it is kept current.
@@ -255,7 +275,7 @@ impl Forwarder {
         if let Err(detail) = self.check_format(shard, &units) {
             return Err(tries.error(Why::OutdatedNode, &detail));
         }
-        let first_sent = std::sync::OnceLock::new();
+        let first_sent = OnceLock::new();
         let age_ms = || {
             let now = Instant::now();
             u32::try_from((now - *first_sent.get_or_init(|| now)).as_millis()).unwrap_or(u32::MAX)

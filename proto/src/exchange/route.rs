@@ -1,14 +1,17 @@
 //! Which node to ask next. Pure: it decides from the map, the hints and what was tried, and sends nothing.
 
 use super::topology::Topology;
+use crate::cluster_map::ClusterMap;
 use crate::id::{NodeId, ShardId};
 use crate::wire;
 
 /// What one request has tried in this round. A round ends when no replica is left.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(super) struct Route<'a> {
     /// Any replica may answer, not only the leader.
     anyone: bool,
+    /// While any replica may answer, those in this zone are asked first.
+    zone: Option<&'a str>,
     /// Named by the last fault.
     hint: Option<NodeId>,
     failed: Vec<NodeId>,
@@ -19,9 +22,13 @@ pub(super) struct Route {
 /// Hints followed at once; after that replicas disagree about the leader and need a moment.
 const REDIRECTS_MAX: u32 = 2;
 
-impl Route {
+impl<'a> Route<'a> {
     pub(super) fn new(anyone: bool) -> Self {
-        Self { anyone, hint: None, failed: Vec::new(), redirects: 0 }
+        Self { anyone, zone: None, hint: None, failed: Vec::new(), redirects: 0 }
+    }
+
+    pub(super) fn near(self, zone: Option<&'a str>) -> Self {
+        Self { zone, ..self }
     }
 
     pub(super) fn anyone(&self) -> bool {
@@ -61,6 +68,13 @@ impl Route {
             && let Some(leader) = leader()
         {
             return Some(leader);
+        }
+        if self.anyone {
+            let mut local = local_replicas(topology.map(), info, self.zone, &load);
+            local.retain(|node| !self.failed.contains(node));
+            if !local.is_empty() {
+                return less_busy(&local, load);
+            }
         }
         let untried = |role| {
             let replicas = info.replicas.iter().filter(move |replica| replica.role() == role);
@@ -111,6 +125,19 @@ impl Route {
     }
 }
 
+/// The nodes in `zone` that vote in the shard and can be called. A leaving replica votes until its move ends.
+pub(super) fn local_replicas(
+    map: &ClusterMap,
+    info: &wire::ShardInfo,
+    zone: Option<&str>,
+    load: impl Fn(NodeId) -> Option<usize>,
+) -> Vec<NodeId> {
+    let Some(zone) = zone else { return Vec::new() };
+    let voters = info.replicas.iter().filter(|replica| replica.role() != wire::ReplicaRole::Learner);
+    let is_local = |&node: &NodeId| map.node(node).is_some_and(|node| node.zone == zone);
+    voters.map(|replica| NodeId(replica.node)).filter(is_local).filter(|&node| load(node).is_some()).collect()
+}
+
 fn any_of(nodes: &[NodeId]) -> Option<NodeId> {
     if nodes.is_empty() {
         return None;
@@ -132,13 +159,15 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster_map::ClusterMap;
 
+    /// Node `n` is in zone `zn`.
     fn topology(voters: &[u64]) -> Topology {
         let replica = |&node| wire::ReplicaInfo { id: node, node, role: wire::ReplicaRole::Voter.into() };
         let replicas = voters.iter().map(replica).collect();
+        let node = |&id| wire::NodeInfo { id, zone: format!("z{id}"), ..Default::default() };
         let map = wire::ClusterMap {
             epoch: 1,
+            nodes: voters.iter().map(node).collect(),
             shards: vec![wire::ShardInfo { id: 0, first: 0, last: u64::MAX, epoch: 9, replicas }],
             ..Default::default()
         };
@@ -186,6 +215,37 @@ mod tests {
             assert_eq!(route.next(&topology, SHARD, load).unwrap().0, NodeId(2));
             route.leader_only();
             assert_eq!(route.next(&topology, SHARD, load).unwrap().0, NodeId(1));
+        }
+    }
+
+    #[test]
+    fn the_local_replica_is_asked_first_unless_it_is_dead_or_too_stale() {
+        let topology = topology(&[1, 2, 3]);
+        topology.set_leader(SHARD, NodeId(1));
+        let local = NodeId(2);
+        let near = |anyone| Route::new(anyone).near(Some("z2"));
+        let busy = |node| Some(if node == local { 100 } else { 0 });
+        for _ in 0..20 {
+            let mut route = near(true);
+            assert_eq!(route.next(&topology, SHARD, busy).unwrap().0, local);
+            route.fail(local);
+            assert_ne!(route.next(&topology, SHARD, busy).unwrap().0, local, "it failed");
+            let dead = |node| (node != local).then_some(0);
+            assert_ne!(near(true).next(&topology, SHARD, dead).unwrap().0, local, "it cannot be called");
+        }
+        let mut too_stale = near(true);
+        too_stale.leader_only();
+        for mut route in [too_stale, near(false)] {
+            assert_eq!(route.next(&topology, SHARD, busy).unwrap().0, NodeId(1));
+        }
+    }
+
+    #[test]
+    fn a_zone_without_nodes_leaves_the_choice_to_the_load() {
+        let topology = topology(&[1, 2]);
+        for idle in [NodeId(1), NodeId(2)] {
+            let load = |node| Some(usize::from(node != idle));
+            assert_eq!(Route::new(true).near(Some("z9")).next(&topology, SHARD, load).unwrap().0, idle);
         }
     }
 

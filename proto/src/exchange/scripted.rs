@@ -128,6 +128,7 @@ fn one_shard(addrs: &[String]) -> wire::ClusterMap {
     let node = |(id, addr): (u64, &String)| wire::NodeInfo {
         id,
         addr: addr.clone(),
+        zone: format!("z{id}"),
         state: wire::NodeState::Member.into(),
         ..Default::default()
     };

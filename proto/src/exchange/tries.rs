@@ -33,7 +33,7 @@ pub(super) struct Tries<'a> {
     shard: ShardId,
     deadline: Instant,
     started: Instant,
-    route: Route,
+    route: Route<'a>,
     /// Whether it is a write.
     pub(super) writes: bool,
     /// An attempt may have been proposed whose answer never came.
@@ -70,7 +70,7 @@ impl<'a> Tries<'a> {
             shard,
             deadline,
             started: Instant::now(),
-            route: Route::new(anyone),
+            route: Route::new(anyone).near(forwarder.zone()),
             writes: false,
             tainted: false,
             attempts: 0,

@@ -95,8 +95,8 @@ impl Forwarder {
         self.scatter(shards, &[], read, came, deadline).await
     }
 
-    /// The node to ask first for a read of `shard`, and the shard's epoch. Where any replica may answer, it prefers a
-    /// node that `is_asked` anyway.
+    /// The node to ask first for a read of `shard`, and the shard's epoch. Where any replica may answer, it prefers the
+    /// caller's zone, and then a node that `is_asked` anyway.
     pub(crate) fn node_for(
         &self,
         shard: ShardId,
@@ -109,9 +109,13 @@ impl Forwarder {
             return Some((topology.leader(shard)?, info.epoch));
         }
         let voters = info.replicas.iter().filter(|replica| replica.role() == wire::ReplicaRole::Voter);
-        match voters.map(|replica| NodeId(replica.node)).find(|&node| is_asked(node)) {
+        let mut nodes = self.local_replicas(topology.map(), info);
+        if nodes.is_empty() {
+            nodes.extend(voters.map(|replica| NodeId(replica.node)));
+        }
+        match nodes.into_iter().find(|&node| is_asked(node)) {
             Some(node) => Some((node, info.epoch)),
-            None => Route::new(true).next(&topology, shard, |node| self.pool.backlog(node)),
+            None => Route::new(true).near(self.zone()).next(&topology, shard, |node| self.pool.backlog(node)),
         }
     }
 

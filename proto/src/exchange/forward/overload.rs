@@ -4,6 +4,7 @@
 //! is refused whole, and calls between nodes are never affected.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use metrics::{Counter, counter};
 use rand::seq::IndexedRandom as _;
@@ -17,6 +18,8 @@ use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_request::Op};
 
 const HEDGED_PERCENT: u64 = 5;
+/// A replica in the caller's zone gets at least this long, so that only trouble sends its reads to another zone.
+const LOCAL_HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// The budget and counters of one kind of extra attempt.
 pub(crate) struct Extra {
@@ -70,7 +73,9 @@ impl Forwarder {
         let percent = |&(_, percent): &(NodeId, u32)| percent;
         match id.and_then(|id| topology.map().shard_of_id(id)) {
             Some(shard) if any_replica => {
-                shard.replicas.iter().map(|replica| of(replica.node)).min_by_key(percent)
+                let local = self.local_replicas(topology.map(), shard);
+                let local = local.into_iter().map(|node| of(node.get())).min_by_key(percent);
+                local.or_else(|| shard.replicas.iter().map(|replica| of(replica.node)).min_by_key(percent))
             }
             Some(shard) => topology.leader(ShardId(shard.id)).map(|leader| of(leader.get())),
             None => topology.map().nodes().iter().map(|node| of(node.id)).max_by_key(percent),
@@ -85,7 +90,9 @@ impl Forwarder {
             None => topology.map().shards().choose(&mut rand::rng()),
         }?;
         if any_replica {
-            return shard.replicas.choose(&mut rand::rng()).map(|replica| NodeId(replica.node));
+            let local = self.local_replicas(topology.map(), shard).choose(&mut rand::rng()).copied();
+            return local
+                .or_else(|| shard.replicas.choose(&mut rand::rng()).map(|replica| NodeId(replica.node)));
         }
         topology.leader(ShardId(shard.id))
     }
@@ -99,7 +106,7 @@ impl Forwarder {
         let Some(first) = tries.attempt(|| Op::Read(read.clone()), |_| 0)? else { return Ok(None) };
         self.hedges.budget.deposit();
         let (node, started) = (first.node, Instant::now());
-        let delay = self.pool.health(node, Health::hedge_delay).unwrap_or(self.attempt);
+        let delay = self.hedge_delay(node);
         let mut call = pin!(self.pool.call(node, first.request, first.until));
         let result = match timeout_at(started + delay, &mut call).await {
             Ok(result) => result,
@@ -111,6 +118,13 @@ impl Forwarder {
         };
         self.pool.health(node, |health| health.read_took(started.elapsed()));
         tries.settle(node, result).await
+    }
+
+    /// One healthy read in 20 outlasts the usual delay, which is too many to send out of the zone.
+    fn hedge_delay(&self, node: NodeId) -> Duration {
+        let usual = self.pool.health(node, Health::hedge_delay).unwrap_or(self.attempt);
+        let is_in = |zone: &str| self.watch.topology().map().node(node).is_some_and(|node| node.zone == zone);
+        if self.zone().is_some_and(is_in) { (usual * 2).max(LOCAL_HEDGE_DELAY_MIN) } else { usual }
     }
 
     async fn hedge(&self, mut tries: Tries<'_>, read: &wire::Read) -> Option<wire::DataReply> {

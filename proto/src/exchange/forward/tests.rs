@@ -11,6 +11,7 @@ use crate::wire::{Fault, FaultCode, data_reply, data_request};
 
 mod overload;
 mod relay;
+mod zones;
 
 const SHARD: ShardId = ShardId(0);
 /// Reads that turn to a dead node first: far more than the probes that it may cost.
