@@ -104,6 +104,9 @@ pub struct PlacementConfig {
     /// Concurrent moves in the cluster, at most two per node. Adding a replica to an unwritten shard does not count.
     #[garde(range(min = 1, max = 64))]
     pub moves_max: usize,
+    /// Leaders move to the first of these zones that has a healthy, caught-up voter, and shards keep a replica in each.
+    #[garde(length(max = 16), inner(length(min = 1, max = 64)))]
+    pub leader_zones: Vec<String>,
     /// Whether shards split by themselves. Unset: only in clusters that were created without a number of shards.
     #[garde(skip)]
     pub auto_split: Option<bool>,
@@ -175,9 +178,9 @@ pub struct LimitsConfig {
     /// Bytes of writes proposed and not yet applied; more are refused with `busy`.
     #[garde(range(min = 2 << 20))]
     pub proposed_bytes_max: u64,
-    /// How long a backup's cut may hold writes back.
-    #[serde(with = "humantime_serde")]
-    #[garde(custom(at_least::<1>))]
+    /// How long a backup's cut may hold writes back. Zero is `auto`: it follows the round trips to the peers.
+    #[serde(with = "zero_duration_is_auto")]
+    #[garde(if(cond = !self.cut_hold_max.is_zero(), custom(at_least::<1>)))]
     pub cut_hold_max: Duration,
     /// Applied writes that the engine has yet to be given, over all shards, in bytes. The log has them, too.
     #[garde(range(min = 1 << 16))]
@@ -265,6 +268,7 @@ impl Default for PlacementConfig {
             rebalance: true,
             settle: Duration::from_secs(10),
             moves_max: 4,
+            leader_zones: Vec::new(),
             auto_split: None,
             split_bytes: 4 << 30,
             keep_replaced: Duration::from_secs(120),
@@ -279,7 +283,7 @@ impl Default for LimitsConfig {
             queue_delay_max: admission::QUEUE_DELAY_MAX,
             queue_length_min: admission::QUEUE_LENGTH_MIN,
             proposed_bytes_max: 64 << 20,
-            cut_hold_max: Duration::from_millis(50),
+            cut_hold_max: Duration::ZERO,
             engine_buffer_bytes_max: 64 << 20,
             idempotency_bytes_max: 0,
             changes_bytes_max: 64 << 20,
@@ -383,6 +387,25 @@ mod zero_is_auto {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
         Ok(Option::<NonZeroU64>::deserialize(deserializer)?.map_or(0, NonZeroU64::get))
+    }
+}
+
+/// The same for a duration.
+mod zero_duration_is_auto {
+    use std::time::Duration;
+
+    use serde::de::Error as _;
+    use serde::{Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        humantime_serde::serialize(&Some(*value).filter(|value| !value.is_zero()), serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        match humantime_serde::deserialize::<Option<Duration>, D>(deserializer)? {
+            Some(value) if value.is_zero() => Err(D::Error::custom("must be at least 1ms")),
+            value => Ok(value.unwrap_or_default()),
+        }
     }
 }
 

@@ -49,8 +49,11 @@ kinds! {
 
     LOW_REDUNDANCY "low_redundancy" "redundancy";
     SHARED_ZONE "shared_zone" "zones";
+    LEADER_ZONE_UNKNOWN "leader_zone_unknown" "zones";
     OPERATION_STUCK "operation_stuck" "operations";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";
+
+    LINK_SLOW "link_slow" "latency";
 
     DISK_FULL "disk_full" "disks";
     WRITES_BLOCKED "writes_blocked" "disks";

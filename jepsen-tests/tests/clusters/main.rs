@@ -40,6 +40,7 @@ mod slow {
     pub mod full_follower;
     pub mod growth;
     pub mod identity;
+    pub mod locality;
     pub mod lost_quorum;
     pub mod moves;
     pub mod node_kills;
@@ -54,6 +55,7 @@ mod slow {
     pub mod replica_count;
     pub mod replicas;
     pub mod resharding;
+    pub mod slow_links;
     pub mod tenants;
     pub mod unavailable;
 }

@@ -84,6 +84,7 @@ pub async fn run(node: Arc<Node>) {
         if led_term != Some(view.term) {
             led_term = Some(view.term);
             complete = None;
+            even = None;
         }
         if node.leaving.load(std::sync::atomic::Ordering::Relaxed) {
             continue;
@@ -106,8 +107,8 @@ pub async fn run(node: Arc<Node>) {
                 Asked { catalog: catalog.clone(), standings, rebalance: settled && placement.rebalance };
             let led = picture(map, &observed);
             let leaders_settled = leaders.settled(led.clone(), LEADERS_SETTLE);
-            // Who may lead depends on where replicas are, too.
-            let led = (map.epoch, asked.standings.clone(), led);
+            // Who may lead depends on where replicas are and whether they have caught up, too.
+            let led = (map.epoch, asked.standings.clone(), led, plan::unfit(map, &observed));
             let allowed = Allowed {
                 judge,
                 plan: complete.as_ref() != Some(&asked),

@@ -118,7 +118,8 @@ fn assemble(
         catalog: CatalogMachine::new(map.clone()),
         observed: Mutex::new(
             Observed::new(config.raft.suspect_after, config.raft.down_after)
-                .with_disk_free_bytes_min(config.limits.disk_free_bytes_min),
+                .with_disk_free_bytes_min(config.limits.disk_free_bytes_min)
+                .with_leader_zones(config.placement.leader_zones.clone()),
         ),
         traffic: Arc::new(Traffic::new(&config.limits)),
         engine,

@@ -120,7 +120,13 @@ pub struct Transfer {
 /// removed from leaving nodes first and closed nodes second, even if another choice would save a move,
 /// because a silent node is the least reliable.
 pub fn plan(cluster: &Cluster) -> Plan {
-    let map = Map::of(cluster);
+    plan_in(cluster, &[])
+}
+
+/// [`plan`] with leaders in the first of `leader_zones` that can have them. Each group gets a replica in each of
+/// these zones, as far as it has replicas, even if that leaves the nodes uneven.
+pub(crate) fn plan_in(cluster: &Cluster, leader_zones: &[String]) -> Plan {
+    let map = Map::preferring(cluster, leader_zones);
     let needs = map.needs(cluster);
     let targets = map.targets(&needs);
 
@@ -149,8 +155,18 @@ pub fn plan(cluster: &Cluster) -> Plan {
 /// transfers. A leaving node leads a group only if that has no replica on an open node. A closed node keeps
 /// the groups that it leads and gets no more. Groups without a leader are skipped.
 pub fn spread_leaders(cluster: &Cluster) -> Vec<Transfer> {
-    let map = Map::of(cluster);
-    map.leaders(sorted(cluster).into_iter().map(|group| (group, unique(group))))
+    spread_leaders_in(cluster, &[], |_, _| true)
+}
+
+/// [`spread_leaders`] among the replicas that `may_lead`, and of those only in the first of `leader_zones` that has one.
+pub(crate) fn spread_leaders_in(
+    cluster: &Cluster,
+    leader_zones: &[String],
+    may_lead: impl Fn(GroupId, NodeId) -> bool,
+) -> Vec<Transfer> {
+    let able = |group: &Group| unique(group).into_iter().filter(|&node| may_lead(group.id, node)).collect();
+    let map = Map::preferring(cluster, leader_zones);
+    map.leaders(sorted(cluster).into_iter().map(|group| (group, able(group))))
 }
 
 /// A lower bound on the moves of any plan that is equally even. It is the sum of:
@@ -294,6 +310,8 @@ struct Map {
     open: usize,
     /// Indexed by replica count: the per-zone limit for a group with no replicas on closed nodes.
     levels: Vec<usize>,
+    /// The zones in which leaders belong, the best first.
+    leader_zones: Vec<usize>,
 }
 
 /// One group's current and desired replicas.
@@ -315,6 +333,8 @@ struct Need<'a> {
     wanted: usize,
     /// The most replicas that one zone may hold.
     level: usize,
+    /// The leader zones that must hold a replica.
+    pinned: Vec<usize>,
     short: bool,
 }
 
@@ -326,6 +346,10 @@ impl Need<'_> {
 
 impl Map {
     fn of(cluster: &Cluster) -> Map {
+        Map::preferring(cluster, &[])
+    }
+
+    fn preferring(cluster: &Cluster, leader_zones: &[String]) -> Map {
         let mut nodes: Vec<&Node> = cluster.nodes.iter().collect();
         nodes.sort_by_key(|node| node.id);
         nodes.dedup_by_key(|node| node.id);
@@ -352,7 +376,13 @@ impl Map {
         let factor = cluster.replication_factor.max(1);
         let staying = places.iter().filter(|place| place.standing != Standing::Leaving).count();
         let open = zones.iter().map(|zone| zone.open.len()).sum();
-        let mut map = Map { factor, places, zones, staying, open, levels: Vec::new() };
+        let mut map =
+            Map { factor, places, zones, staying, open, levels: Vec::new(), leader_zones: Vec::new() };
+        for zone in leader_zones.iter().filter_map(|name| names.get(name.as_str())) {
+            if !map.leader_zones.contains(zone) {
+                map.leader_zones.push(*zone);
+            }
+        }
         map.levels = (0..=factor.min(open)).map(|wanted| map.level(wanted, &[])).collect();
         map
     }
@@ -405,7 +435,8 @@ impl Map {
     /// Fewest and most replicas of the group in the zone.
     fn limits(&self, need: &Need, zone: usize) -> (usize, usize) {
         let capacity = self.capacity(zone, &need.closed);
-        (capacity.min(need.level.saturating_sub(1)), capacity.min(need.level))
+        let fewest = need.level.saturating_sub(1).max(usize::from(need.pinned.contains(&zone)));
+        (capacity.min(fewest), capacity.min(need.level))
     }
 
     fn needs<'a>(&self, cluster: &'a Cluster) -> Vec<Need<'a>> {
@@ -440,6 +471,7 @@ impl Map {
             dropped: present.saturating_sub(self.factor),
             wanted,
             level: 0,
+            pinned: Vec::new(),
             short: wanted < aim,
         };
         while !need.closed.is_empty() && need.open.len() + need.closed.len() > wanted {
@@ -450,6 +482,8 @@ impl Map {
             Some(level) if need.closed.is_empty() => *level,
             _ => self.level(wanted, &need.closed),
         };
+        let usable = self.leader_zones.iter().copied().filter(|zone| self.capacity(*zone, &need.closed) > 0);
+        need.pinned = usable.take(wanted).collect();
         if self.zones.len() > 1 && !need.keep.is_empty() {
             self.trim_closed(&mut need);
         }
@@ -496,7 +530,7 @@ impl Map {
 
     /// The sum of every zone's minimum number of replicas, counting those that stay on closed nodes.
     fn fewest(&self, need: &Need) -> usize {
-        if need.level <= 1 {
+        if need.level <= 1 && need.pinned.is_empty() {
             return need.keep.len();
         }
         (0..self.zones.len()).map(|zone| self.limits(need, zone).0.max(self.in_zone(&need.keep, zone))).sum()
@@ -533,9 +567,9 @@ impl Map {
             let spare = need.wanted.saturating_sub(self.fewest(need));
             let mut choice = Choice { need: at, spare, held: Vec::new(), barred: Vec::new() };
             for (bin, zone) in bins.iter().enumerate() {
-                // With a limit of one replica per zone, no zone has a minimum.
+                // With a limit of one replica per zone, only a leader zone has a minimum.
                 let held = self.in_zone(&need.open, *zone);
-                if need.level == 1 && held == 0 && need.keep.is_empty() {
+                if need.level == 1 && held == 0 && need.keep.is_empty() && !need.pinned.contains(zone) {
                     continue;
                 }
                 let kept = self.in_zone(&need.keep, *zone);
@@ -641,6 +675,7 @@ impl Map {
             start: need.open.iter().filter_map(number).collect(),
             here: targets.iter().filter_map(number).collect(),
             kept: need.keep.iter().filter_map(number_zone).collect(),
+            pinned: need.pinned.iter().filter_map(|zone| zones.binary_search(zone).ok()).collect(),
         });
         let mut placed: Vec<Placed> = placed.collect();
         min_cost::minimize(&mut placed, &zone_of);
@@ -681,6 +716,20 @@ impl Map {
         drop.into_iter().for_each(|id| push(urgency(&id), Some(id), None));
     }
 
+    /// Keeps only the replicas in the first leader zone where one leads or may start to. Without such a zone, keeps all.
+    fn in_leader_zone(&self, mut replicas: Vec<NodeId>, leader: NodeId) -> Vec<NodeId> {
+        let zone_of = |id: &NodeId| {
+            let place = self.places.get(self.find(*id)?)?;
+            let keeps = place.standing == Standing::Closed && *id == leader;
+            (place.standing == Standing::Open || keeps).then_some(place.zone)
+        };
+        let mut zones = self.leader_zones.iter().copied();
+        if let Some(best) = zones.find(|&zone| replicas.iter().any(|id| zone_of(id) == Some(zone))) {
+            replicas.retain(|id| zone_of(id) == Some(best));
+        }
+        replicas
+    }
+
     /// Spreads the leaders over the open nodes among these replicas.
     fn leaders<'a>(&self, groups: impl Iterator<Item = (&'a Group, Vec<NodeId>)>) -> Vec<Transfer> {
         let open: Vec<NodeId> =
@@ -689,6 +738,7 @@ impl Map {
         let mut led = Vec::new();
         for (group, replicas) in groups {
             let Some(leader) = group.leader else { continue };
+            let replicas = self.in_leader_zone(replicas, leader);
             let stays = replicas.contains(&leader);
             if !stays && !group.replicas.contains(&leader) {
                 continue;

@@ -71,6 +71,7 @@ pub struct Observed {
     suspect_after: Duration,
     down_after: Duration,
     disk_space: DiskSpace,
+    leader_zones: Vec<String>,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), String>,
     /// The totals of the running operations. `None` until the first plan of this term.
@@ -96,6 +97,7 @@ impl Observed {
             suspect_after,
             down_after,
             disk_space: DiskSpace::default(),
+            leader_zones: Vec::new(),
             waits: BTreeMap::new(),
             outlook: None,
             events: EventLog::default(),
@@ -107,6 +109,17 @@ impl Observed {
     pub fn with_disk_free_bytes_min(mut self, bytes: u64) -> Self {
         self.disk_space.free_bytes_min = bytes;
         self
+    }
+
+    /// Sets the zones in which leaders belong, the best first.
+    #[must_use]
+    pub(crate) fn with_leader_zones(mut self, zones: Vec<String>) -> Self {
+        self.leader_zones = zones;
+        self
+    }
+
+    pub(crate) fn leader_zones(&self) -> &[String] {
+        &self.leader_zones
     }
 
     /// Records that this node leads the meta group in `term`. The first call in a new term discards the

@@ -16,10 +16,12 @@ use super::catalog::reshard::is_reshard;
 use super::observe::{Health, Observed};
 
 mod full_disks;
+mod leader_zones;
 mod members;
 mod outlook;
 mod steps;
 
+pub(crate) use leader_zones::unfit;
 pub use outlook::{Outlook, listed, total};
 pub use steps::MOVES_PER_NODE_MAX;
 
@@ -276,7 +278,7 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
 /// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
 /// moves that are blocked for lack of space. Leaves such nodes closed in `cluster`.
 pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan, Vec<balance::Move>) {
-    let unconstrained = balance::plan(cluster);
+    let unconstrained = balance::plan_in(cluster, observed.leader_zones());
     let mut plan = unconstrained.clone();
     // Close only the nodes that would receive a replica, because closed nodes do not give any up either.
     loop {
@@ -284,7 +286,7 @@ pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan
         if !close_full(cluster, observed, |node| to.contains(&node)) {
             break;
         }
-        plan = balance::plan(cluster);
+        plan = balance::plan_in(cluster, observed.leader_zones());
     }
     close_full(cluster, observed, |_| true);
     let short: BTreeSet<GroupId> = plan.short.iter().copied().collect();
@@ -467,7 +469,8 @@ pub(super) fn count_obstacle(map: &wire::ClusterMap) -> Option<String> {
     Some(format!("shard {} has {has} replicas instead of {wanted}{reason}", info.id))
 }
 
-/// Transfers that balance the number of leaders per node to within one, as far as replica placement allows.
+/// Transfers that balance the number of leaders per node to within one, as far as replica placement and the
+/// leader zones allow. The meta group moves last, because its leader requests the other transfers.
 fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let mut cluster = cluster(&wire::Catalog::default(), map, observed);
     // Nodes that were full keep only the groups that no other node can lead.
@@ -479,13 +482,16 @@ fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
         let replica = info.replicas.iter().find(|replica| replica.node == node.get())?;
         (!observed.has_lost(node, replica.id)).then_some((info.epoch, ReplicaId(replica.id)))
     };
-    let transfers = balance::spread_leaders(&cluster).into_iter();
-    transfers
+    let unfit = unfit(map, observed);
+    let may_lead = |group, node| !unfit.contains(&(group, node));
+    let transfers = balance::spread_leaders_in(&cluster, observed.leader_zones(), may_lead).into_iter();
+    let steps: Vec<Step> = transfers
         .filter_map(|transfer| {
             let (epoch, to) = replica_of(transfer.group, transfer.to)?;
             Some(Step::Transfer { group: transfer.group, epoch, to })
         })
-        .collect()
+        .collect();
+    if steps.is_empty() { Vec::from_iter(leader_zones::meta_transfer(map, observed, &unfit)) } else { steps }
 }
 
 /// The groups of all shards, in the map's order, and the meta group after them.

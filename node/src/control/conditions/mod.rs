@@ -26,6 +26,8 @@ mod nodes;
 
 mod quotas;
 
+mod zones;
+
 /// More would not be read, and the event log must have room for all of them (I8).
 const CONDITIONS_MAX: usize = 200;
 
@@ -40,6 +42,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     nodes::conditions,
 
     quotas::conditions,
+
+    zones::conditions,
 
     backups::conditions,
 ];

@@ -24,6 +24,8 @@ pub(super) struct Placed {
     pub here: Vec<usize>,
     /// The zones of fixed replicas, on nodes that are not part of this problem.
     pub kept: Vec<usize>,
+    /// The zones that must not lose their last replica.
+    pub pinned: Vec<usize>,
 }
 
 /// An arc that moves one replica from vertex `from` to vertex `to`.
@@ -106,7 +108,7 @@ fn arcs(placed: &[Placed], zone_of: &[usize], numbers: &Numbers) -> Vec<Arc> {
         let price = if numbers.zones > 1 { ZONE } else { 0 };
         for (zone, (open, kept)) in held.into_iter().enumerate() {
             push(at, numbers.zone(at, zone), (open + kept + 1) * price);
-            if open > 0 {
+            if open > 0 && (open + kept > 1 || !group.pinned.contains(&zone)) {
                 push(numbers.zone(at, zone), at, -(open + kept) * price);
             }
         }

@@ -403,6 +403,43 @@ proptest! {
     }
 
     #[test]
+    fn leader_zones_get_a_replica_and_the_leaders(cluster in clusters(2..6, 0)) {
+        let listed = ["z1", "typo", "z0", "z1"].map(str::to_owned);
+        let first = plan_in(&cluster, &listed);
+        let after = apply(&cluster, &first).unwrap();
+        let names = zones(&cluster);
+        let known: Vec<&str> = ["z1", "z0"].into_iter().filter(|name| names.contains(name)).collect();
+        for (group, usual) in after.groups.iter().zip(&planned(&cluster).1.groups) {
+            let held = |group: &Group| -> BTreeSet<&str> {
+                let open = group.replicas.iter().filter(|id| standing(&cluster, **id) == Standing::Open);
+                open.map(|id| zone(&cluster, *id)).collect()
+            };
+            prop_assert_eq!(group.replicas.len(), usual.replicas.len());
+            prop_assert_eq!(held(group).len(), held(usual).len());
+            for name in known.iter().take(cluster.replication_factor) {
+                prop_assert!(held(group).contains(name), "{:?} {}", group, name);
+            }
+            if let (Some(leader), Some(best)) = (group.leader, known.first()) {
+                prop_assert_eq!(zone(&cluster, leader), *best);
+            }
+        }
+        prop_assert_eq!(plan_in(&after, &listed), Plan { short: first.short, ..Plan::default() });
+    }
+
+    #[test]
+    fn plans_with_leader_zones_and_silent_nodes_come_to_rest(cluster in clusters(2..6, 2)) {
+        let listed = ["z1", "z0"].map(str::to_owned);
+        let after = apply(&cluster, &plan_in(&cluster, &listed)).unwrap();
+        prop_assert!(after.groups.iter().all(|group| group.replicas.len() <= cluster.replication_factor));
+        prop_assert_eq!(plan_in(&after, &listed).moves, vec![]);
+    }
+
+    #[test]
+    fn a_misspelt_leader_zone_changes_nothing(cluster in clusters(0..5, 1)) {
+        prop_assert_eq!(plan_in(&cluster, &["typo".to_owned()]), plan(&cluster));
+    }
+
+    #[test]
     fn a_second_plan_is_empty(cluster in clusters(0..5, 1)) {
         let (first, after) = planned(&cluster);
         let second = plan(&after);

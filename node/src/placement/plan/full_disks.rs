@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, NodeState, ReplicaRole};
 use borough_proto::{NodeId, ReplicaId, ShardId};
 
-use super::{Step, groups_of};
+use super::{Step, groups_of, leader_zones};
 use crate::placement::observe::Observed;
 use crate::raft::CAUGHT_UP_LAG_MAX;
 
@@ -26,7 +26,7 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
     let groups = map.shards.iter().chain(&map.meta).zip(groups_of(map));
     let transfers = groups.filter_map(|(info, group)| {
         let (_, reported) = observed.leading(group).filter(|(leader, _)| observed.is_full(*leader))?;
-        let successor = successor(info, reported.applied_index, &led, observed)?;
+        let successor = successor(map, info, reported.applied_index, &led, observed)?;
         *led.entry(successor.node).or_default() += 1;
         Some(Step::Transfer { group, epoch: info.epoch, to: ReplicaId(successor.id) })
     });
@@ -34,9 +34,10 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
 }
 
 /// Picks the voter to take over from a full node. Among those that have disk space and are caught up, it is
-/// the one whose node leads the fewest groups. Returns `None` if they do not form a quorum: no leader could
-/// commit a write then, and a full one at least refuses it at once.
+/// the one in the best leader zone whose node leads the fewest groups. Returns `None` if they do not form a quorum:
+/// no leader could commit a write then, and a full one at least refuses it at once.
 fn successor<'a>(
+    map: &wire::ClusterMap,
     info: &'a wire::ShardInfo,
     applied: u64,
     led: &BTreeMap<u64, usize>,
@@ -55,6 +56,8 @@ fn successor<'a>(
     let voters = info.replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
     let able = voters.clone().filter(takes_writes).filter(|replica| !lags(replica));
     let is_quorum = able.clone().count() * 2 > voters.count();
-    able.filter(|_| is_quorum)
-        .min_by_key(|replica| (led.get(&replica.node).copied().unwrap_or_default(), replica.node))
+    able.filter(|_| is_quorum).min_by_key(|replica| {
+        let rank = leader_zones::rank(map, observed, NodeId(replica.node));
+        (rank, led.get(&replica.node).copied().unwrap_or_default(), replica.node)
+    })
 }

@@ -10,6 +10,7 @@ mod members;
 mod repairs;
 mod replicas;
 mod room;
+mod zones;
 
 fn observed(nodes: &[u64], leaders: &[(u32, u64)]) -> Observed {
     let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(120));

@@ -1,0 +1,108 @@
+//! A router's `zone` and `placement.leader-zones`, with more zones than replicas, while a zone fails and returns.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::conditions::Kind;
+use borough_proto::http_api::{ClusterDetails, headers};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
+use jepsen_tests::http::{Call, Http};
+use jepsen_tests::wait::until;
+use serde_json::json;
+
+use crate::monitoring::env;
+
+const STALE: (&str, &str) = ("cache-control", "max-stale=60");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_and_leaders_stay_in_their_zones_and_return_after_a_failure() -> Result<()> {
+    let env = env(&[("BOROUGH_PLACEMENT__LEADER_ZONES", "typo,d,b"), ("BOROUGH_PLACEMENT__SETTLE", "1s")]);
+    let zones = ["a", "b", "c", "d"].map(str::to_owned).to_vec();
+    let mut cluster =
+        Cluster::start(Options { nodes: 4, shards: 4, env, zones, ..Options::default() }).await?;
+    let (in_b, in_d) = (node_in(&cluster, "b").await?, node_in(&cluster, "d").await?);
+    let seeds = cluster.seeds();
+    let near_b = Router::start_with(cluster.dir(), "near-b", &seeds, &["--set", "zone=b"]).await?;
+    let near_d = Router::start_with(cluster.dir(), "near-d", &seeds, &["--set", "zone=d"]).await?;
+    let lost = Router::start_with(cluster.dir(), "lost", &seeds, &["--set", "zone=typo"]).await?;
+
+    let http = cluster.http();
+    http.create_collection("users", &json!({})).await?;
+    let ids: Vec<String> = cluster.ids_by_shard("user", 1).await?.into_values().flatten().collect();
+    for id in &ids {
+        http.put(&format!("/v1/users/{id}"), &json!({"n": 1})).expect(201).await?;
+    }
+    wait_led_by(&cluster, in_d, &[in_b, in_d]).await?;
+    wait_local(&near_b.http, &ids, in_b).await?;
+    wait_local(&near_d.http, &ids, in_d).await?;
+
+    // A zone that no node has is reported and ignored.
+    let details: ClusterDetails =
+        serde_json::from_slice(&http.get("/admin/v1/cluster").expect(200).await?.body)?;
+    let unknown = details.conditions.iter().flatten().filter(|found| found.is(Kind::LEADER_ZONE_UNKNOWN));
+    let unknown: Vec<_> = unknown.map(|found| (found.check.as_str(), found.subject.as_str())).collect();
+    check_eq!(unknown, [("zones", "zone typo")]);
+    read_all(&lost.http, &ids).await?;
+    let log = std::fs::read_to_string(cluster.dir().join("lost.err"))?;
+    ensure!(log.contains("no node is in this router's zone"), "{log}");
+
+    cluster.node_mut(in_d)?.kill()?;
+    wait_led_by(&cluster, in_b, &[in_b]).await?;
+    read_all(&near_d.http, &ids).await?;
+
+    cluster.node_mut(in_d)?.launch().await?;
+    wait_led_by(&cluster, in_d, &[in_b, in_d]).await?;
+    wait_local(&near_d.http, &ids, in_d).await?;
+    cluster.ends_are_explained()
+}
+
+async fn node_in(cluster: &Cluster, zone: &str) -> Result<u64> {
+    let nodes = cluster.status().await?.nodes;
+    Ok(nodes.iter().find(|node| node.zone == zone).context("no node in the zone")?.id)
+}
+
+/// Waits until `leader` leads every shard, and each of `holders` has a replica of every shard.
+async fn wait_led_by(cluster: &Cluster, leader: u64, holders: &[u64]) -> Result<()> {
+    until(HEAL_LIMIT, "the leaders to be in their zone", || async {
+        for shard in cluster.status().await?.shards {
+            ensure!(shard.leader == Some(leader), "{shard:?}");
+            ensure!(holders.iter().all(|node| shard.replicas.contains(node)), "{shard:?}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until `node` alone serves every kind of read. On a busy machine a hedge may win now and then.
+async fn wait_local(http: &Http, ids: &[String], node: u64) -> Result<()> {
+    until(HEAL_LIMIT, "reads to be local", || async {
+        let mut served = read_all(http, ids).await?;
+        for id in ids {
+            let path = format!("/v1/users/{id}");
+            let written = http.put(&path, &json!({"n": 1})).expect(200).await?;
+            let read = http.get(&path).header(headers::SESSION, written.need(headers::SESSION)?);
+            served.insert(read.expect(200).await?.need(headers::NODE)?.to_owned());
+        }
+        check_eq!(served, BTreeSet::from([node.to_string()]));
+        Ok(())
+    })
+    .await
+}
+
+/// Makes every kind of `max-stale` read, and returns the nodes that served them.
+async fn read_all(http: &Http, ids: &[String]) -> Result<BTreeSet<String>> {
+    let mut reads: Vec<Call<'_>> = ids.iter().map(|id| http.get(&format!("/v1/users/{id}"))).collect();
+    reads.extend([
+        http.post("/v1/users:batchGet", &json!({"ids": ids})),
+        http.get("/v1/users"),
+        http.get("/v1/users:count"),
+        http.post("/v1/users:query", &json!({})),
+    ]);
+    let mut served = BTreeSet::new();
+    for read in reads {
+        let answer = read.headers(&[STALE]).expect(200).await?;
+        served.extend(answer.need(headers::NODE)?.split(',').map(|node| node.trim().to_owned()));
+    }
+    Ok(served)
+}
