@@ -28,7 +28,10 @@ fn text(report: &Report) -> String {
     };
     let passed: Vec<_> = of(Level::Ok).map(|finding| finding.check.as_str()).collect();
     let passed = if passed.is_empty() { String::new() } else { format!("ok: {}\n", passed.join(", ")) };
-    let text = [problems(Level::Error, "error"), passed, problems(Level::Warning, "warning")].concat();
+    let measured = report.findings.iter().filter(|found| !found.detail.is_empty());
+    let details = measured.map(|found| format!("{}: {}\n", found.check, found.detail)).collect();
+    let text =
+        [problems(Level::Error, "error"), passed, details, problems(Level::Warning, "warning")].concat();
     terminal::size().map(|size| terminal::wrap(&text, size.columns)).unwrap_or(text)
 }
 

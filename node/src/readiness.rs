@@ -40,8 +40,8 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
     let mut in_vain = Duration::ZERO;
     while in_vain < node.config.raft.down_after {
         let Some(group) = node.groups.replica(replica) else { return };
-        let asked = Instant::now();
-        let in_step = group.is_in_step(LAG_MAX).await;
+        let (asked, lag_max) = (Instant::now(), group.extend_wait(LAG_MAX, 3));
+        let in_step = group.is_in_step(lag_max).await;
         if in_step == Some(true) {
             return;
         }
@@ -50,7 +50,7 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
             Duration::ZERO
         } else {
             // Of a time in which the process was stopped itself, only as much as a look may take.
-            in_vain + asked.elapsed().min(LAG_MAX + RETRY)
+            in_vain + asked.elapsed().min(lag_max + RETRY)
         };
     }
     tracing::warn!(%replica, "replica did not catch up in time (no leader, or still a learner); the node is ready without it");

@@ -80,6 +80,22 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = IdempotencyKeys, required = false))]
     pub idempotency: Option<IdempotencyKeys>,
+    /// Its slowest link to each zone, for up to 16 zones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub round_trips: Vec<RoundTrip>,
+}
+
+/// The measured round trip from a node to one of its peers.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RoundTrip {
+    pub peer: u64,
+    pub ms: u64,
+    /// The longest round trip that suits the node's `raft` settings.
+    pub ms_max: u64,
 }
 
 /// The idempotency keys on one node.

@@ -41,6 +41,15 @@ pub struct Finding {
     pub problem: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub fix: String,
+    /// What the check measured, if that is worth knowing.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+}
+
+impl Finding {
+    fn new(check: String, level: Level, problem: String, fix: String) -> Self {
+        Self { check, level, problem, fix, detail: String::new() }
+    }
 }
 
 /// The findings, with one of level `ok` for each check that passed. A check that could not be made has none.
@@ -80,14 +89,13 @@ impl Evidence {
 impl Report {
     /// Starts a check. The findings that follow belong to it.
     pub fn check(&mut self, check: &str) {
-        let check = check.to_owned();
-        self.findings.push(Finding { check, level: Level::Ok, problem: String::new(), fix: String::new() });
+        self.findings.push(Finding::new(check.to_owned(), Level::Ok, String::new(), String::new()));
     }
 
     pub fn add(&mut self, level: Level, problem: impl Into<String>, fix: impl Into<String>) {
         let check = self.findings.last().map(|last| last.check.clone()).unwrap_or_default();
         self.findings.pop_if(|last| last.level == Level::Ok);
-        self.findings.push(Finding { check, level, problem: problem.into(), fix: fix.into() });
+        self.findings.push(Finding::new(check, level, problem.into(), fix.into()));
         self.ok &= level != Level::Error;
     }
 
@@ -123,6 +131,12 @@ impl Report {
         let known = known.filter(|_| status.is_some_and(|status| status.conditions.is_some()));
         let others: Vec<String> = known.chain(raised.iter().map(|found| found.check.clone())).collect();
         report.check_conditions(&mut raised, others.iter().map(String::as_str));
+        if let Some(found) = diagnostics
+            && let Some(latency) =
+                report.findings.iter_mut().find(|found| found.check == Kind::LINK_SLOW.check)
+        {
+            latency.detail = processes::round_trips(&found.nodes, nodes);
+        }
         if !has_quorum {
             // They saw only a minority of the cluster.
             report.findings.retain(|found| found.level != Level::Ok);

@@ -84,6 +84,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_scrub_age_seconds" [] "Time since the last scrub ended";
     Node Gauge "borough_replicas_leaderless" [] "Shard replicas that have had no leader for longer than an election takes";
     Node Counter "borough_elections_total" [] "Elections started because a leader fell silent";
+    Node Gauge "borough_peer_round_trip_seconds" [peer] "Round trip to a peer: the shortest of the last eight pings";
     Node Gauge "borough_peer_silence_seconds" [peer] "Time for which a peer has not answered probes";
     Node Counter "borough_requests_total" [kind result] "Data requests answered";
     Node Histogram "borough_request_duration_seconds" [kind] "Time that a data request took on this node";

@@ -64,7 +64,7 @@ struct Cluster {
 pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     blocking::run_inline_on_this_thread();
     let schedule = Schedule::of(seed);
-    network::begin(seed ^ 1, schedule.load.hosts + 1, calm());
+    network::begin(seed ^ 1, schedule.distances_ms.clone(), calm());
     disk::begin(seed ^ 2, lies)?;
     let mut cluster = Cluster::new(schedule)?;
     cluster.live()?;

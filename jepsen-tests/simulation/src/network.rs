@@ -1,6 +1,6 @@
 //! The network between the hosts: streams in the manner of TCP, whose chunks arrive when the seed says.
 //!
-//! A chunk takes a millisecond and some more by chance, and never overtakes one of its own stream. Where a way is
+//! A chunk takes a millisecond, its hosts' distances and some more by chance, and never overtakes one of its own stream. Where a way is
 //! blocked, what travels on it waits, as TCP would send it again, until the way is free or an end gives up. The end of a
 //! process closes its streams; a host without power says nothing, and once it is back it refuses what belongs to streams
 //! that it has forgotten.
@@ -48,6 +48,8 @@ pub struct Weather {
 struct Network {
     rng: StdRng,
     weather: Weather,
+    /// By host. A chunk travels the distances of both its hosts.
+    distances_ms: Vec<u64>,
     /// The host whose code runs now.
     current: HostId,
     hosts: Vec<Machine>,
@@ -102,14 +104,15 @@ enum What {
     Break,
 }
 
-/// Begins, with `hosts` hosts that have power and no process.
-pub fn begin(seed: u64, hosts: usize, weather: Weather) {
+/// Begins, with a host for each distance. They have power and no process.
+pub fn begin(seed: u64, distances_ms: Vec<u64>, weather: Weather) {
     let machine = |_| Machine { has_power: true, process: 0, listening: None };
     *NETWORK.lock() = Some(Network {
         rng: StdRng::seed_from_u64(seed),
         weather,
         current: 0,
-        hosts: (0..hosts).map(machine).collect(),
+        hosts: (0..distances_ms.len()).map(machine).collect(),
+        distances_ms,
         streams: BTreeMap::new(),
         next_stream: 0,
         travelling: BTreeMap::new(),
@@ -222,7 +225,9 @@ impl Network {
     fn travel(&mut self, parcel: Parcel) {
         let late = self.rng.random_bool(self.weather.late_share);
         let most = if late { self.weather.late_ms } else { self.weather.usual_ms };
-        let takes = TICK_NS * (1 + self.rng.random_range(0..=most));
+        let ends = self.streams.get(&parcel.stream).into_iter().flatten();
+        let distance: u64 = ends.filter_map(|end| self.distances_ms.get(end.host)).sum();
+        let takes = TICK_NS * (1 + distance + self.rng.random_range(0..=most));
         let Some(from) = self.end_mut(parcel.stream, 1 - parcel.to) else { return };
         let at = (system::now_ns() + takes).max(from.last_ns);
         from.last_ns = at;

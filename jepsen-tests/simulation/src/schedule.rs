@@ -50,6 +50,8 @@ pub struct Schedule {
     pub down_after_ms: u64,
     /// How long replaced shards forward requests, in milliseconds.
     pub keep_replaced_ms: u64,
+    /// By host, the clients' first. Slow links make the nodes pipeline their messages.
+    pub distances_ms: Vec<u64>,
     /// By the time since the cluster was made, in nanoseconds.
     pub faults: Vec<(u64, Fault)>,
     /// Then everything is repaired.
@@ -83,6 +85,7 @@ impl Schedule {
             engine_buffer_bytes: 0,
             down_after_ms: rng.random_range(4..=20) * 1000,
             keep_replaced_ms: 0,
+            distances_ms: Vec::new(),
             faults: Vec::new(),
             end_ns,
         };
@@ -95,6 +98,9 @@ impl Schedule {
         // Drawn last, so that seeds from before it was drawn mean what they meant.
         schedule.engine_buffer_bytes = 1 << rng.random_range(16..=21);
         schedule.resharding(&mut rng);
+        let far_ms = if rng.random_bool(0.5) { 30 } else { 0 };
+        schedule.distances_ms =
+            std::iter::once(0).chain((0..hosts).map(|_| rng.random_range(0..=far_ms))).collect();
         schedule.faults.sort_by_key(|(at, _)| *at);
         schedule
     }

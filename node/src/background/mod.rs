@@ -8,6 +8,7 @@ pub mod indexes;
 pub mod join;
 pub mod map_sync;
 pub mod peer_watch;
+pub(crate) mod pings;
 pub mod raft_timers;
 pub mod recovery;
 pub mod report;

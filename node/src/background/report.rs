@@ -1,11 +1,12 @@
 //! Reports load, disk space and replica state to the meta leader.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::diagnostics::{NodeDiagnostics, RoundTrip};
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::{NodeId, ReplicaId, wire};
 use tokio::time::Instant;
@@ -19,6 +20,7 @@ use crate::shard::ShardMachine;
 use crate::{quotas, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
+const ZONES_REPORTED_MAX: usize = 16;
 
 /// What was counted at the last report, for rates.
 #[derive(Default)]
@@ -206,7 +208,24 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.reclaim_blocked =
         report.disk_full && node.groups.reserve.is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
+    report.round_trips = slowest_links(node);
     report
+}
+
+/// The slowest link to each zone.
+fn slowest_links(node: &Node) -> Vec<RoundTrip> {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let (map, mut zones, mut links) = (node.map.get(), BTreeSet::new(), node.peers.round_trips.measured());
+    links.sort_by_key(|&(_, trip)| Reverse(trip));
+    links.retain(|&(peer, _)| map.node(peer).is_some_and(|info| zones.insert(info.zone.as_str())));
+    let report = |(peer, trip): (NodeId, Duration)| {
+        let mut link = RoundTrip::default();
+        // A leader's last acknowledgement can be a heartbeat and two round trips old, and must be within its lease.
+        (link.peer, link.ms, link.ms_max) =
+            (peer.get(), millis(trip), millis(node.config.raft.election_timeout_max / 3));
+        link
+    };
+    links.into_iter().take(ZONES_REPORTED_MAX).map(report).collect()
 }
 
 fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wire::IndexProgress> {

@@ -198,7 +198,7 @@ impl Attempt {
             }
             Some(self.node.peers.backup_client(to).ok()?.barrier(request).await.ok()?.into_inner())
         };
-        match tokio::time::timeout(self.node.config.limits.cut_hold_max + PHASE_MARGIN, call).await {
+        match tokio::time::timeout(phases::hold_max(&self.node) + PHASE_MARGIN, call).await {
             Ok(Some(reply)) if reply.refused.is_empty() => Ok(reply.shards),
             Ok(Some(reply)) => Err(reply.refused),
             Ok(None) | Err(_) => Err(format!("node {} did not respond", to.get())),

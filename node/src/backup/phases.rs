@@ -23,6 +23,7 @@ use crate::raft::proposal;
 use crate::transactions::{Host, Leader, recovery};
 
 pub const HOLD_SECONDS: &str = "borough_cut_hold_duration_seconds";
+const HOLD_MAX_NEAR: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
@@ -34,8 +35,17 @@ enum Refusal {
     Superseded,
     #[error("a participant of a transaction did not respond")]
     Unresolved,
-    #[error("it could not hold writes long enough; raise limits.cut-hold-max (now {0:?}) on all nodes")]
+    #[error("it could not hold writes long enough; raise limits.cut-hold-max (now {0:.0?}) on all nodes")]
     Overrun(Duration),
+}
+
+/// How long an attempt may hold writes.
+pub(super) fn hold_max(node: &Node) -> Duration {
+    match node.config.limits.cut_hold_max {
+        // The phases take six and a half round trips if a transaction has to be resolved.
+        Duration::ZERO => node.peers.round_trips.extend(HOLD_MAX_NEAR, 8),
+        set => set,
+    }
 }
 
 /// Runs one phase in the requested shards.
@@ -59,7 +69,7 @@ async fn run(
 ) -> Result<wire::ShardPosition, Refusal> {
     let shard = node.shard(ShardId(id)).ok_or(Refusal::NotLeader)?;
     let leader = Leader::new(node, shard).map_err(|_| Refusal::NotLeader)?;
-    let (attempt, hold_max) = ((request.term, request.attempt), node.config.limits.cut_hold_max);
+    let (attempt, hold_max) = ((request.term, request.attempt), hold_max(node));
     let (group, mut report) = (&leader.shard.group, wire::ShardPosition { shard: id, ..Default::default() });
     match request.phase() {
         Phase::Locate => group.read_index().await.map(drop).map_err(|_| Refusal::NotLeader)?,

@@ -108,7 +108,7 @@ pub async fn propose(
 /// was elected, and learns it so. Where no quorum answers what it knows is better than nothing.
 pub async fn leading(node: &Node) -> Option<Arc<Group>> {
     let meta = node.meta().filter(|meta| meta.is_leader())?;
-    match tokio::time::timeout(CONFIRM_MAX, meta.read_index()).await {
+    match tokio::time::timeout(meta.extend_wait(CONFIRM_MAX, 1), meta.read_index()).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!(%error, "failed to confirm meta leadership"),
         Err(_) => tracing::debug!("timed out confirming meta leadership"),

@@ -120,7 +120,7 @@ impl Node {
         if let Some(follower) = group.best_follower()
             && group.transfer_leader(follower).await.is_ok()
         {
-            let deadline = Instant::now() + HAND_OVER_MAX;
+            let deadline = Instant::now() + group.extend_wait(HAND_OVER_MAX, 3);
             while group.is_leader() && Instant::now() < deadline {
                 tokio::time::sleep(HAND_OVER_POLL).await;
             }

@@ -7,8 +7,8 @@
 //! read directly from the log, so the Raft task is not involved on either node. No clock is trusted.
 //!
 //! Messages are the main cost. Reads of one group therefore share a *round*, and rounds share a message. At
-//! most one message is in flight to each node, and the same node is asked for as long as it replies. This
-//! module knows nothing about the data being read.
+//! most one message is in flight to each node, unless its link is slow. The nearest node is asked for as long as
+//! it replies. This module knows nothing about the data being read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use wire::raft_frame::Body;
 
 use super::peers::Peers;
 
-/// The timeout for a reply. A live node replies sooner even when busy. After it, other voters are asked.
+/// The timeout for a reply, plus two round trips on a slow link. A live node replies sooner even when busy. After it, other voters are asked.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a node that did not reply is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(1);
@@ -205,14 +205,14 @@ impl Confirmer {
         Arc::clone(queues.entry(node).or_insert_with(new))
     }
 
-    /// Sorts voters into the order in which to ask them: responsive nodes first, in the same order for all
-    /// groups.
+    /// Sorts voters into the order in which to ask them: responsive nodes first and then the nearest, in the same
+    /// order for all groups.
     pub fn prefer(&self, own: NodeId, others: &mut [(NodeId, ReplicaId)]) {
         let now = Instant::now();
         others.sort_by_cached_key(|(node, replica)| {
             let avoided = self.queue(*node).state.lock().avoided_until.is_some_and(|until| now < until);
             // Ring order starting after this node, so that each node prefers a different peer.
-            (avoided, node.get().wrapping_sub(own.get()), replica.get())
+            (avoided, self.peers.round_trips.to(*node), node.get().wrapping_sub(own.get()), replica.get())
         });
     }
 
@@ -246,8 +246,8 @@ impl Confirmer {
         self.tasks.spawn(async move { this.serve(&peer).await });
     }
 
-    /// Sends the queued requests, one message at a time, until the queue is empty.
-    async fn serve(self: &Arc<Self>, peer: &PeerQueue) {
+    /// Sends the queued requests, until the queue is empty.
+    async fn serve(self: &Arc<Self>, peer: &Arc<PeerQueue>) {
         loop {
             others_first().await;
             let mut batch = {
@@ -262,32 +262,45 @@ impl Confirmer {
             if batch.is_empty() {
                 continue;
             }
-            let leaderships = batch.iter().map(|(round, voter)| claim(round.leadership, *voter)).collect();
-            let confirm = Body::Confirm(wire::ConfirmRequest { leaderships });
-            let frame = wire::RaftFrame { body: Some(confirm), ..Default::default() };
-            let answer = self.peers.call(peer.node, frame, Instant::now() + REPLY_TIMEOUT).await;
-            let holds = match answer.map(|frame| frame.body) {
-                Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply.holds),
-                // An older node refuses the request.
-                Ok(_) | Err(_) => None,
-            };
-            match holds {
-                Some(holds) => {
-                    peer.state.lock().avoided_until = None;
-                    for ((round, voter), holds) in batch.into_iter().zip(holds) {
-                        self.record_reply(round, voter, holds);
-                    }
+            match self.peers.round_trips.spacing(peer.node) {
+                None => self.send(peer, batch).await,
+                Some(spacing) => {
+                    let (this, peer) = (Arc::clone(self), Arc::clone(peer));
+                    self.tasks.spawn(async move { this.send(&peer, batch).await });
+                    tokio::time::sleep(spacing).await;
                 }
-                None => {
-                    // The queued requests would time out too, so fail them now.
-                    let queued = {
-                        let mut queue = peer.state.lock();
-                        queue.avoided_until = Some(Instant::now() + AVOID_FOR);
-                        std::mem::take(&mut queue.waiting)
-                    };
-                    for (round, voter) in batch.into_iter().chain(queued) {
-                        self.record_reply(round, voter, false);
-                    }
+            }
+        }
+    }
+
+    /// Sends one message, and records its reply in each round.
+    async fn send(self: &Arc<Self>, peer: &PeerQueue, batch: Vec<(Arc<Round>, ReplicaId)>) {
+        let leaderships = batch.iter().map(|(round, voter)| claim(round.leadership, *voter)).collect();
+        let confirm = Body::Confirm(wire::ConfirmRequest { leaderships });
+        let frame = wire::RaftFrame { body: Some(confirm), ..Default::default() };
+        let timeout = REPLY_TIMEOUT + self.peers.round_trips.to(peer.node) * 2;
+        let answer = self.peers.call(peer.node, frame, Instant::now() + timeout).await;
+        let holds = match answer.map(|frame| frame.body) {
+            Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply.holds),
+            // An older node refuses the request.
+            Ok(_) | Err(_) => None,
+        };
+        match holds {
+            Some(holds) => {
+                peer.state.lock().avoided_until = None;
+                for ((round, voter), holds) in batch.into_iter().zip(holds) {
+                    self.record_reply(round, voter, holds);
+                }
+            }
+            None => {
+                // The queued requests would time out too, so fail them now.
+                let queued = {
+                    let mut queue = peer.state.lock();
+                    queue.avoided_until = Some(Instant::now() + AVOID_FOR);
+                    std::mem::take(&mut queue.waiting)
+                };
+                for (round, voter) in batch.into_iter().chain(queued) {
+                    self.record_reply(round, voter, false);
                 }
             }
         }

@@ -101,7 +101,7 @@ impl Contact {
     pub fn is_due(&self, now: Instant, lease: Duration, pause: Duration, rank: u32) -> bool {
         let mut times = self.0.lock();
         let due = times.heard + lease + pause.saturating_mul(rank);
-        if times.voting > 0 || now < due || now < times.elected + lease / 2 {
+        if times.voting > 0 || now < due || now < times.elected + (lease / 2).max(pause * 2) {
             return false;
         }
         times.elected = now;
@@ -142,6 +142,16 @@ mod tests {
         assert!(contact.is_due(at(2240), LEASE, PAUSE, 2));
         contact.heard(at(2300));
         assert!(!contact.is_due(at(3299), LEASE, PAUSE, 0));
+    }
+
+    #[test]
+    fn an_election_on_slow_links_is_not_repeated_before_it_can_end() {
+        let (start, pause) = (Instant::now(), Duration::from_millis(720));
+        let at = |ms| start + Duration::from_millis(ms);
+        let contact = Contact::new(start);
+        assert!(contact.is_due(at(1000), LEASE, pause, 0));
+        assert!(!contact.is_due(at(2439), LEASE, pause, 0));
+        assert!(contact.is_due(at(2440), LEASE, pause, 0));
     }
 
     #[test]

@@ -215,6 +215,11 @@ impl Group {
         self.view().leader_node
     }
 
+    /// A fixed wait, lengthened by `trips` round trips of this node's slowest link.
+    pub(crate) fn extend_wait(&self, wait: Duration, trips: u32) -> Duration {
+        self.peers.round_trips.extend(wait, trips)
+    }
+
     /// When this replica last accepted a message from a leader.
     pub fn leader_heard_at(&self) -> Instant {
         self.contact.last_heard()
@@ -226,10 +231,11 @@ impl Group {
     }
 
     /// Starts an election if no leader has been heard for `lease`. Voters take turns, `rank_pause` apart,
-    /// which avoids split votes without another randomised timeout. Raft's own election timer is disabled.
+    /// plus the time that votes take on a slow link, which avoids split votes without another randomised
+    /// timeout. Raft's own election timer is disabled.
     /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
-        let rank = {
+        let (rank, round_trip) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             if metrics.state == ServerState::Leader {
@@ -240,15 +246,21 @@ impl Group {
             // Reset the quorum check, so that it starts afresh if this replica leads again.
             self.check_quorum.lock().reset();
             self.state.deaf.send_if_modified(std::mem::take);
-            let voters = || metrics.membership_config.membership().voter_ids();
+            let membership = metrics.membership_config.membership();
+            let voters = || membership.voter_ids();
+            // The link to the silent leader does not matter.
+            let others = voters().filter(|&voter| Some(voter) != metrics.current_leader);
+            let trips =
+                others.filter_map(|voter| Some(self.peers.round_trips.to(membership.get_node(&voter)?.node)));
             match voters().position(|voter| voter == self.replica.get()) {
                 Some(place) if self.state.may_lead() => {
-                    rank(place, voters().count(), disk_full || self.state.is_witness())
+                    let rank = rank(place, voters().count(), disk_full || self.state.is_witness());
+                    (rank, trips.max().unwrap_or_default())
                 }
                 Some(_) | None => return,
             }
         };
-        if !self.contact.is_due(Instant::now(), lease, rank_pause, rank) {
+        if !self.contact.is_due(Instant::now(), lease, rank_pause + round_trip * 2, rank) {
             return;
         }
         if self.contact.is_new_silence() {

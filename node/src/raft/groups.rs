@@ -118,7 +118,12 @@ impl Groups {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let settings = RaftSettings {
             cluster_name: "borough".to_owned(),
-            heartbeat_interval: millis(config.raft.heartbeat),
+            // Without ticks this is only how long Raft waits for a heartbeat's reply, which on a slow link takes longer
+            // than a heartbeat. It is nearly the most that Raft accepts.
+            heartbeat_interval: millis(
+                config.raft.election_timeout_min.saturating_sub(config.raft.heartbeat / 2),
+            ) / 5
+                * 4,
             heartbeat_min_interval: Some(millis(config.raft.heartbeat) / 2),
             election_timeout_min: millis(config.raft.election_timeout_min),
             election_timeout_max: millis(config.raft.election_timeout_max),

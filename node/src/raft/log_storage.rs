@@ -232,6 +232,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 callback.io_completed(result.map_err(io::Error::other));
             }),
         );
+        self.state.appended.notify_waiters();
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! - `types` and `runtime` are openraft's type parameters and async runtime.
 //! - `log_storage` and `state_machine` adapt the shared log and the engine. `invariants` asserts their order.
 //! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones. `notices` saves some.
+//! - `round_trips` measures the links, and `pipeline` overlaps appends on slow ones.
 //! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
 //!   for reads.
 
@@ -20,7 +21,9 @@ pub mod log_storage;
 pub mod network;
 mod notices;
 pub mod peers;
+mod pipeline;
 mod reserve;
+mod round_trips;
 mod runtime;
 pub mod snapshot;
 pub mod state_machine;

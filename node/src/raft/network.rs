@@ -8,8 +8,8 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
@@ -17,7 +17,7 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, stream_append_sequential};
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
     VoteResponse,
@@ -29,10 +29,11 @@ use tokio::time::Instant;
 use wire::raft_frame::Body;
 
 use super::peers::{Peers, STALL};
+use super::pipeline::{self, Append, Follower, Response};
 use super::snapshot::{MOVED_BYTES, SendError, SnapshotSender};
 use super::state_machine::{ReplicaState, SnapshotData};
 use super::types::{
-    Member, TypeConfig, Vote, encode_payload, log_id_from_wire, log_id_to_wire, parts, vote_from_wire,
+    LogId, Member, TypeConfig, Vote, encode_payload, log_id_from_wire, log_id_to_wire, parts, vote_from_wire,
     vote_to_wire,
 };
 use super::validate;
@@ -63,9 +64,9 @@ pub struct Network {
     to: ReplicaId,
     node: NodeId,
     /// Whether the target was a voter when last checked. Voters are never throttled.
-    to_voter: bool,
+    to_voter: AtomicBool,
     /// The commit index when the first entries were sent. Entries up to it are throttled.
-    backlog: Option<u64>,
+    backlog: OnceLock<u64>,
     /// Whether the commit notice after the last append may wait for the next.
     notice_may_wait: Arc<AtomicBool>,
 }
@@ -95,8 +96,8 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             from: self.state.id,
             to: ReplicaId(target),
             node: member.node,
-            to_voter: false,
-            backlog: None,
+            to_voter: AtomicBool::new(false),
+            backlog: OnceLock::new(),
             notice_may_wait: Arc::default(),
         }
     }
@@ -148,17 +149,20 @@ impl Network {
 
     /// Whether the target is a new replica that does not vote yet. Meta group replicas never count as new and
     /// so are not throttled: the catalog is small, and every move waits for that group.
-    fn is_new_replica(&mut self) -> bool {
-        self.to_voter = self.to_voter || self.group == GroupId::META || self.state.is_voter(self.to);
-        !self.to_voter
+    fn is_new_replica(&self) -> bool {
+        let votes = self.to_voter.load(Ordering::Relaxed)
+            || self.group == GroupId::META
+            || self.state.is_voter(self.to);
+        self.to_voter.store(votes, Ordering::Relaxed);
+        !votes
     }
 
     /// If the entries belong to a new replica's initial backlog, waits for the rate limit and truncates them
     /// to one piece. Later entries are not throttled, or the replica could never catch up with writers that
     /// exceed the rate.
-    async fn throttle(&mut self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
+    async fn throttle(&self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
         let Some(first) = entries.first() else { return Paced::Exempt };
-        let backlog = *self.backlog.get_or_insert_with(|| {
+        let backlog = *self.backlog.get_or_init(|| {
             self.state.owes(self.to, committed);
             committed
         });
@@ -261,34 +265,8 @@ fn vote_request(rpc: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Network {
-    type SnapshotData = SnapshotData;
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        appends: S,
-        option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    {
-        // A stream's first request may be a heartbeat or a search for the end of the follower's log.
-        self.notice_may_wait.store(false, Ordering::Relaxed);
-        let appends = self.state.notices.combine(appends, Arc::clone(&self.notice_may_wait));
-        stream_append_sequential(self, Box::pin(appends), option)
-    }
-
-    async fn append_entries(
-        &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+impl Follower for Network {
+    async fn send(&self, mut rpc: Append) -> Response {
         if *self.state.deaf.borrow() {
             let silent = AnyError::error("the leader lost contact with its quorum");
             return Err(RPCError::Unreachable(Unreachable::new(&silent)));
@@ -317,7 +295,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let term = rpc.vote.leader_id.term;
         // Read before sending: replies can overtake each other, so a later acknowledgement proves nothing.
         let acknowledged = *self.acknowledged.lock();
-        // Raft's timeout is shorter than a heartbeat. With it, replication to a busy peer would fail and start over, also
+        // Raft's timeout is that of a heartbeat. With it, replication to a busy peer would fail and start over, also
         // for an empty append. Raft limits the wait for heartbeats itself, and a broken stream fails at once.
         match self.call(Body::Append(request), STALL).await? {
             Body::AppendReply(reply) => {
@@ -330,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 // Followers learn of a new leader's first commit and of changed members at once.
                 let commands = sent.is_some()
                     && sent_entries.iter().all(|entry| matches!(entry.payload, EntryPayload::Normal(_)));
-                self.notice_may_wait.store(reply.notice_may_wait && commands, Ordering::Relaxed);
+                let notice_may_wait = reply.notice_may_wait && commands;
                 if new_replica {
                     self.charge(bytes, paced);
                 }
@@ -343,7 +321,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 {
                     Box::pin(self.report_lost_entries(term, index)).await?;
                 }
-                match reply.kind() {
+                let response = match reply.kind() {
                     // Raft sends the rest in later appends.
                     Kind::Success if paced == Paced::Prefix => {
                         Ok(AppendEntriesResponse::PartialSuccess(sent))
@@ -361,10 +339,59 @@ impl RaftNetworkV2<TypeConfig> for Network {
                         Ok(AppendEntriesResponse::HigherVote(vote_from_wire(&reply.vote.unwrap_or_default())))
                     }
                     Kind::Unspecified => Err(unexpected(None)),
-                }
+                };
+                Ok((response?, notice_may_wait))
             }
             other => Err(unexpected(Some(&other))),
         }
+    }
+
+    fn spacing(&self) -> Option<Duration> {
+        // The throttle may send only a part of a new replica's append.
+        self.peers.round_trips.spacing(self.node).filter(|_| !self.is_new_replica())
+    }
+
+    async fn has_entries_after(&self, last: Option<LogId>) {
+        loop {
+            let appended = self.state.appended.notified();
+            if self.state.log().last().map(|(_, index)| index) > last.map(|last| last.index) {
+                return;
+            }
+            appended.await;
+        }
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Network {
+    type SnapshotData = SnapshotData;
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        _: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let this: &'s Self = self;
+        let appends = this.state.notices.combine(appends, Arc::clone(&this.notice_may_wait));
+        let replies: BoxStream<'s, _> =
+            Box::pin(pipeline::replies(this, Box::pin(appends), &this.notice_may_wait));
+        Box::pin(std::future::ready(Ok(replies)))
+    }
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(self.send(rpc).await?.0)
     }
 
     async fn vote(

@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Channel;
 
+use super::round_trips::RoundTrips;
+
 /// If a peer has unanswered calls and sends nothing for this long, its stream is closed and all those calls
 /// fail.
 pub const STALL: Duration = Duration::from_secs(5);
@@ -83,6 +85,7 @@ pub trait AddressBook: Send + Sync + 'static {
 pub struct Peers {
     book: Arc<dyn AddressBook>,
     pub settings: ChannelSettings,
+    pub(crate) round_trips: RoundTrips,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// Connections for cluster calls, one per address.
     channels: Mutex<HashMap<String, Channel>>,
@@ -122,7 +125,8 @@ impl Peers {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        Arc::new(Self { book, settings, peers: Mutex::default(), channels: Mutex::default(), tasks, stop })
+        let (round_trips, peers, channels) = Default::default();
+        Arc::new(Self { book, settings, round_trips, peers, channels, tasks, stop })
     }
 
     /// The tracker that owns the connection tasks.

@@ -142,6 +142,8 @@ pub struct ReplicaState {
     /// leader.
     pub deaf: watch::Sender<bool>,
     pub(super) notices: Notices,
+    /// Notified when the log gets new entries.
+    pub(super) appended: tokio::sync::Notify,
     pub timeline: Timeline,
     /// Set by whatever meets damage in the replica's space or log.
     pub(crate) damage: DamageLatch,
@@ -215,6 +217,7 @@ impl ReplicaState {
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
             notices: Notices::default(),
+            appended: tokio::sync::Notify::new(),
             timeline: Timeline::default(),
             damage,
             damaged_peers: Mutex::default(),

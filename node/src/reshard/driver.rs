@@ -91,15 +91,18 @@ impl Driver<'_> {
         if !begun.iter().any(|reply| reply.sealed.is_some()) {
             self.copy_and_quiesce(&mut streams).await?;
         }
-        let since = Instant::now();
-        timeout(SWITCH_MAX, self.switch(&mut streams)).await.map_err(|_| {
+        let (since, switch_max) = (Instant::now(), self.node.peers.round_trips.extend(SWITCH_MAX, 20));
+        timeout(switch_max, self.switch(&mut streams)).await.map_err(|_| {
             let cause = self
                 .node
                 .observed
                 .lock()
                 .waiting(self.reshard.operation, 0)
                 .map(|cause| format!(" ({cause})"));
-            format!("the switch to the new shards took more than {SWITCH_MAX:?}{}", cause.unwrap_or_default())
+            format!(
+                "the switch to the new shards took more than {switch_max:.1?}{}",
+                cause.unwrap_or_default()
+            )
         })??;
         Ok(since)
     }
@@ -128,7 +131,11 @@ impl Driver<'_> {
                     }
                 }
             }
-            if (short || round.elapsed() < LAST_ROUND_MAX) && !self.is_paused() {
+            // A page is read and proposed by two calls, each of which needs a quorum. A stream may need two pages.
+            let trips = u32::try_from(streams.len() * 8).unwrap_or(u32::MAX);
+            if (short || round.elapsed() < self.node.peers.round_trips.extend(LAST_ROUND_MAX, trips))
+                && !self.is_paused()
+            {
                 return Ok(());
             }
         }
@@ -140,7 +147,8 @@ impl Driver<'_> {
 
     /// Returns when all sources can be sealed. Sealing one while another cannot follow would stop it in vain.
     async fn copy_and_quiesce(&self, streams: &mut [Stream]) -> Result<()> {
-        let (mut wait, mut attempts) = (QUIESCE_MIN, 0);
+        let (mut wait, mut attempts) =
+            (self.node.peers.round_trips.extend(QUIESCE_MIN, 6).min(QUIESCE_MAX), 0);
         loop {
             self.catch_up(streams).await?;
             // Transactions run for at least as long as they were held up.

@@ -56,6 +56,10 @@ async fn answer(
     }
 }
 
+fn quiet_margin(leader: &Leader) -> Duration {
+    leader.shard.group.extend_wait(QUIET_MARGIN, 2)
+}
+
 fn busy(detail: &str) -> Fault {
     Fault::new(FaultCode::Busy, detail)
 }
@@ -119,7 +123,7 @@ async fn propose(
     }
     if seals {
         // In case the shard is reopened.
-        *leader.machine().quiet_until.lock() = Some(Instant::now() + QUIET_MARGIN);
+        *leader.machine().quiet_until.lock() = Some(Instant::now() + quiet_margin(leader));
     }
     let cursor = copied.map(|source| target::cursor(&storage.space, source)).transpose();
     let page =
@@ -152,7 +156,7 @@ async fn quiesce(leader: &Leader, wait: Duration) -> Result<(), Fault> {
     if defect::has(Defect::ReleaseReserved) {
         return Ok(());
     }
-    *machine.quiet_until.lock() = Some(Instant::now() + wait + QUIET_MARGIN);
+    *machine.quiet_until.lock() = Some(Instant::now() + wait + quiet_margin(leader));
     let settled = async {
         while !machine.locks.table().is_settled() {
             recovery::close_records(leader).await?;

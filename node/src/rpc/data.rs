@@ -507,7 +507,7 @@ async fn barrier(
     if any_age && freshness.min_index.is_none() {
         return Ok(Wait::Never);
     }
-    let wait_until = deadline.min(Instant::now() + CATCH_UP_MAX);
+    let wait_until = deadline.min(Instant::now() + shard.group.extend_wait(CATCH_UP_MAX, 2));
     if let Some(index) = freshness.min_index.filter(|_| !defect::has(Defect::ForgetSession)) {
         let waiting = tokio::time::timeout_at(wait_until, shard.group.wait_applied(index)).await;
         waiting

@@ -110,7 +110,7 @@ async fn receive(
         };
         let Ok(Some(message)) = message else { return };
         let (serving, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));
-        node.tasks.spawn(async move {
+        let mut answering = Box::pin(async move {
             let frames = message.frames.into_iter();
             let mut pending: FuturesUnordered<_> =
                 frames.map(|frame| answer_reordered(&serving, frame, &reordering)).collect();
@@ -119,6 +119,10 @@ async fn receive(
                 let _ = replies.send(reply).await;
             }
         });
+        // Tasks start in any order, but pipelined appends should reach Raft in the order of their messages.
+        if futures::poll!(&mut answering).is_pending() {
+            node.tasks.spawn(answering);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The conditions that follow from what one node reports about itself: its engine, disk and idempotency keys.
+//! The conditions that follow from what one node reports about itself: its engine, disk, links and idempotency keys.
 
 use super::{Condition, Kind, text};
 use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics};
@@ -9,7 +9,7 @@ const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join
 /// `held_bytes` is the size of the documents in the node's replicas.
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
-    [engine(node, held_bytes), disk(node), keys].into_iter().flatten().collect()
+    [engine(node, held_bytes), disk(node), link(node), keys].into_iter().flatten().collect()
 }
 
 fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
@@ -36,6 +36,22 @@ fn disk(node: &NodeDiagnostics) -> Option<Condition> {
     let hours = node.disk_full_in_seconds?.div_ceil(3600);
     let message = format!("the disk of {subject} will be full within {hours} h");
     (hours <= 24).then(|| Kind::DISK_FILLING.warning(subject, message, ADD_ROOM))
+}
+
+fn link(node: &NodeDiagnostics) -> Option<Condition> {
+    let slowest = node.round_trips.iter().filter(|trip| trip.ms > trip.ms_max).max_by_key(|trip| trip.ms)?;
+    let (id, peer, heartbeat) = (node.id, slowest.peer, slowest.ms.min(60_000).next_multiple_of(50));
+    let message = format!(
+        "a round trip from node {id} to node {peer} takes {} ms, which can cause elections",
+        slowest.ms
+    );
+    let remedy = format!(
+        "restart the nodes one by one with `--set raft.heartbeat={heartbeat}ms --set raft.election-timeout-min={}ms \
+         --set raft.election-timeout-max={}ms`",
+        heartbeat * 3,
+        heartbeat * 4
+    );
+    Some(Kind::LINK_SLOW.warning(format!("node {id}"), message, remedy))
 }
 
 fn keys(id: u64, keys: &IdempotencyKeys) -> Option<Condition> {

@@ -1,6 +1,6 @@
 //! The checks that need a router: its connections, the versions, clocks, certificates and tokens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Level::{Error, Warning};
 use super::Report;
@@ -81,6 +81,22 @@ pub(super) fn clocks(report: &mut Report, nodes: &[NodeDiagnostics]) {
             format!("the clock of {ahead} is {seconds:.1} s ahead of {behind}, so expiry times are off");
         report.add(Warning, problem, "synchronize the clocks, for example with `timedatectl set-ntp true`");
     }
+}
+
+/// Lists the slowest round trip between each two zones. Empty if there is only one zone.
+pub(super) fn round_trips(found: &[NodeDiagnostics], nodes: &[NodeStatus]) -> String {
+    let zones: BTreeMap<u64, &str> = nodes.iter().map(|node| (node.id, &*node.zone)).collect();
+    let mut slowest = BTreeMap::<_, u64>::new();
+    for (node, trip) in found.iter().flat_map(|node| node.round_trips.iter().map(move |trip| (node, trip))) {
+        if let Some((own, other)) = zones.get(&node.id).zip(zones.get(&trip.peer)).filter(|(a, b)| a != b) {
+            let ms = slowest.entry((own.min(other), own.max(other))).or_default();
+            *ms = trip.ms.max(*ms);
+        }
+    }
+    let links = slowest.iter().map(|((a, b), ms)| format!("{ms} ms between zones {a:?} and {b:?}"));
+    links
+        .reduce(|all, link| format!("{all}, {link}"))
+        .map_or_else(String::new, |all| format!("round trips take {all}"))
 }
 
 pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {

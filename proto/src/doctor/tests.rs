@@ -59,6 +59,28 @@ fn the_checks_of_an_older_cluster_keep_their_names_and_order() {
 }
 
 #[test]
+fn the_latency_check_shows_round_trips_and_names_settings_for_a_slow_link() {
+    let mut cluster = healthy();
+    cluster["status"]["conditions"] = json!([]);
+    for (node, zone) in ["a", "b", "c"].into_iter().enumerate() {
+        cluster["status"]["nodes"][node]["zone"] = json!(zone);
+    }
+    let mut latency = |ms: u64| {
+        cluster["found"]["nodes"][0]["roundTrips"] =
+            json!([{"peer": 2, "ms": 10, "msMax": 333}, {"peer": 3, "ms": ms, "msMax": 333}]);
+        let findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings;
+        findings.into_iter().find(|found| found.check == "latency").unwrap()
+    };
+    let (far, too_far) = (latency(300), latency(420));
+    assert_eq!((far.level, too_far.level), (Level::Ok, Warning));
+    assert_eq!(
+        far.detail,
+        r#"round trips take 10 ms between zones "a" and "b", 300 ms between zones "a" and "c""#
+    );
+    assert!(too_far.fix.contains("heartbeat=450ms") && too_far.fix.contains("max=1800ms"), "{too_far:?}");
+}
+
+#[test]
 fn reported_conditions_appear_once_even_if_their_kind_is_unknown() {
     let mut cluster = healthy();
     let newer = Condition { check: "newer".to_owned(), ..Kind::BACKUP_STALE.warning("cluster", "", "") };

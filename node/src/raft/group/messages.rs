@@ -132,7 +132,7 @@ impl Group {
     /// Takes over the leadership. The old leader has stopped proposing but still replicates, so any missing
     /// entries arrive shortly. Refusing at once would leave the group waiting for an election.
     async fn take_over(&self, transfer: TransferLeaderRequest<TypeConfig>) -> Body {
-        let deadline = Instant::now() + TAKE_OVER_MAX;
+        let deadline = Instant::now() + self.extend_wait(TAKE_OVER_MAX, 2);
         loop {
             match self.raft.handle_transfer_leader(transfer.clone()).await {
                 Ok(Err(TransferLeaderError::LogNotFlushed { .. })) if Instant::now() < deadline => {

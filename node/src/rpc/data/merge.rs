@@ -42,7 +42,8 @@ pub(super) async fn members(
         return Vec::new();
     }
     let now = Instant::now();
-    let until = now + WAIT_MAX.min(deadline.saturating_duration_since(now) / 4);
+    let until =
+        now + node.peers.round_trips.extend(WAIT_MAX, 2).min(deadline.saturating_duration_since(now) / 4);
     joining.take_until(sleep_until(until)).filter_map(future::ready).collect().await
 }
 
