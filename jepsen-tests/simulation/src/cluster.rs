@@ -152,7 +152,6 @@ impl Cluster {
 
     /// Waits until the replicas are the same.
     fn compare(&mut self) -> anyhow::Result<()> {
-        let Some(map) = self.shared.finished.lock().clone() else { return Ok(()) };
         let held = |(&id, host): (&HostId, &Host)| host.held.lock().clone().map(|engine| (id, engine));
         let engines: BTreeMap<_, _> = self.hosts.iter().filter_map(held).collect();
         let end = system::now_ns() + EQUAL_MAX_NS;
@@ -161,6 +160,7 @@ impl Cluster {
             while system::now_ns() < next {
                 self.tick()?;
             }
+            let Some(map) = self.shared.finished.lock().clone() else { return Ok(()) };
             let unlike = verdict::of_replicas(&map, &engines);
             if unlike.is_empty() {
                 return Ok(());

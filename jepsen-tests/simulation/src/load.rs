@@ -40,7 +40,7 @@ pub struct Shared {
     pub ready: AtomicBool,
     /// No new calls.
     pub stopping: AtomicBool,
-    /// The map when everything was whole and had been read again.
+    /// The latest map in which everything was whole, once everything has been read again.
     pub finished: Mutex<Option<Arc<ClusterMap>>>,
     pub calls: Mutex<Vec<Call>>,
     pub orders: Mutex<Vec<NodeOrder>>,
@@ -105,11 +105,15 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     tasks.spawn(give_orders(load, Arc::clone(&shared), tasks.clone()));
     tasks.close();
     tasks.wait().await;
-    let map = whole(load, &shared).await;
+    let mut map = whole(load, &shared).await;
     let [patient, _] = clients;
     Caller::new(load.callers, load, patient, Arc::clone(&shared)).read_all().await;
-    *shared.finished.lock() = Some(map);
-    Ok(())
+    // A rebalance may still begin.
+    loop {
+        *shared.finished.lock() = Some(map);
+        tokio::time::sleep(PAUSE).await;
+        map = whole(load, &shared).await;
+    }
 }
 
 /// Makes the cluster with its collections and the index, trying until all are there.

@@ -85,7 +85,17 @@ pub(super) fn moves(
                 Some(shard) => map.shards.iter().find(|info| info.id == shard.get()),
                 None => map.meta.as_ref(),
             };
-            let Some(info) = info else { continue };
+            let Some(info) = info else {
+                // The move was planned just before its shard was split or merged, and recorded just after.
+                steps.push(Step::Move {
+                    operation: operation.id,
+                    position,
+                    group,
+                    epoch: 0,
+                    act: Act::TakeBack,
+                });
+                continue;
+            };
             let act = match step.step() {
                 MoveStep::Pending
                     if is_obsolete(operation, step, map, observed)

@@ -443,6 +443,19 @@ fn pending_moves_are_replanned_when_a_better_target_appears() {
 }
 
 #[test]
+fn a_move_of_a_shard_that_was_replaced_meanwhile_does_not_block_a_drain() {
+    let mut catalog = cluster(4, 4);
+    run(&mut catalog, &[1, 2, 3, 4]);
+    let moves =
+        vec![wire::Move { group: GroupId::from(ShardId(99)).get(), from: 4, to: 1, ..Default::default() }];
+    let start =
+        wire::StartOperation { kind: OperationKind::Drain.into(), node: 4, moves, ..Default::default() };
+    let id = commit(&mut catalog, Change::StartOperation(start)).operation;
+    run(&mut catalog, &[1, 2, 3, 4]);
+    assert_eq!(state_of(&catalog, id), OperationState::Done);
+}
+
+#[test]
 fn a_drain_that_cannot_end_is_refused() {
     let mut catalog = cluster(3, 4);
     run(&mut catalog, &[1, 2, 3]);
