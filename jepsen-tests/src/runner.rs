@@ -402,9 +402,7 @@ fn write_file(records: &[Record], path: &Path) -> anyhow::Result<()> {
 
 /// A history in which nothing happened breaks no promise, and shows nothing.
 fn enough(plan: &Plan, calls: &[Call], director: &Director) -> anyhow::Result<()> {
-    // Between zones, transactions on the same documents take turns for several round trips each.
-    let per_second = if plan.nemeses.contains(&Nemesis::Zones) { 1 } else { 3 };
-    let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * per_second);
+    let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * 3);
     ensure!(ok >= least, "only {ok} calls succeeded; at least {least} are needed");
     let read = |call: &Call| call.f == plan.workload.read_function() && call.end == Kind::Ok;
     ensure!(calls.iter().any(read), "no read succeeded");
