@@ -9,9 +9,7 @@ use crate::local_cluster::Zones;
 use crate::settings::{Flag, FlagValue};
 
 #[derive(Debug, Clone, Args)]
-#[command(
-    after_help = "Examples:\n  borough dev --nodes 3 --port 8080 --fresh\n  borough dev --zones 3 --delay 35ms"
-)]
+#[command(after_help = "Example:\n  borough dev --nodes 3 --port 8080 --fresh")]
 pub struct DevArgs {
     /// Number of nodes; nodes already in the directory always start
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]

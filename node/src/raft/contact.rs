@@ -149,9 +149,10 @@ mod tests {
         let (start, pause) = (Instant::now(), Duration::from_millis(720));
         let at = |ms| start + Duration::from_millis(ms);
         let contact = Contact::new(start);
-        assert!(contact.is_due(at(1000), LEASE, pause, 0));
-        assert!(!contact.is_due(at(2439), LEASE, pause, 0));
-        assert!(contact.is_due(at(2440), LEASE, pause, 0));
+        contact.heard(at(1000));
+        assert!(contact.is_due(at(2000), LEASE, pause, 0));
+        assert!(!contact.is_due(at(3439), LEASE, pause, 0));
+        assert!(contact.is_due(at(3440), LEASE, pause, 0));
     }
 
     #[test]
