@@ -279,7 +279,6 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         callers: plan.nemeses.iter().any(|nemesis| nemesis.needs_callers()).then_some(plan.seed),
         dir: Some(dir.to_owned()),
         binary: plan.other_binary().filter(|_| plan.nemeses.contains(&Nemesis::Upgrade)),
-        ..Options::default()
     }
 }
 
