@@ -32,6 +32,8 @@ mod regions;
 mod scrub;
 #[path = "cluster/split.rs"]
 mod split;
+#[path = "cluster/standby.rs"]
+mod standby;
 #[path = "cluster/tenants.rs"]
 mod tenants;
 #[path = "cluster/transactions.rs"]
@@ -99,6 +101,8 @@ enum Command {
     Tenants(tenants::Args),
     /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
     Backup(backup::Args),
+    /// A second cluster as the standby: its first load, its lag under steady writes, and its promotion.
+    Standby(standby::Args),
     /// Time to write a backup from one killed node's directory.
     Recover(recover::Args),
     /// The change feed: CPU cost of recording, catch-up rate, and time from write to event.
@@ -253,6 +257,9 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Overload(args) => overload::run(&cluster, args).await?,
             Command::Tenants(args) => Box::pin(tenants::run(&cluster, args)).await?,
             Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
+            Command::Standby(standby) => {
+                Box::pin(standby::run(&mut cluster, &binary(args)?, standby)).await?
+            }
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,

@@ -1,10 +1,11 @@
-//! `borough backup`, `borough restore` and `borough recover`.
+//! `borough backup`, `borough restore`, `borough recover` and `borough standby`.
 
 mod inspect;
 mod metrics;
 mod nodes;
 mod output;
 mod recover;
+mod standby;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::shutdown;
 use metrics::Metrics;
 use output::Output;
 pub use recover::recover;
+pub use standby::standby;
 
 const CONTINUOUS: Duration = Duration::from_secs(10);
 /// The first pause after a failed run. It doubles up to `RETRY_MAX`.

@@ -22,6 +22,7 @@ mod watch;
 pub use apply::ApplyArgs;
 pub use backup::{
     BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RecoverArgs, RestoreArgs,
+    StandbyCommand,
 };
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
@@ -173,6 +174,9 @@ pub enum Command {
     Backup(BackupCommand),
     Restore(RestoreArgs),
     Recover(RecoverArgs),
+    /// Keep a second cluster ready from continuous backups, and promote it
+    #[command(subcommand, after_help = "Example:\n  borough standby run --from s3://backups/production")]
+    Standby(StandbyCommand),
     /// Measure throughput, latency and failures under load
     ///
     /// Writes every document once, warms up, then measures for --seconds. By default each connection waits
@@ -418,7 +422,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 87, "a command was added or lost");
+        assert_eq!(count, 91, "a command was added or lost");
     }
 
     #[test]

@@ -94,6 +94,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
                 | Command::Import(_)
                 | Command::Recover(_)
                 | Command::Backup(cli::BackupCommand::Run(_))
+                | Command::Standby(cli::StandbyCommand::Run { .. })
         );
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
@@ -205,6 +206,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         }
         Command::Backup(command) => failing(backup::run(command)),
         Command::Restore(args) => failing(backup::restore(args)),
+        Command::Standby(command) => failing(backup::standby(command)),
         Command::Recover(args) => failing(backup::recover(args)),
         Command::Generate(command) => failing(async { generate::run(command) }),
     }

@@ -55,11 +55,7 @@ impl Subscription<'_> {
         }
         self.define(info).await?;
         if info.restoring && call.call != Some(Call::Peek(0)) {
-            let detail = format!(
-                "subscription {:?} is being restored; if `borough restore` has stopped, run it again",
-                info.name
-            );
-            return Err(Fault::new(FaultCode::Restoring, detail));
+            return Err(crate::backup::target::closed(&map, &format!("subscription {:?}", info.name)));
         }
         let allowed = |lease_ms| Duration::from_millis(lease_ms) <= LEASE_MAX;
         match call.call {

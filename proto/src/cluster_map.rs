@@ -147,6 +147,11 @@ impl ClusterMap {
         self.wire.restores.iter().find(|restore| restore.collections.contains(&collection))
     }
 
+    /// The restore that makes the cluster a standby, and its state.
+    pub fn standby(&self) -> Option<(&wire::Restore, &wire::Standby)> {
+        self.wire.restores.iter().find_map(|restore| Some((restore, restore.standby.as_ref()?)))
+    }
+
     /// The shard whose range holds `hash`; `None` only for a map without shards.
     pub fn shard_of_hash(&self, hash: u64) -> Option<&wire::ShardInfo> {
         self.wire.shards.get(self.position_of_hash(hash)?)

@@ -41,8 +41,14 @@ impl Chain {
     }
 
     pub(crate) async fn all(storage: &Storage) -> Result<Vec<Self>> {
-        let mut chains = Vec::new();
-        for (first, name) in names(storage).await? {
+        Self::since(storage, "").await
+    }
+
+    /// The chain `oldest` and the later ones, or all if it does not exist.
+    pub(crate) async fn since(storage: &Storage, oldest: &str) -> Result<Vec<Self>> {
+        let (names, mut chains) = (names(storage).await?, Vec::new());
+        let earlier = names.iter().position(|(_, name)| name == oldest).unwrap_or(0);
+        for (first, name) in names.into_iter().skip(earlier) {
             chains.push(Self::load(storage, first, name).await?);
         }
         Ok(chains)

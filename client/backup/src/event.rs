@@ -18,6 +18,8 @@ pub enum Event {
     Records(usize),
     /// A cut is stored and can be restored.
     Cut(CutSummary),
+    /// A standby holds exactly this cut, which was taken at `time_ms`.
+    Installed { cut: u64, time_ms: u64 },
     /// Something that the operator should know.
     Notice(String),
 }

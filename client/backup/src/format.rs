@@ -62,6 +62,17 @@ pub(crate) struct Head {
     /// The chain includes subscriptions, because it started at data format 3.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub subscriptions: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bridge: Option<Bridge>,
+}
+
+/// The changes between the last cut of the previous chain and the start of this one. With them, a standby crosses
+/// over without the full backup's pages.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Bridge {
+    pub chain: String,
+    pub cut: u64,
+    pub changes: Vec<DataFile>,
 }
 
 /// `CHAIN/cuts/NUMBER.json`, written after the files that it lists.

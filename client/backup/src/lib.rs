@@ -1,4 +1,4 @@
-//! Backup and restore for Borough. They run as a client of the nodes; `docs/operate/backup.md` describes the files.
+//! Backup, restore and the warm standby for Borough. They run as a client of the nodes; `docs/operate/backup.md` describes the files.
 //!
 //! A *cut* is one moment across all shards. A *chain* is a full backup and the increments that follow it, each of
 //! which ends with a cut. Errors are written for operators, and name the cause and the remedy.
@@ -7,9 +7,11 @@ mod chain;
 mod connection;
 mod event;
 pub mod format;
+mod install;
 mod plan;
 mod restore;
 mod retention;
+mod standby;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,7 @@ pub use connection::{Connection, connect};
 pub use event::{CutSummary, Event, Observer, Phase};
 pub use plan::{Documents, Point, read_documents};
 pub use restore::{RestoreOptions, Restored, restore};
+pub use standby::{Standby, StandbyState, StandbyStatus};
 pub use storage::{Storage, StorageOptions};
 pub use verify::{Report, verify};
 pub use worker::{BackupOptions, Part, Worker};

@@ -1,6 +1,7 @@
 //! Chooses a cut, and lists the files that restoring it takes.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
@@ -33,8 +34,13 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub async fn of(storage: &Storage, chain: &Chain, last: u64) -> Result<Self> {
+        Self::of_cuts(storage, chain, chain.cuts.start..=last).await
+    }
+
+    /// Without the files of earlier cuts.
+    pub async fn of_cuts(storage: &Storage, chain: &Chain, numbers: RangeInclusive<u64>) -> Result<Self> {
         let (mut plan, mut previous) = (Self::default(), None);
-        let mut cuts = chain.read(storage, chain.cuts.start..=last);
+        let mut cuts = chain.read(storage, numbers);
         while let Some(read) = cuts.try_next().await? {
             match read {
                 Ok((mut cut, checksum)) => {

@@ -1,7 +1,6 @@
 //! Restores a cut: verifies its files, creates closed collections, installs the records, builds the indexes, and
 //! opens the collections and their subscriptions. Every step can be repeated, and the cluster keeps the progress.
 
-mod install;
 mod subscriptions;
 
 use std::collections::BTreeSet;
@@ -15,11 +14,11 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::format::{Collection, Cut, Subscription, sha256};
+use crate::install::{self, Claims, Installer};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
 use crate::verify::check_files;
 use crate::{Event, Observer, Phase, Point, Storage, now_ms};
-use install::Installer;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -235,6 +234,26 @@ impl Job<'_> {
         Ok(ids)
     }
 
+    fn installer(&self, restore: &wire::Restore, started_ms: u64) -> Installer<'_> {
+        let Self { client, storage, observer, plan, options, .. } = *self;
+        let subscription_ids = self.subscriptions.iter().map(|old| old.definition.id);
+        let elapsed_ms = started_ms.saturating_sub(plan.cut.time_ms);
+        Installer {
+            client,
+            storage,
+            observer,
+            plan,
+            restore: restore.id,
+            ids: self.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect(),
+            subscription_ids: subscription_ids.zip(restore.subscriptions.iter().copied()).collect(),
+            subscribed: self.subscriptions.iter().map(|old| old.definition.collection).collect(),
+            expiry_shift_ms: if options.remaining_expiry { elapsed_ms } else { 0 },
+            with_keys: options.collection.is_none(),
+            files_before: 0,
+            claims: Claims::default(),
+        }
+    }
+
     async fn fill(&self, restore: &wire::Restore, started_ms: u64) -> Result<()> {
         let cut = &self.plan.cut;
         for (collection, &id) in self.collections.iter().zip(&restore.collections) {
@@ -243,7 +262,8 @@ impl Job<'_> {
                 self.client.set_changes(id, images).await?;
             }
         }
-        Installer::new(self, restore, started_ms).run().await?;
+        (self.observer)(Event::Phase(Phase::Restore, self.plan.files().count()));
+        self.installer(restore, started_ms).run().await?;
         self.client.raise(restore.id, cut.positions.highest(HashRange::ALL), cut.time_ms).await?;
         let mut required = Vec::new();
         for (collection, &id) in self.collections.iter().zip(&restore.collections) {
@@ -251,34 +271,29 @@ impl Job<'_> {
                 self.client.set_changes(id, images).await?;
             }
             for index in &collection.indexes {
-                let info = wire::IndexInfo {
-                    collection: id,
-                    name: index.name.clone(),
-                    ..index.definition.clone().into()
-                };
-                self.client.create_index(info).await?;
+                self.client.create_index(index.info(id)).await?;
                 required.extend(index.ready.then_some((id, &index.name)));
             }
         }
         (self.observer)(Event::Phase(Phase::Indexes, required.len()));
         for (collection, name) in required {
-            self.wait_for_index(collection, name).await?;
+            wait_for_index(self.client, collection, name).await?;
             (self.observer)(Event::Step);
         }
         Ok(self.client.finish_restore(restore.id).await?)
     }
+}
 
-    async fn wait_for_index(&self, collection: u32, name: &str) -> Result<()> {
-        loop {
-            let map = self.client.map().await?;
-            let index = map.indexes_of(collection).find(|index| index.name == name);
-            let index = index.with_context(|| format!("index {name} was deleted"))?;
-            match index.state() {
-                wire::IndexState::Ready => return Ok(()),
-                wire::IndexState::Building => sleep(POLL_EVERY).await,
-                wire::IndexState::Paused => {
-                    anyhow::bail!("index {name} is paused; run `borough cluster resume {}`", index.operation)
-                }
+pub(crate) async fn wait_for_index(client: &BackupClient, collection: u32, name: &str) -> Result<()> {
+    loop {
+        let map = client.map().await?;
+        let index = map.indexes_of(collection).find(|index| index.name == name);
+        let index = index.with_context(|| format!("index {name} was deleted"))?;
+        match index.state() {
+            wire::IndexState::Ready => return Ok(()),
+            wire::IndexState::Building => sleep(POLL_EVERY).await,
+            wire::IndexState::Paused => {
+                anyhow::bail!("index {name} is paused; run `borough cluster resume {}`", index.operation)
             }
         }
     }

@@ -8,9 +8,10 @@ use anyhow::{Result, bail};
 use crate::chain::head_file;
 use crate::format::{Damage, Head};
 use crate::plan::Plan;
+use crate::standby::followed_cut;
 use crate::{Chain, Event, Observer, Report, Storage, age};
 
-/// How long a file in `CHAIN/restores` protects its chain.
+/// How long a file in `CHAIN/restores` or `standbys` protects a chain.
 pub const MARK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Deletes the chains whose last cut is older than `keep`, once the newest chain has been verified.
@@ -21,6 +22,8 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
     let Ok(Head { cluster, .. }) = &newest.head else { return Ok(()) };
     // A chain that may be another cluster's is left to the operator.
     chains.retain(|chain| chain.head.as_ref().is_ok_and(|head| head.deleted || head.cluster == *cluster));
+    let followed = followed_cut(storage).await?;
+    chains.retain(|chain| chain.is_deleted() || followed.is_none_or(|cut| chain.cuts.end <= cut));
     for chain in chains {
         if !is_expired(storage, &chain, keep).await? {
             continue;

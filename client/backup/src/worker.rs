@@ -211,8 +211,11 @@ impl<'a> Worker<'a> {
             // If this fails too, the chain expires.
             drop(self.client.end_chain(&name).await);
         }
-        let chain = Chain { name, cuts: first..first, head: Ok(head?) };
+        let mut chain = Chain { name, cuts: first..first, head: Ok(head?) };
         if let Some(old) = old {
+            if let Err(error) = Box::pin(self.add_bridge(&old, &mut chain)).await {
+                self.notice(format!("a standby will have to load the new chain in full: {error}"));
+            }
             self.client.end_chain(&old.name).await?;
             if old.cuts.is_empty() && old.head.is_ok() {
                 retention::delete(self.storage, &old.name).await?;

@@ -1,5 +1,6 @@
-//! The `/metrics` page of `borough backup run`.
+//! The `/metrics` pages of `borough backup run` and `borough standby run`.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -38,14 +39,26 @@ impl Metrics {
         self.0.failures.fetch_add(1, Relaxed);
     }
 
-    /// Serves until the runtime ends. Returns the bound address.
     pub async fn serve(&self, addr: SocketAddr, tasks: &TaskTracker) -> Result<SocketAddr> {
-        let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
-        let (bound, values) = (listener.local_addr()?, Arc::clone(&self.0));
-        let page = axum::routing::get(move || std::future::ready(values.render()));
-        tasks.spawn(axum::serve(listener, axum::Router::new().route("/metrics", page)).into_future());
-        Ok(bound)
+        let values = Arc::clone(&self.0);
+        serve(addr, tasks, move || values.render()).await
     }
+}
+
+/// Serves until the runtime ends. Returns the bound address.
+pub async fn serve(
+    addr: SocketAddr,
+    tasks: &TaskTracker,
+    render: impl Fn() -> String + Clone + Send + Sync + 'static,
+) -> Result<SocketAddr> {
+    let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
+    let (bound, page) = (listener.local_addr()?, axum::routing::get(move || std::future::ready(render())));
+    tasks.spawn(axum::serve(listener, axum::Router::new().route("/metrics", page)).into_future());
+    Ok(bound)
+}
+
+pub fn metric(name: &str, kind: &str, help: &str, value: impl Display) -> String {
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
 }
 
 impl Values {
@@ -64,8 +77,7 @@ impl Values {
             ("bytes_total", "counter", &self.bytes, "Compressed bytes in the stored cuts"),
         ];
         let lines = metrics.map(|(name, kind, value, help)| {
-            let name = format!("borough_backup_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.load(Relaxed))
+            metric(&format!("borough_backup_{name}"), kind, help, value.load(Relaxed))
         });
         lines.concat()
     }

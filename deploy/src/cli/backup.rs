@@ -1,4 +1,4 @@
-//! Arguments of `borough backup`, `borough restore` and `borough recover`.
+//! Arguments of `borough backup`, `borough restore`, `borough recover` and `borough standby`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -137,6 +137,52 @@ pub struct RecoverArgs {
     pub json: bool,
     #[command(flatten)]
     pub bucket: BucketArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StandbyCommand {
+    /// Install each new cut of a backup in this cluster
+    ///
+    /// The cluster must be empty at first. It serves no documents until it is promoted. Runs until it is stopped or
+    /// the standby is promoted, and retries after failures. A new run resumes.
+    #[command(after_help = "Example:\n  borough standby run --from s3://backups/production")]
+    Run {
+        #[command(flatten)]
+        source: BackupSource,
+        /// Serve /metrics at this address
+        #[arg(long, value_name = "ADDR")]
+        metrics_listen: Option<SocketAddr>,
+        #[command(flatten)]
+        cluster: NodeAccess,
+    },
+    /// Show the standby's cut and its age, and the newest cut of the backup
+    #[command(after_help = "Example:\n  borough standby status --from s3://backups/production")]
+    Status {
+        #[command(flatten)]
+        source: BackupSource,
+        #[command(flatten)]
+        cluster: NodeAccess,
+    },
+    /// Install the newest cut and start serving it
+    ///
+    /// Stop the primary first: nothing else keeps both clusters from accepting writes. Writes after the cut are lost.
+    /// This cannot be undone. If interrupted, run the same command again.
+    #[command(after_help = "Example:\n  borough standby promote --from s3://backups/production")]
+    Promote {
+        /// A directory, file:///PATH or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "URL", required_unless_present = "installed")]
+        from: Option<String>,
+        /// Promote the cut that is installed, if the backup is damaged or out of reach
+        #[arg(long, conflicts_with = "from")]
+        installed: bool,
+        /// Print JSON, one object per line
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        bucket: BucketArgs,
+        #[command(flatten)]
+        cluster: NodeAccess,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

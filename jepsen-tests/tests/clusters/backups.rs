@@ -1,4 +1,4 @@
-//! `borough backup` and `borough restore` against real clusters.
+//! `borough backup`, `borough restore` and `borough standby` against real clusters.
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
@@ -7,6 +7,7 @@ mod fixture;
 mod queues;
 mod round_trip;
 mod s3;
+mod standby;
 
 use std::path::{Path, PathBuf};
 

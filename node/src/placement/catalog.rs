@@ -14,6 +14,7 @@ pub mod operations;
 pub(crate) mod replicas;
 pub mod reshard;
 mod security;
+mod standby;
 mod subscriptions;
 
 /// The collection that exists from the start.
@@ -27,8 +28,8 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
         return refusal;
     }
-    if let Some(refusal) =
-        catalog.map.as_ref().and_then(|map| subscriptions::refusal(map, command.change.as_ref()?))
+    if let Some((map, change)) = catalog.map.as_ref().zip(command.change.as_ref())
+        && let Some(refusal) = standby::refusal(map, change).or_else(|| subscriptions::refusal(map, change))
     {
         return refusal;
     }

@@ -145,6 +145,16 @@ fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
     let action = match change.action {
         Some(wire::backup_change::Action::StartChain(_)) => "backup",
         Some(wire::backup_change::Action::BeginRestore(_)) => "restore",
+        Some(wire::backup_change::Action::BeginRound(ref begin))
+            if begin.round.as_ref().is_some_and(|round| round.full) =>
+        {
+            "restore"
+        }
+        Some(wire::backup_change::Action::AdvanceStandby(advance))
+            if advance.phase() == wire::standby::Phase::Promoting =>
+        {
+            "promote"
+        }
         _ => return,
     };
     let peer = request.extensions().get::<Arc<Peer>>().map(|peer| peer.addr).or(request.remote_addr());

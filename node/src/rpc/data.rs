@@ -360,6 +360,7 @@ fn admit(node: &Node, map: &ClusterMap, request: &wire::DataRequest) -> Result<(
 fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
     let closed = |id: u32| map.restore_of(id).and(map.collection_by_id(CollectionId(id)));
     let info = match request.op.as_ref()? {
+        Op::Read(read) if read.for_claim => None,
         Op::Read(read) => read.keys.iter().find_map(|key| closed(key.collection)),
         Op::Write(write) => {
             units(write).flat_map(|unit| &unit.ops).flat_map(wire::Op::collections).find_map(closed)
@@ -368,9 +369,7 @@ fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
         Op::IndexScan(scan) => closed(scan.collection),
         Op::Steps(_) | Op::Subscription(_) => None,
     }?;
-    let detail =
-        format!("collection {} is being restored; if `borough restore` has stopped, run it again", info.name);
-    Some(Fault::new(FaultCode::Restoring, detail))
+    Some(crate::backup::target::closed(map, &format!("collection {}", info.name)))
 }
 
 fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {

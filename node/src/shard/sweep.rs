@@ -41,7 +41,7 @@ pub(crate) async fn sweep_each(
         first_turns = first_turns.saturating_sub(1);
         let keys = keys(&shard.machine.header());
         let limits = SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
-        if shard.sweep(&deleted, limits, keys.age_min).await {
+        if shard.sweep(&deleted, limits, keys.age_min, map.standby().is_some()).await {
             turns.push_back(shard);
         }
     }
@@ -85,6 +85,7 @@ impl Shard {
         deleted: &Arc<[Range<u32>]>,
         limits: SweepLimits,
         keys_age_min: Option<Duration>,
+        keep_expired: bool,
     ) -> bool {
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
@@ -106,7 +107,7 @@ impl Shard {
             } else {
                 (limits.documents_only(), age_min.map(|_| Duration::MAX))
             };
-            state::sweep_due_keeping(&space.space, &header, now, limits, age_min, &deleted)
+            state::sweep_due_keeping(&space.space, &header, now, limits, age_min, keep_expired, &deleted)
         });
         let sweep = match looking.await {
             Ok(Ok(Some(sweep))) => sweep,

@@ -85,16 +85,18 @@ pub fn sweep_due<V: View + ?Sized>(
     limits: SweepLimits,
     deleted: &[Range<u32>],
 ) -> Result<Option<wire::Sweep>, StoreError> {
-    sweep_due_keeping(view, header, now_ms, limits, None, deleted)
+    sweep_due_keeping(view, header, now_ms, limits, None, false, deleted)
 }
 
-/// Like [`sweep_due`], but idempotency records younger than `keys_age_min` are never evicted.
+/// Like [`sweep_due`], but idempotency records younger than `keys_age_min` are never evicted, and expired
+/// documents stay if `keep_expired`.
 pub(crate) fn sweep_due_keeping<V: View + ?Sized>(
     view: &V,
     header: &Header,
     now_ms: u64,
     limits: SweepLimits,
     keys_age_min: Option<Duration>,
+    keep_expired: bool,
     deleted: &[Range<u32>],
 ) -> Result<Option<wire::Sweep>, StoreError> {
     let now_ms = now_ms.max(header.time_ms);
@@ -103,7 +105,7 @@ pub(crate) fn sweep_due_keeping<V: View + ?Sized>(
             .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
         Ok(view.get(&key)?.map_or(0, |record| record.len()))
     });
-    let expired = sweep_size(expired, limits.expire_max)?;
+    let expired = if keep_expired { None } else { sweep_size(expired, limits.expire_max)? };
     let collection = first_with_documents(view, deleted)?;
     let left = match collection {
         Some(id) => {
@@ -116,6 +118,7 @@ pub(crate) fn sweep_due_keeping<V: View + ?Sized>(
         expire_max: expired.into_iter().chain(left).min().unwrap_or(limits.expire_max),
         sessions_before_ms: before(now_ms, limits.sessions_retention),
         collections: collection.into_iter().collect(),
+        keep_expired,
         ..Default::default()
     };
     let due = limits.keys(keys_age_min).plan(view, header, now_ms, &mut sweep)?
@@ -190,7 +193,9 @@ fn has_idle_session<V: View + ?Sized>(view: &V, before_ms: u64) -> Result<bool, 
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn sweep(&mut self, sweep: &wire::Sweep) -> Result<(), StoreError> {
-        self.sweep_documents(sweep.expire_max)?;
+        if !sweep.keep_expired {
+            self.sweep_documents(sweep.expire_max)?;
+        }
         for &collection in &sweep.collections {
             // A later leader may not know yet that the index was deleted.
             self.close_index(collection);

@@ -1,11 +1,12 @@
 //! Installs copied records, with the copy's progress in the same batch (I4), and raises positions above their versions.
 
+use borough_proto::index::row::claim_owner;
 use borough_proto::{limits, wire};
 use bytes::Bytes;
 use prost::Message;
 
 use super::record::{CLAIM, Record};
-use super::{Apply, View, damaged, dedup, keys, subscriptions};
+use super::{Apply, View, damaged, dedup, keys, operation, subscriptions};
 use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
 
@@ -19,6 +20,10 @@ pub fn is_installable(record: &wire::CopyRecord) -> bool {
     }
     if let Some(change) = &record.backlog {
         return subscriptions::backup::is_well_formed(change);
+    }
+    if record.claim {
+        return operation::is_well_formed(&record.id, record.sort.as_deref())
+            && claim_owner(&record.body).is_some();
     }
     (1..=limits::ID_BYTES_MAX).contains(&record.id.len())
         && record.sort.as_ref().is_none_or(|sort| (1..=limits::SORT_BYTES_MAX).contains(&sort.len()))
@@ -66,6 +71,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 None => match &record.backlog {
                     Some(change) => self.install_backlog(change)?,
+                    None if record.claim => self.install_claim(record)?,
                     None => self.install_document(record)?,
                 },
             }
@@ -82,6 +88,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.replace(key, old.as_ref(), new.as_ref())?;
         }
         Ok(())
+    }
+
+    /// The new version stops a cleanup that has seen the value released.
+    fn install_claim(&mut self, copy: &wire::CopyRecord) -> Result<(), StoreError> {
+        let key = keys::document_key(copy.collection, &copy.id, copy.sort.as_deref());
+        let (old, version) = (self.stored(&key)?, self.header.position(self.entry, 0));
+        let new = Record { flags: CLAIM, version, expires_ms: None, body: copy.body.clone() };
+        self.replace(key, old.as_ref(), Some(&new)).map(drop)
     }
 
     /// From this entry on, positions are above `floor`.

@@ -193,7 +193,7 @@ impl Host for Leader {
         let answer = self
             .node
             .forwarder()
-            .read(shard, wire::Read { keys: vec![key], ..Default::default() }, deadline)
+            .read(shard, wire::Read { keys: vec![key], freshness: None, for_claim: true }, deadline)
             .await;
         Ok(answer.map_err(|error| self.remote_fault(error))?.body.items.pop().and_then(|item| item.document))
     }

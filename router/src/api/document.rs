@@ -36,7 +36,13 @@ pub async fn get(
     let key = wire::DocumentKey { collection: info.id, id: id.to_owned(), sort: sort.map(str::to_owned) };
     let freshness = call.freshness(shard);
     let hot = if freshness.is_none() { call.app.shared_reads.count(&key, call.arrived) } else { None };
-    let read = |key| call.app.forwarder.read(shard, wire::Read { keys: vec![key], freshness }, call.deadline);
+    let read = |key| {
+        call.app.forwarder.read(
+            shard,
+            wire::Read { keys: vec![key], freshness, for_claim: false },
+            call.deadline,
+        )
+    };
     let mut answer = match hot {
         Some(hot) => Box::pin(hot.read(call.deadline, || read(key.clone()))).await?,
         None => read(key).await?,

@@ -41,6 +41,13 @@ enum Images {
     Both,
 }
 
+impl Index {
+    pub(crate) fn info(&self, collection: u32) -> wire::IndexInfo {
+        let state = if self.ready { wire::IndexState::Ready } else { wire::IndexState::Building }.into();
+        wire::IndexInfo { collection, name: self.name.clone(), state, ..self.definition.clone().into() }
+    }
+}
+
 impl Collection {
     /// Whether an index is global, or has an array or descending field.
     pub(crate) fn has_newer_indexes(&self) -> bool {

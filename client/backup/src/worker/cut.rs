@@ -9,7 +9,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::Worker;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Cut, DataFile, Head};
+use crate::format::{Bridge, Cut, DataFile, Head};
+use crate::standby::followed_cut;
 use crate::{Chain, CutSummary, Event, Phase};
 
 const PARALLEL_RANGES: usize = 4;
@@ -26,15 +27,31 @@ impl Worker<'_> {
             (cut.after, cut.pages) = (head.start.clone(), self.copy_pages(chain, &head).await?);
         }
         cut.define(self.client.cut(&chain.name).await?, head.subscriptions)?;
-        cut.changes = self.copy_changes(&cut, head.ranges.clone()).await?;
+        let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
+        cut.changes = self.copy_changes(&cut, head.ranges.clone(), &stem).await?;
         self.commit(chain, head, &cut).await?;
         (self.observer)(Event::Cut((&cut).into()));
         self.release_changes(&cut).await?;
         Ok((&cut).into())
     }
 
+    /// If a standby follows the location, stores what it needs to cross from the `old` chain to the `new` one.
+    pub(super) async fn add_bridge(&self, old: &Chain, new: &mut Chain) -> Result<()> {
+        let (Some(cut), Ok(head)) = (old.last(), &mut new.head) else { return Ok(()) };
+        if followed_cut(self.storage).await?.is_none() {
+            return Ok(());
+        }
+        let (last, _) = old.cut(self.storage, cut).await?;
+        ensure!(last.subscriptions.is_some() == head.subscriptions, "the old chain lacks the subscriptions");
+        let gap = Cut { after: last.positions.clone(), positions: head.start.clone(), ..last };
+        let changes =
+            self.copy_changes(&gap, head.ranges.clone(), &format!("{}/bridge/changes", new.name)).await?;
+        head.bridge = Some(Bridge { chain: old.name.clone(), cut, changes });
+        self.storage.write_json(&head_file(&new.name), &*head).await
+    }
+
     /// The ranges share files, so that a small increment is one file. The changes of an id stay in order.
-    async fn copy_changes(&self, cut: &Cut, ranges: Vec<(u64, u64)>) -> Result<Vec<DataFile>> {
+    async fn copy_changes(&self, cut: &Cut, ranges: Vec<(u64, u64)>, stem: &str) -> Result<Vec<DataFile>> {
         (self.observer)(Event::Phase(Phase::Changes, ranges.len()));
         let read = |(first, last)| {
             let changes = self.client.changes(&cut.chain, first..=last, &cut.after, &cut.positions);
@@ -47,15 +64,14 @@ impl Worker<'_> {
             batches.boxed()
         };
         let mut batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
-        let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
         let (mut records, mut files) = (Builder::default(), Vec::new());
         while let Some(batch) = batches.try_next().await? {
             records.extend(&batch)?;
             if records.is_full() {
-                self.storage.write_records(&stem, take(&mut records), &mut files).await?;
+                self.storage.write_records(stem, take(&mut records), &mut files).await?;
             }
         }
-        self.storage.write_records(&stem, records, &mut files).await?;
+        self.storage.write_records(stem, records, &mut files).await?;
         Ok(files)
     }
 

@@ -245,7 +245,7 @@ impl Way<'_> {
     }
 
     async fn read(&self, shard: ShardId, keys: Vec<wire::DocumentKey>) -> Result<Answer<wire::ReadReply>> {
-        let read = wire::Read { keys, freshness: self.freshness(shard) };
+        let read = wire::Read { keys, freshness: self.freshness(shard), for_claim: false };
         self.seen(self.forwarder.read(shard, read, self.until).await)
     }
 

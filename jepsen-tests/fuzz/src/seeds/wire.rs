@@ -77,6 +77,7 @@ fn commands() -> Vec<wire::Command> {
         collections: vec![2],
         keys_keep_from_ms: Some(70),
         bodies_bytes_min: 5,
+        keep_expired: false,
     };
     vec![
         wire::Command {

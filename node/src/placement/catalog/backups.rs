@@ -2,7 +2,7 @@
 
 use borough_proto::wire::{self, backup_change::Action};
 
-use super::{changed, put_collection, refuse, subscriptions};
+use super::{changed, put_collection, refuse, standby, subscriptions};
 
 /// Chains, leases and restores, each (I8).
 const COUNT_MAX: usize = 16;
@@ -30,6 +30,8 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
         }
         Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin),
         Some(Action::FinishRestore(id)) => finish_restore(catalog, id),
+        Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),
+        Some(Action::AdvanceStandby(advance)) => standby::advance(catalog, &advance, stamp_ms),
         None => Ok(()),
     };
     expire(catalog, stamp_ms);
@@ -107,7 +109,7 @@ fn begin_restore(
     map.epoch += 1;
     let collections = (id + 1..).take(begin.collections.len()).collect();
     map.restores.retain(|restore| restore.name != name);
-    map.restores.push(wire::Restore { id: id.into(), name, collections, subscriptions: Vec::new() });
+    map.restores.push(wire::Restore { id: id.into(), name, collections, ..Default::default() });
     // On a copy, so that a refusal deletes nothing.
     let mut draft = wire::Catalog { map: Some(map), ..Default::default() };
     for wanted in begin.collections.drain(..) {

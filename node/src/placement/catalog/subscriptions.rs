@@ -38,7 +38,7 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChan
     changed()
 }
 
-fn put(catalog: &mut wire::Catalog, wanted: SubscriptionInfo) -> wire::CatalogReply {
+pub(super) fn put(catalog: &mut wire::Catalog, wanted: SubscriptionInfo) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     if let Err(reason) = check_source(map, &wanted).and_then(|()| check_dead_letters(map, &wanted)) {
         return refuse(reason);
@@ -69,6 +69,19 @@ pub(super) fn restore(
     // Frees the names of the replaced collections' subscriptions.
     reconcile(catalog);
     let map = catalog.map.as_ref().ok_or("the cluster is not initialised")?;
+    let wanted = as_restored(map, restored);
+    if map.subscriptions.iter().any(|info| info.name == wanted.name) {
+        return Err(format!(
+            "subscription {} already exists for another collection; delete it, or restore with --no-subscriptions",
+            wanted.name
+        ));
+    }
+    let (id, reply) = (map.epoch + 1, put(catalog, wanted));
+    if reply.changed { Ok(id) } else { Err(reply.refused) }
+}
+
+/// The subscription as this cluster should have it while it is restored.
+pub(super) fn as_restored(map: &wire::ClusterMap, restored: wire::RestoredSubscription) -> SubscriptionInfo {
     let id_of = |name: &str| map.collections.iter().find(|info| info.name == name).map_or(0, |info| info.id);
     let mut wanted = SubscriptionInfo {
         collection: id_of(&restored.collection),
@@ -79,17 +92,10 @@ pub(super) fn restore(
         restoring: true,
         ..restored.info.unwrap_or_default()
     };
-    if map.subscriptions.iter().any(|info| info.name == wanted.name) {
-        return Err(format!(
-            "subscription {} already exists for another collection; delete it, or restore with --no-subscriptions",
-            wanted.name
-        ));
-    }
     if check_dead_letters(map, &wanted).is_err() {
         (wanted.dead_letters, wanted.max_attempts) = (0, 0);
     }
-    let (id, reply) = (map.epoch + 1, put(catalog, wanted));
-    if reply.changed { Ok(id) } else { Err(reply.refused) }
+    wanted
 }
 
 fn check_source(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {

@@ -39,7 +39,7 @@ const BODY: &str = "{\"n\":1}";
 
 fn read(shard: u32, ids: &[&str]) -> wire::DataRequest {
     let key = |id: &&str| wire::DocumentKey { collection: COLLECTION, id: (*id).to_owned(), sort: None };
-    let read = wire::Read { keys: ids.iter().map(key).collect(), freshness: None };
+    let read = wire::Read { keys: ids.iter().map(key).collect(), freshness: None, for_claim: false };
     wire::DataRequest { shard, timeout_ms: 20_000, op: Some(Op::Read(read)), ..Default::default() }
 }
 

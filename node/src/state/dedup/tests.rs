@@ -40,6 +40,7 @@ fn sweep(shard: &mut Shard, limits: KeyLimits, now_ms: u64) -> Option<u64> {
             now_ms,
             SweepLimits { keys_retention: limits.retention, ..SweepLimits::new(limits.bytes_max) },
             limits.age_min,
+            false,
             &[],
         )
         .unwrap() else {

@@ -23,6 +23,7 @@ fn sweep(stamp_ms: u64, sweep: wire::Sweep) -> wire::Command {
 }
 
 const KEEP_KEYS: wire::Sweep = wire::Sweep {
+    keep_expired: false,
     expire_max: 100,
     keys_before_ms: 0,
     keys_bytes_max: u64::MAX,

@@ -50,6 +50,23 @@ impl BackupClient {
         restore.ok_or_else(|| BackupError::Refused("the restore was ended by another command".to_owned()))
     }
 
+    /// Begins a standby's next round, unless the map shows afterwards that somebody else was first.
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] if the cluster cannot become a standby.
+    pub async fn begin_round(&self, begin: wire::BeginRound) -> Result<(), BackupError> {
+        self.change("standby", Duration::ZERO, Action::BeginRound(begin)).await.map(drop)
+    }
+
+    /// Moves a standby to the next `phase`, if it is still in this round.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn advance_standby(&self, round: u64, phase: wire::standby::Phase) -> Result<(), BackupError> {
+        let advance = wire::AdvanceStandby { round, phase: phase.into() };
+        self.change("standby", Duration::ZERO, Action::AdvanceStandby(advance)).await.map(drop)
+    }
+
     /// The step of a slice at which to continue: all earlier ones are installed. 0 at first, and
     /// [`FILL_ENDED`](super::FILL_ENDED) once `raise` has begun.
     ///

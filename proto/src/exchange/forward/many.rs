@@ -90,8 +90,9 @@ impl Forwarder {
         came: impl Fn(&wire::ReadReply) -> Result<(), E>,
         deadline: Instant,
     ) -> Result<Vec<Ended>, E> {
-        let read =
-            |place: usize, freshness| data_request::Op::Read(wire::Read { keys: keys(place), freshness });
+        let read = |place: usize, freshness| {
+            data_request::Op::Read(wire::Read { keys: keys(place), freshness, for_claim: false })
+        };
         self.scatter(shards, &[], read, came, deadline).await
     }
 

@@ -31,7 +31,7 @@ fn read_reply() -> Act {
 }
 
 fn read() -> wire::Read {
-    wire::Read { keys: vec![wire::DocumentKey::default()], freshness: None }
+    wire::Read { keys: vec![wire::DocumentKey::default()], freshness: None, for_claim: false }
 }
 
 fn fault(fault: Fault) -> Act {

@@ -2,16 +2,20 @@
 //!
 //! Shards remember the last step of each slice, so a resumed restore must form the same batches.
 
+mod claims;
+
 use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
-use borough_proto::wire::{self, CopyRecord};
+use borough_proto::exchange::backup::BackupClient;
+use borough_proto::wire::CopyRecord;
 use futures::future::try_join_all;
 use prost::Message as _;
 
-use super::Job;
 use crate::format::DataFile;
-use crate::{Event, Phase};
+use crate::plan::Plan;
+use crate::{Event, Observer, Storage};
+pub use claims::Claims;
 
 const PAGE_SLICES: usize = 8;
 const BATCH_BYTES: usize = 512 << 10;
@@ -22,35 +26,27 @@ pub const LAYOUT: [usize; 3] = [PAGE_SLICES, BATCH_BYTES, BATCH_RECORDS];
 const BATCH_BITS: u32 = 20;
 
 pub struct Installer<'a> {
-    job: &'a Job<'a>,
-    restore: u64,
+    pub client: &'a BackupClient,
+    pub storage: &'a Storage,
+    pub observer: Observer<'a>,
+    pub plan: &'a Plan,
+    pub restore: u64,
     /// Collection ids in the backup and in the cluster.
-    ids: HashMap<u32, u32>,
+    pub ids: HashMap<u32, u32>,
     /// Likewise for subscriptions.
-    subscription_ids: HashMap<u64, u64>,
+    pub subscription_ids: HashMap<u64, u64>,
     /// The collections that have any, by their id in the backup.
-    subscribed: HashSet<u32>,
-    expiry_shift_ms: u64,
+    pub subscribed: HashSet<u32>,
+    pub expiry_shift_ms: u64,
+    pub with_keys: bool,
+    /// The files that the same restore has installed before this plan.
+    pub files_before: u64,
+    pub claims: Claims,
 }
 
-impl<'a> Installer<'a> {
-    pub(super) fn new(job: &'a Job<'a>, restore: &wire::Restore, started_ms: u64) -> Self {
-        let ids = job.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect();
-        let subscription_ids = job.subscriptions.iter().map(|old| old.definition.id);
-        let elapsed_ms = started_ms.saturating_sub(job.plan.cut.time_ms);
-        Self {
-            job,
-            restore: restore.id,
-            ids,
-            subscription_ids: subscription_ids.zip(restore.subscriptions.iter().copied()).collect(),
-            subscribed: job.subscriptions.iter().map(|old| old.definition.collection).collect(),
-            expiry_shift_ms: if job.options.remaining_expiry { elapsed_ms } else { 0 },
-        }
-    }
-
+impl Installer<'_> {
     pub async fn run(&self) -> Result<()> {
-        let plan = self.job.plan;
-        (self.job.observer)(Event::Phase(Phase::Restore, plan.files().count()));
+        let plan = self.plan;
         // Neighbouring files belong to one shard, so each slice takes a run of them.
         let runs = plan.pages.chunks(plan.pages.len().div_ceil(PAGE_SLICES).max(1));
         let slices: Vec<_> = runs.zip(1..).map(|(files, slice)| self.install(slice, files)).collect();
@@ -59,14 +55,24 @@ impl<'a> Installer<'a> {
     }
 
     async fn install(&self, slice: u64, files: &[DataFile]) -> Result<()> {
-        let Job { client, storage, observer, .. } = *self.job;
+        if files.is_empty() {
+            return Ok(());
+        }
+        let Self { client, storage, observer, .. } = *self;
         let resume_at = client.progress(self.restore, slice).await?;
-        for (file, number) in files.iter().zip(1_u64..) {
+        for (file, number) in files.iter().zip(self.files_before + 1..) {
             if number >= resume_at >> BATCH_BITS {
-                let batches = self.batches(storage.read_records(file).await?);
-                for (batch, step) in batches.into_iter().zip(number << BATCH_BITS..) {
+                let records = storage.read_records(file).await?;
+                let mut claims = Vec::new();
+                let documents = batches(records.into_iter().filter_map(|record| {
+                    claims.extend(self.claims.of(&record, self.plan.cut.time_ms));
+                    self.translate(record)
+                }));
+                // Claims come last, because a claim whose owner lacks the value may be deleted.
+                for (batch, step) in documents.into_iter().chain(batches(claims)).zip(number << BATCH_BITS..)
+                {
                     if step >= resume_at {
-                        let count = batch.len();
+                        let count = batch.iter().filter(|record| !record.claim).count();
                         client.install(self.restore, slice, step, batch).await?;
                         observer(Event::Records(count));
                     }
@@ -77,26 +83,10 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
-    fn batches(&self, records: Vec<CopyRecord>) -> Vec<Vec<CopyRecord>> {
-        let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
-        for record in records.into_iter().filter_map(|record| self.translate(record)) {
-            let size = record.encoded_len();
-            bytes += size;
-            match batches.last_mut() {
-                Some(batch) if bytes <= BATCH_BYTES && batch.len() < BATCH_RECORDS => batch.push(record),
-                _ => {
-                    batches.push(vec![record]);
-                    bytes = size;
-                }
-            }
-        }
-        batches
-    }
-
     /// The record as the cluster should hold it, unless it is not part of this restore.
     fn translate(&self, mut record: CopyRecord) -> Option<CopyRecord> {
         if record.idempotency.is_some() {
-            return self.job.options.collection.is_none().then_some(record);
+            return self.with_keys.then_some(record);
         }
         if let Some(change) = &mut record.backlog {
             change.events.retain_mut(|event| {
@@ -107,7 +97,7 @@ impl<'a> Installer<'a> {
         let is_subscribed = self.subscribed.contains(&record.collection);
         record.collection = *self.ids.get(&record.collection)?;
         // What had expired at the cut stays expired: its unique values may belong to another document.
-        if record.expires_ms.is_some_and(|at| at <= self.job.plan.cut.time_ms) {
+        if record.expires_ms.is_some_and(|at| at <= self.plan.cut.time_ms) {
             if is_subscribed {
                 // It has yet to give its `expired` event. This deadline has passed by any clock.
                 return Some(CopyRecord { expires_ms: Some(1), ..record });
@@ -118,4 +108,20 @@ impl<'a> Installer<'a> {
         record.expires_ms = record.expires_ms.map(|at| at.saturating_add(self.expiry_shift_ms));
         Some(record)
     }
+}
+
+fn batches(records: impl IntoIterator<Item = CopyRecord>) -> Vec<Vec<CopyRecord>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    for record in records {
+        let size = record.encoded_len();
+        bytes += size;
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES && batch.len() < BATCH_RECORDS => batch.push(record),
+            _ => {
+                batches.push(vec![record]);
+                bytes = size;
+            }
+        }
+    }
+    batches
 }

@@ -1,0 +1,336 @@
+//! A warm standby: a restore that stays open, and moves from cut to cut in rounds.
+//!
+//! The catalog holds the round and its phase, and the shards hold its progress. Each step starts from there, so any
+//! process can continue where another has stopped, or work beside it.
+
+mod mark;
+mod rounds;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use borough_proto::exchange::backup::BackupClient;
+use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
+use borough_proto::wire::{self, IndexState, StandbyRound};
+use borough_proto::{ClusterMap, format};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::format::Damage;
+use crate::install::{Claims, Installer};
+use crate::restore::wait_for_index;
+use crate::verify::check_files;
+use crate::{Chain, Event, Observer, Phase, Restored, Storage, age};
+use mark::Mark;
+pub(crate) use mark::followed_cut;
+
+const MARK_EVERY: Duration = Duration::from_secs(600);
+const NO_STANDBY: &str =
+    "this cluster is not a standby: it has been promoted, or `borough standby run` has not started on it";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum StandbyState {
+    /// It is loading a full backup, and has no whole cut.
+    Loading,
+    Installing,
+    Installed,
+    Promoting,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct StandbyStatus {
+    pub state: StandbyState,
+    /// The cut that is installed or being installed.
+    pub cut: u64,
+    #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
+    pub time_ms: u64,
+    /// The age of the last cut that was installed completely.
+    pub lag_seconds: Option<f64>,
+    /// In the backup, if that can be read.
+    pub newest_cut: Option<u64>,
+}
+
+/// The cluster's view of a standby at one moment.
+struct View {
+    map: Arc<ClusterMap>,
+    restore: wire::Restore,
+    standby: wire::Standby,
+    round: StandbyRound,
+}
+
+/// Works on one cluster as the standby of a backup.
+pub struct Standby<'a> {
+    client: &'a BackupClient,
+    observer: Observer<'a>,
+    /// The chain that the mark names, and when it was written.
+    marked: Option<(String, Instant)>,
+    /// The last round that the observer was told of.
+    reported: u64,
+    was_standby: bool,
+}
+
+impl<'a> Standby<'a> {
+    pub fn new(client: &'a BackupClient, observer: Observer<'a>) -> Self {
+        Self { client, observer, marked: None, reported: 0, was_standby: false }
+    }
+
+    async fn view(&self) -> Result<Option<View>> {
+        let map = self.client.map().await?;
+        Ok(map.standby().map(|(restore, standby)| View {
+            map: Arc::clone(&map),
+            restore: restore.clone(),
+            standby: standby.clone(),
+            round: standby.round.clone().unwrap_or_default(),
+        }))
+    }
+
+    /// Fails unless the cluster is a standby or can become one. Returns the time of its last whole cut, if any.
+    pub async fn check(&mut self, storage: &Storage) -> Result<Option<u64>> {
+        let Some(view) = self.view().await? else { return self.unused_collections().await.map(|_| None) };
+        self.was_standby = true;
+        rounds::chains(storage, &view.round).await?;
+        Ok(Some(view.standby.installed_time_ms).filter(|&time_ms| time_ms > 0))
+    }
+
+    pub async fn status(&self, storage: &Storage) -> Result<StandbyStatus> {
+        let View { standby, round, .. } = self.view().await?.context(NO_STANDBY)?;
+        let state = match standby.phase() {
+            Installing if round.full => StandbyState::Loading,
+            Installing => StandbyState::Installing,
+            Installed => StandbyState::Installed,
+            Promoting => StandbyState::Promoting,
+        };
+        let lag_seconds =
+            (standby.installed_time_ms > 0).then(|| age(standby.installed_time_ms).as_secs_f64());
+        let chains = rounds::chains(storage, &round).await;
+        let chains = chains.inspect_err(|error| (self.observer)(Event::Notice(error.to_string())));
+        let newest_cut = chains.ok().and_then(|chains| chains.last()?.last());
+        Ok(StandbyStatus { state, cut: round.cut, time_ms: round.time_ms, lag_seconds, newest_cut })
+    }
+
+    /// Installs the cuts that the backup has now, and makes an empty cluster a standby first. Returns `false` once
+    /// the standby is promoted.
+    pub async fn follow(&mut self, storage: &Storage) -> Result<bool> {
+        let mut chains = None;
+        loop {
+            let view = self.view().await?;
+            if view.as_ref().map_or(self.was_standby, |view| view.standby.phase() == Promoting) {
+                return Ok(false);
+            }
+            let last = view.as_ref().map(|view| view.round.clone()).unwrap_or_default();
+            // One listing bounds the work. It is outdated only if another process has gone further.
+            let has_last = |chains: &Vec<Chain>| {
+                chains.iter().any(|chain| chain.name == last.chain && chain.cuts.contains(&last.cut))
+            };
+            let chains = match chains.take().filter(has_last) {
+                Some(known) => chains.insert(known),
+                None => chains.insert(rounds::chains(storage, &last).await?),
+            };
+            if let Some(view) = &view {
+                self.was_standby = true;
+                self.mark(storage, &last).await?;
+                if view.standby.phase() == Installed && last.number > self.reported {
+                    self.reported = last.number;
+                    (self.observer)(Event::Installed { cut: last.cut, time_ms: last.time_ms });
+                }
+            }
+            let step = match view.filter(|view| view.standby.phase() == Installing) {
+                Some(view) => Box::pin(self.install(storage, chains, &view)).await,
+                None => match rounds::next(chains, &last) {
+                    Some(next) => Box::pin(self.begin(storage, chains, &last, next)).await,
+                    None => return Ok(true),
+                },
+            };
+            match (step, rounds::reload(chains, &last)) {
+                (Err(error), Some(next)) if error.is::<Damage>() && last.number > 0 => {
+                    (self.observer)(Event::Notice(error.to_string()));
+                    Box::pin(self.begin(storage, chains, &last, next)).await.map_err(with_remedy)?;
+                }
+                (step, _) => step.map_err(with_remedy)?,
+            }
+        }
+    }
+
+    /// The collections of a cluster that is to become a standby. Fails if it holds anything.
+    async fn unused_collections(&self) -> Result<Vec<u32>> {
+        const HINT: &str =
+            "nothing was changed\nhint: a standby needs an empty cluster of its own; check --router";
+        let map = self.client.map().await?;
+        // An older meta leader would ignore the rounds.
+        format::check_nodes_for(map.wire(), format::V3).map_err(anyhow::Error::msg)?;
+        ensure!(map.wire().restores.is_empty(), "the cluster has an unfinished restore; {HINT}");
+        if let Some(info) = map.wire().subscriptions.first() {
+            bail!("the cluster has subscription {}; {HINT}", info.name);
+        }
+        for info in &map.wire().collections {
+            ensure!(
+                !self.client.has_documents(info.id).await?,
+                "collection {} is not empty; {HINT}",
+                info.name
+            );
+        }
+        Ok(map.wire().collections.iter().map(|info| info.id).collect())
+    }
+
+    async fn mark(&mut self, storage: &Storage, round: &StandbyRound) -> Result<()> {
+        if self.marked.as_ref().is_some_and(|(chain, at)| *chain == round.chain && at.elapsed() < MARK_EVERY)
+        {
+            return Ok(());
+        }
+        let file = mark::file(self.client.map().await?.cluster_id());
+        if let (Err(error), None) = (storage.write_json(&file, &Mark { cut: round.cut }).await, &self.marked)
+        {
+            let text = format!("without write access, the standby loads every new chain in full: {error}");
+            (self.observer)(Event::Notice(text));
+        }
+        self.marked = Some((round.chain.clone(), Instant::now()));
+        Ok(())
+    }
+
+    /// Verifies the files of the `next` round, so that damage leaves the installed cut whole, and begins it.
+    async fn begin(
+        &mut self,
+        storage: &Storage,
+        chains: &[Chain],
+        last: &StandbyRound,
+        next: StandbyRound,
+    ) -> Result<()> {
+        let (plan, primary) = rounds::plan(storage, chains, &next).await?;
+        ensure!(
+            primary != self.client.map().await?.cluster_id(),
+            "{storage} holds the backups of this very cluster\nhint: give the standby's address with --router"
+        );
+        ensure!(
+            !next.full || plan.cut.time_ms >= last.time_ms,
+            "the newest cut in {storage} is older than the standby's; nothing was changed"
+        );
+        let observer = if next.full { self.observer } else { &drop };
+        check_files(storage, &plan, false, observer).await?.pop().map_or(Ok(()), Err)?;
+        self.wait_for_claims().await?;
+        let reloads = next.full && last.number > 0;
+        let mut begin = rounds::begin(StandbyRound { primary, ..next }, &plan);
+        if last.number == 0 {
+            match self.unused_collections().await {
+                Ok(ids) => begin.replaces = ids,
+                // Another process may have been faster.
+                Err(error) => return self.view().await?.map(drop).ok_or(error),
+            }
+        } else if reloads {
+            let text = format!(
+                "cut {} cannot be continued, so chain {} is loaded in full",
+                last.cut, plan.cut.chain
+            );
+            (self.observer)(Event::Notice(text));
+        }
+        Ok(self.client.begin_round(begin).await?)
+    }
+
+    /// A build claims values in transactions, which installed records would overtake.
+    async fn wait_for_claims(&self) -> Result<()> {
+        let Some(View { map, .. }) = self.view().await? else { return Ok(()) };
+        for index in map.wire().indexes.iter().filter(|index| index.has_claims()) {
+            wait_for_index(self.client, index.collection, &index.name).await?;
+        }
+        Ok(())
+    }
+
+    async fn install(&self, storage: &Storage, chains: &[Chain], view: &View) -> Result<()> {
+        let View { map, restore, standby, round } = view;
+        let (plan, _) = rounds::plan(storage, chains, round).await?;
+        self.wait_for_claims().await?;
+        let ids: HashMap<_, _> =
+            standby.collections.iter().copied().zip(restore.collections.clone()).collect();
+        let mut indexes = HashMap::<_, Vec<_>>::new();
+        for (&old, &id) in &ids {
+            for index in map.indexes_of(id).filter(|index| index.has_claims()) {
+                indexes.entry(old).or_default().push(index.clone());
+            }
+        }
+        let observer = if round.full { self.observer } else { &drop };
+        observer(Event::Phase(Phase::Restore, plan.files().count()));
+        let installer = Installer {
+            client: self.client,
+            storage,
+            observer,
+            plan: &plan,
+            restore: restore.id,
+            ids,
+            subscription_ids: standby
+                .subscriptions
+                .iter()
+                .copied()
+                .zip(restore.subscriptions.clone())
+                .collect(),
+            subscribed: plan
+                .cut
+                .subscriptions
+                .iter()
+                .flatten()
+                .map(|old| old.definition.collection)
+                .collect(),
+            expiry_shift_ms: 0,
+            with_keys: true,
+            files_before: round.files_before,
+            claims: Claims::read(storage, &plan.changes, indexes).await?,
+        };
+        if let Err(error) = installer.run().await {
+            // The nodes refuse the records of a round that another process has finished.
+            let is_current =
+                |now: View| now.round.number == round.number && now.standby.phase() == Installing;
+            return if self.view().await?.is_some_and(is_current) { Err(error) } else { Ok(()) };
+        }
+        Ok(self.client.advance_standby(round.number, Installed).await?)
+    }
+
+    /// Opens the collections at the newest cut in `storage` or, without one, at the cut that is installed.
+    pub async fn promote(&mut self, storage: Option<&Storage>) -> Result<Restored> {
+        let mut view = self.view().await?.context(NO_STANDBY)?;
+        self.was_standby = true;
+        while view.standby.phase() != Promoting {
+            if let Some(storage) = storage {
+                self.follow(storage).await?;
+                view = self.view().await?.context(NO_STANDBY)?;
+            } else {
+                let cut = view.round.cut;
+                ensure!(
+                    view.standby.phase() == Installed,
+                    "cut {cut} is only partly installed; finish it with --from"
+                );
+            }
+            self.client.advance_standby(view.round.number, Promoting).await?;
+            view = self.view().await?.context(NO_STANDBY)?;
+        }
+        let View { map, restore, standby, round } = view;
+        self.client.raise(restore.id, round.floor, round.time_ms).await?;
+        for index in standby.indexes.iter().filter(|index| index.state() == IndexState::Ready) {
+            wait_for_index(self.client, index.collection, &index.name).await?;
+        }
+        self.client.finish_restore(restore.id).await?;
+        if let Some(storage) = storage {
+            // Otherwise the mark expires.
+            drop(storage.delete(&mark::file(map.cluster_id())).await);
+        }
+        Ok(Restored {
+            cut: round.cut,
+            time_ms: round.time_ms,
+            collections: map.wire().collections.iter().map(|info| info.name.clone()).collect(),
+            subscriptions: map.wire().subscriptions.iter().map(|info| info.name.clone()).collect(),
+        })
+    }
+}
+
+fn with_remedy(error: anyhow::Error) -> anyhow::Error {
+    if !error.is::<Damage>() {
+        return error;
+    }
+    anyhow::anyhow!(
+        "{error}\nhint: replace the file from a copy, or start a new chain with `borough backup run --full`; \
+         `borough standby promote --installed` needs no files"
+    )
+}

@@ -1,0 +1,35 @@
+//! A standby's mark in the backup location. It makes backups bridge their chains and keep those that it still needs.
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use crate::Storage;
+use crate::format::{Content, Damage};
+use crate::retention::MARK_LIFETIME;
+
+const FOLDER: &str = "standbys";
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Mark {
+    /// The standby needs the chain of this cut, and the later ones.
+    pub cut: u64,
+}
+
+impl Content for Mark {
+    fn format(&self) -> u32 {
+        1
+    }
+}
+
+pub(super) fn file(standby_cluster: &str) -> String {
+    format!("{FOLDER}/{standby_cluster}.json")
+}
+
+/// The earliest cut that a standby has marked lately.
+pub async fn followed_cut(storage: &Storage) -> Result<Option<u64>> {
+    let mut cuts = Vec::new();
+    for file in storage.list(FOLDER).await?.into_iter().filter(|file| file.age <= MARK_LIFETIME) {
+        cuts.extend(Damage::split(storage.read_json::<Mark>(&file.name).await)?.map(|mark| mark.cut));
+    }
+    Ok(cuts.into_iter().min())
+}

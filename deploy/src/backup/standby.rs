@@ -1,0 +1,127 @@
+//! `borough standby`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::Result;
+use borough_backup::{Event, Standby, StandbyState, age};
+use borough_proto::http_api::format_time;
+use serde_json::json;
+use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
+
+use super::output::Output;
+use super::{RETRY_FIRST, metrics, nodes, open};
+use crate::cli::{BackupSource, NodeAccess, StandbyCommand};
+use crate::exit::print;
+use crate::hints::explain;
+use crate::shutdown;
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+pub async fn standby(command: StandbyCommand) -> Result<()> {
+    match command {
+        StandbyCommand::Run { source, metrics_listen, cluster } => {
+            Box::pin(run(&source, metrics_listen, &cluster)).await
+        }
+        StandbyCommand::Status { source, cluster } => Box::pin(status(&source, &cluster)).await,
+        StandbyCommand::Promote { from, installed: _, json, bucket, cluster } => {
+            let storage = from.map(|from| open(&from, &bucket, false)).transpose()?;
+            let (connection, output) = (nodes::connect(&cluster).await?, Output::new(json)?);
+            let observer = |event| output.show(event);
+            let promoted =
+                Box::pin(Standby::new(&connection.client, &observer).promote(storage.as_ref())).await?;
+            let text = format!("promoted at cut {} of {}", promoted.cut, format_time(promoted.time_ms));
+            output.result("promoted", &promoted, &text)?;
+            output.notice(
+                "access tokens are not copied; create them here, and back this cluster up to a new location",
+            );
+            Ok(())
+        }
+    }
+}
+
+async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster: &NodeAccess) -> Result<()> {
+    let tasks = TaskTracker::new();
+    let stop = shutdown::on_signal(&tasks)?;
+    let (output, values) = (Output::new(source.json)?, Arc::new(Values::default()));
+    let observer = |event| match event {
+        Event::Installed { cut, time_ms } => {
+            values.installed_time_ms.store(time_ms, Relaxed);
+            let (time, lag) = (format_time(time_ms), age(time_ms).as_secs_f64());
+            let text = format!("installed cut {cut} of {time}, {lag:.1} s old");
+            drop(output.result("installed", &json!({"cut": cut, "time": time, "lagSeconds": lag}), &text));
+        }
+        event => output.show(event),
+    };
+    let work = async {
+        let storage = open(&source.from, &source.bucket, false)?;
+        let connection = nodes::connect(cluster).await?;
+        let mut standby = Standby::new(&connection.client, &observer);
+        values.installed_time_ms.store(standby.check(&storage).await?.unwrap_or(0), Relaxed);
+        if let Some(addr) = metrics_listen {
+            let values = Arc::clone(&values);
+            let bound = metrics::serve(addr, &tasks, move || values.render()).await?;
+            output.notice(&format!("metrics: http://{bound}/metrics"));
+        }
+        loop {
+            match Box::pin(standby.follow(&storage)).await {
+                Ok(true) => sleep(POLL_EVERY).await,
+                Ok(false) => break,
+                Err(error) => {
+                    values.failures.fetch_add(1, Relaxed);
+                    output.clear();
+                    output.failure(&format!(
+                        "standby failed, retrying in {RETRY_FIRST:?}: {}",
+                        explain(&error)
+                    ));
+                    sleep(RETRY_FIRST).await;
+                }
+            }
+        }
+        output.notice("the standby has been promoted");
+        Ok(())
+    };
+    stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
+}
+
+async fn status(source: &BackupSource, cluster: &NodeAccess) -> Result<()> {
+    let (storage, connection) = (open(&source.from, &source.bucket, false)?, nodes::connect(cluster).await?);
+    let output = Output::new(false)?;
+    let status = Standby::new(&connection.client, &|event| output.show(event)).status(&storage).await?;
+    if source.json {
+        return print(&(serde_json::to_string(&status)? + "\n"));
+    }
+    let state = match status.state {
+        StandbyState::Loading => "loading",
+        StandbyState::Installing => "installing",
+        StandbyState::Promoting => "promoting",
+        _ => "installed",
+    };
+    let lag =
+        status.lag_seconds.map_or_else(|| "no whole cut yet".to_owned(), |lag| format!("lag {lag:.1} s"));
+    let newest = status.newest_cut.map_or_else(|| "unknown".to_owned(), |cut| cut.to_string());
+    let (cut, time) = (status.cut, format_time(status.time_ms));
+    print(&format!("{state} cut {cut} of {time}; {lag}; the backup's newest cut is {newest}\n"))
+}
+
+#[derive(Default)]
+struct Values {
+    /// 0 until a cut is installed.
+    installed_time_ms: AtomicU64,
+    failures: AtomicU64,
+}
+
+impl Values {
+    fn render(&self) -> String {
+        let lag = match self.installed_time_ms.load(Relaxed) {
+            0 => "+Inf".to_owned(),
+            time_ms => age(time_ms).as_secs_f64().to_string(),
+        };
+        let failures = self.failures.load(Relaxed);
+        metrics::metric("borough_standby_lag_seconds", "gauge", "Age of the last installed cut", lag)
+            + &metrics::metric("borough_standby_failures_total", "counter", "Attempts that failed", failures)
+    }
+}

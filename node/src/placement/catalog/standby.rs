@@ -1,0 +1,246 @@
+//! A standby in the catalog: its definitions follow a backup's cuts, and nobody else may change them.
+//!
+//! A change that is repeated or late does nothing, so several workers and a promotion can run at once.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::standby::Phase;
+use borough_proto::wire::{self, IndexInfo, IndexState, backup_change::Action};
+
+use super::{changes, indexes, put_collection, refuse, subscriptions};
+
+type Refusable<T = ()> = Result<T, String>;
+
+/// Refuses a change of a standby's definitions.
+pub(super) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::CatalogReply> {
+    let defines = matches!(
+        change,
+        Change::PutCollection(_)
+            | Change::DeleteCollection(_)
+            | Change::Index(_)
+            | Change::SetChanges(_)
+            | Change::Subscription(_)
+            | Change::Backup(wire::BackupChange { action: Some(Action::BeginRestore(_)), .. })
+    );
+    (defines && state(map).is_some()).then(|| {
+        refuse("this cluster is a standby; make the change on its primary, or run `borough standby promote`")
+    })
+}
+
+fn state(map: &wire::ClusterMap) -> Option<&wire::Standby> {
+    map.restores.first()?.standby.as_ref()
+}
+
+fn round_number(standby: &wire::Standby) -> u64 {
+    standby.round.as_ref().map_or(0, |round| round.number)
+}
+
+fn map_of(catalog: &mut wire::Catalog) -> Refusable<&mut wire::ClusterMap> {
+    catalog.map.as_mut().ok_or_else(|| "the cluster is not initialised".to_owned())
+}
+
+fn accepted(reply: wire::CatalogReply) -> Refusable<wire::CatalogReply> {
+    if reply.refused.is_empty() { Ok(reply) } else { Err(reply.refused) }
+}
+
+pub(super) fn begin_round(
+    catalog: &mut wire::Catalog,
+    name: String,
+    begin: wire::BeginRound,
+    stamp_ms: u64,
+) -> Refusable {
+    let (map, round) = (map_of(catalog)?, begin.round.clone().unwrap_or_default());
+    match state(map) {
+        Some(standby) => {
+            // A full round needs nothing of the one before.
+            let may_follow =
+                standby.phase() == Phase::Installed || (standby.phase() == Phase::Installing && round.full);
+            if !may_follow || round.number != round_number(standby).saturating_add(1) {
+                return Ok(());
+            }
+        }
+        None if round.number != 1 => return Ok(()),
+        None => {
+            let is_unused = map.collections.iter().all(|info| begin.replaces.contains(&info.id));
+            if !is_unused || !map.subscriptions.is_empty() || !map.restores.is_empty() {
+                return Err("the cluster is in use; a standby needs an empty cluster of its own".to_owned());
+            }
+        }
+    }
+    // On a copy, so that a refusal changes nothing.
+    let mut draft = catalog.clone();
+    let map = map_of(&mut draft)?;
+    let mut restore = map.restores.pop().unwrap_or_else(|| {
+        map.next_collection += 1;
+        wire::Restore { id: (map.next_collection - 1).into(), name, ..Default::default() }
+    });
+    let mut standby = restore.standby.take().unwrap_or_default();
+    if round.full {
+        standby = wire::Standby::default();
+    }
+    (standby.phase, standby.round) = (Phase::Installing.into(), Some(round));
+    define(&mut draft, &mut restore, &mut standby, begin, stamp_ms)?;
+    let map = map_of(&mut draft)?;
+    map.restores.push(wire::Restore { standby: Some(standby), ..restore });
+    map.epoch += 1;
+    *catalog = draft;
+    Ok(())
+}
+
+/// Deletes what the cut lacks, and then creates or changes the rest.
+fn define(
+    catalog: &mut wire::Catalog,
+    restore: &mut wire::Restore,
+    standby: &mut wire::Standby,
+    begin: wire::BeginRound,
+    stamp_ms: u64,
+) -> Refusable {
+    let mut ids: BTreeMap<u32, u32> =
+        take(&mut standby.collections).into_iter().zip(take(&mut restore.collections)).collect();
+    let mut queues: BTreeMap<u64, u64> =
+        take(&mut standby.subscriptions).into_iter().zip(take(&mut restore.subscriptions)).collect();
+    let id_in_backup = |wanted: &wire::RestoredSubscription| wanted.info.as_ref().map_or(0, |info| info.id);
+    ids.retain(|old, _| begin.collections.iter().any(|wanted| wanted.id == *old));
+    queues.retain(|old, _| begin.subscriptions.iter().any(|wanted| id_in_backup(wanted) == *old));
+    let is_wanted = |index: &IndexInfo| {
+        begin.indexes.iter().any(|wanted| {
+            ids.get(&wanted.collection) == Some(&index.collection) && is_same_and_ready(index, wanted)
+        })
+    };
+    let map = map_of(catalog)?;
+    map.collections.retain(|info| ids.values().any(|&id| id == info.id));
+    map.subscriptions.retain(|info| queues.values().any(|&id| id == info.id));
+    map.indexes.retain(is_wanted);
+    map.epoch += 1;
+    changes::forget_deleted(map);
+
+    let first_new = map.next_collection;
+    for wanted in begin.collections {
+        let (old, images) = (wanted.id, begin.changes.get(&wanted.id).copied());
+        // A quota that is left out would stay.
+        let [max_bytes, max_partition_bytes] =
+            [wanted.max_bytes, wanted.max_partition_bytes].map(|quota| quota.or(Some(0)));
+        let wanted = wire::CollectionInfo { max_bytes, max_partition_bytes, ..wanted };
+        let collection = accepted(put_collection(catalog, wanted))?.collection.unwrap_or_default().id;
+        accepted(changes::set(catalog, wire::SetChanges { collection, images }))?;
+        ids.insert(old, collection);
+    }
+    for wanted in begin.subscriptions {
+        let (old, map) = (id_in_backup(&wanted), map_of(catalog)?);
+        let wanted = subscriptions::as_restored(map, wanted);
+        queues.entry(old).or_insert(map.epoch + 1);
+        accepted(subscriptions::put(catalog, wanted))?;
+    }
+    let localize = |index: IndexInfo| Some(IndexInfo { collection: *ids.get(&index.collection)?, ..index });
+    standby.indexes = begin.indexes.into_iter().filter_map(localize).collect();
+    // An existing collection may violate a new index until the round is installed.
+    create_indexes(catalog, standby, stamp_ms, |index| is_ready(index) && index.collection >= first_new)?;
+
+    let mut ids = Vec::from_iter(ids);
+    ids.sort_unstable_by_key(|&(_, id)| id);
+    (standby.collections, restore.collections) = ids.into_iter().unzip();
+    (standby.subscriptions, restore.subscriptions) = queues.into_iter().unzip();
+    Ok(())
+}
+
+fn is_ready(index: &IndexInfo) -> bool {
+    index.state() == IndexState::Ready
+}
+
+fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
+    let IndexInfo { id, collection, state, operation, .. } = *index;
+    is_ready(wanted) && *index == IndexInfo { id, collection, state, operation, ..wanted.clone() }
+}
+
+/// Creates those of the cut's indexes that are `due`, unless they exist.
+fn create_indexes(
+    catalog: &mut wire::Catalog,
+    standby: &wire::Standby,
+    stamp_ms: u64,
+    due: impl Fn(&IndexInfo) -> bool,
+) -> Refusable {
+    for index in standby.indexes.iter().filter(|index| due(index)) {
+        let change = wire::IndexChange { index: Some(index.clone()), delete: false, stamp_ms };
+        accepted(indexes::change(catalog, change))?;
+    }
+    Ok(())
+}
+
+pub(super) fn advance(catalog: &mut wire::Catalog, to: &wire::AdvanceStandby, stamp_ms: u64) -> Refusable {
+    let is_next = |standby: &&wire::Standby| {
+        round_number(standby) == to.round && Some(standby.phase) == to.phase.checked_sub(1)
+    };
+    let Some(mut standby) = state(map_of(catalog)?).filter(is_next).cloned() else { return Ok(()) };
+    let mut draft = catalog.clone();
+    create_indexes(&mut draft, &standby, stamp_ms, |index| {
+        is_ready(index) || to.phase() == Phase::Promoting
+    })?;
+    standby.set_phase(to.phase());
+    standby.installed_time_ms = standby.round.as_ref().map_or(0, |round| round.time_ms);
+    let map = map_of(&mut draft)?;
+    if let Some(restore) = map.restores.first_mut() {
+        restore.standby = Some(standby);
+    }
+    map.epoch += 1;
+    *catalog = draft;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn catalog() -> wire::Catalog {
+        let map = wire::ClusterMap { epoch: 1, next_collection: 1, ..Default::default() };
+        wire::Catalog { map: Some(map), ..Default::default() }
+    }
+
+    /// Applies `action`, and returns the standby's round and phase.
+    fn apply(catalog: &mut wire::Catalog, action: Action) -> Option<(u64, Phase)> {
+        let change = Some(Change::Backup(wire::BackupChange { action: Some(action), ..Default::default() }));
+        assert_eq!(super::super::apply(catalog, wire::CatalogCommand { change }).refused, "");
+        state(catalog.map.as_ref().unwrap()).map(|standby| (round_number(standby), standby.phase()))
+    }
+
+    fn round(number: u64, full: bool) -> Action {
+        let round = Some(wire::StandbyRound { number, full, ..Default::default() });
+        let collections = vec![wire::CollectionInfo { id: 7, name: "posts".into(), ..Default::default() }];
+        Action::BeginRound(wire::BeginRound { round, collections, ..Default::default() })
+    }
+
+    fn advance(round: u64, phase: Phase) -> Action {
+        Action::AdvanceStandby(wire::AdvanceStandby { round, phase: phase.into() })
+    }
+
+    #[test]
+    fn late_and_repeated_changes_do_nothing() {
+        use Phase::{Installed, Installing, Promoting};
+        let catalog = &mut catalog();
+        for (action, expected) in [
+            (round(2, true), None),
+            (round(1, true), Some((1, Installing))),
+            (round(2, false), Some((1, Installing))),
+            (advance(1, Promoting), Some((1, Installing))),
+            (advance(1, Installed), Some((1, Installed))),
+            (round(1, true), Some((1, Installed))),
+            (round(2, false), Some((2, Installing))),
+            (advance(1, Installed), Some((2, Installing))),
+            (round(3, true), Some((3, Installing))),
+            (advance(3, Installed), Some((3, Installed))),
+            (advance(3, Promoting), Some((3, Promoting))),
+            (advance(3, Installed), Some((3, Promoting))),
+            (round(4, true), Some((3, Promoting))),
+            (Action::FinishRestore(1), None),
+            (round(4, false), None),
+        ] {
+            assert_eq!(apply(catalog, action.clone()), expected, "{action:?}");
+        }
+        // Only the two full rounds have created the collection.
+        assert_eq!(
+            catalog.map.as_ref().unwrap().collections.iter().map(|info| info.id).collect::<Vec<_>>(),
+            [3]
+        );
+    }
+}
