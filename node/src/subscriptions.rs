@@ -55,7 +55,10 @@ impl Subscription<'_> {
         }
         self.define(info).await?;
         if info.restoring && call.call != Some(Call::Peek(0)) {
-            return Err(crate::backup::target::closed(&map, &format!("subscription {:?}", info.name)));
+            return Err(crate::transactions::closed_by_restore(
+                &map,
+                &format!("subscription {:?}", info.name),
+            ));
         }
         let allowed = |lease_ms| Duration::from_millis(lease_ms) <= LEASE_MAX;
         match call.call {

@@ -1,6 +1,5 @@
 //! Checks the steps of a restore and proposes them to a shard that this node leads.
 
-use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
 use borough_proto::wire::{self, Fault, FaultCode};
 use prost::Message;
@@ -13,15 +12,6 @@ use crate::transactions::{Host, Leader};
 
 fn invalid(detail: &str) -> Fault {
     Fault::new(FaultCode::Invalid, detail)
-}
-
-/// The refusal of a request for `what`, which a restore has closed.
-pub(crate) fn closed(map: &ClusterMap, what: &str) -> Fault {
-    let detail = match map.standby() {
-        Some(_) => format!("{what} belongs to a standby, which serves it after `borough standby promote`"),
-        None => format!("{what} is being restored; if `borough restore` has stopped, run it again"),
-    };
-    Fault::new(FaultCode::Restoring, detail)
 }
 
 /// A restore in the map also proves that the cluster is at the data format of these entries.

@@ -369,7 +369,7 @@ fn restoring(map: &ClusterMap, request: &wire::DataRequest) -> Option<Fault> {
         Op::IndexScan(scan) => closed(scan.collection),
         Op::Steps(_) | Op::Subscription(_) => None,
     }?;
-    Some(crate::backup::target::closed(map, &format!("collection {}", info.name)))
+    Some(crate::transactions::closed_by_restore(map, &format!("collection {}", info.name)))
 }
 
 fn units(write: &wire::Write) -> impl Iterator<Item = &wire::Unit> {

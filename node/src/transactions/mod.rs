@@ -107,6 +107,15 @@ pub fn unreadable(error: &StoreError) -> Fault {
     Fault::new(code, error.to_string()).with_outcome(wire::Outcome::NotApplied)
 }
 
+/// The refusal of a request for `what`, which a restore has closed.
+pub(crate) fn closed_by_restore(map: &ClusterMap, what: &str) -> Fault {
+    let detail = match map.standby() {
+        Some(_) => format!("{what} belongs to a standby, which serves it after `borough standby promote`"),
+        None => format!("{what} is being restored; if `borough restore` has stopped, run it again"),
+    };
+    Fault::new(FaultCode::Restoring, detail)
+}
+
 /// Runs a long read of the shard on a blocking thread.
 pub(crate) async fn scan<T: Send + 'static>(
     host: &impl Host,
