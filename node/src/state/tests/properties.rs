@@ -24,7 +24,9 @@ fn apply_in_groups(
 fn recount(view: &MemoryView) -> Header {
     let all = dump(view);
     let of = |prefix: u8| all.iter().filter(move |(key, _)| key[0] == prefix);
-    let mut header = Header { time_ms: load_header(view).unwrap().time_ms, ..Header::default() };
+    // These follow from the commands, not from the records.
+    let Header { time_ms, format, measured, .. } = load_header(view).unwrap();
+    let mut header = Header { time_ms, format, measured, ..Header::default() };
     let mut expected_index = Vec::new();
     for (key, record) in of(keys::DOCUMENT) {
         let document = super::super::decode_document(key, record).unwrap();
@@ -136,6 +138,7 @@ proptest! {
         stamp_ms: u64,
         session: (u64, u64, u64),
         ttl_ms: u64,
+        format in 0..5_u32,
         sweep: (u32, u64, u64, u64),
     ) {
         use prost::Message as _;
@@ -150,6 +153,7 @@ proptest! {
         let ops = vec![ttl(put(&text, "{}"), ttl_ms), ttl(put("a", &text), ttl_ms), merge("a", &text), merge("a", "{}")];
         let hostile = wire::Command {
             stamp_ms,
+            format,
             session: Some(wire::Session { id, sequence, acknowledged }),
             units: ops.into_iter().map(|op| unit(vec![op])).collect(),
             sweep: Some(wire::Sweep { expire_max, keys_before_ms, keys_bytes_max, sessions_before_ms, ..Default::default() }), ..Default::default() };
