@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use borough_proto::conditions::slow_link_flags;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -61,6 +62,8 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
     if args.fresh {
         clear(dir)?;
     }
+    let slow = args.delay.filter(|&delay| delay > DEFAULT_DELAY_MAX);
+    let flags = slow.map(|delay| slow_link_flags(u64::try_from(delay.as_millis() * 2).unwrap_or(u64::MAX)));
     let options = Options {
         nodes: usize::from(args.nodes),
         shards: args.shards.unwrap_or(crate::local_cluster::SHARDS),
@@ -68,6 +71,7 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
         engine: args.engine.clone(),
         router_port: args.port,
         secure: args.secure,
+        node_args: flags.iter().flat_map(|flags| flags.split(' ')).map(str::to_owned).collect(),
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
     let mut cluster = LocalCluster::prepare_in(options, zones)?;
@@ -76,10 +80,8 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
     let plural = if nodes == 1 { "" } else { "s" };
     let routers = args.zones.map_or("a router".to_owned(), |count| format!("{count} routers"));
     say(&format!("borough dev: {nodes} node{plural} and {routers} in {}", dir.display()));
-    if args.delay.is_some_and(|delay| delay > DEFAULT_DELAY_MAX) {
-        say(&format!(
-            "borough dev: a delay above {DEFAULT_DELAY_MAX:?} needs longer raft.* timeouts; `borough doctor` prints them"
-        ));
+    if let Some(flags) = flags {
+        say(&format!("borough dev: for a delay above {DEFAULT_DELAY_MAX:?}, the nodes run with {flags}"));
     }
     for (old, new) in &cluster.moved_ports {
         say(&format!("borough dev: port {old} is in use; using {new} instead"));

@@ -12,7 +12,7 @@ mod quorum;
 pub mod text;
 
 pub use cluster::of_status;
-pub use node::of_node;
+pub use node::{of_node, slow_link_flags};
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 
 /// A kind of condition.

@@ -204,6 +204,7 @@ impl Job<'_> {
     /// The existing collections that must make way.
     async fn replaced(&self) -> Result<Vec<u32>> {
         let map = self.client.map().await?;
+        ensure!(map.standby().is_none(), "this cluster is a standby; run `borough standby promote` first");
         let (mut ids, mut occupied) = (Vec::new(), Vec::new());
         for Collection { name, .. } in &self.collections {
             let Some(existing) = map.collection(name) else { continue };

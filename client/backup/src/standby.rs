@@ -18,7 +18,7 @@ use borough_proto::{ClusterMap, format};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::format::Damage;
+use crate::format::{Damage, Subscription};
 use crate::install::{Claims, Installer};
 use crate::restore::wait_for_index;
 use crate::verify::check_files;
@@ -114,8 +114,13 @@ impl<'a> Standby<'a> {
         Ok(StandbyStatus { state, cut: round.cut, time_ms: round.time_ms, lag_seconds, newest_cut })
     }
 
+    /// Whether a promotion has begun and not ended.
+    pub async fn is_promoting(&self) -> Result<bool> {
+        Ok(self.view().await?.is_some_and(|view| view.standby.phase() == Promoting))
+    }
+
     /// Installs the cuts that the backup has now, and makes an empty cluster a standby first. Returns `false` once
-    /// the standby is promoted.
+    /// a promotion has begun.
     pub async fn follow(&mut self, storage: &Storage) -> Result<bool> {
         let mut chains = None;
         loop {
@@ -313,6 +318,8 @@ impl<'a> Standby<'a> {
         }
         self.client.finish_restore(restore.id).await?;
         if let Some(storage) = storage {
+            // The cluster serves already, so the promotion must not fail here.
+            drop(self.report_dropped_events(storage, &round).await);
             // Otherwise the mark expires.
             drop(storage.delete(&mark::file(map.cluster_id())).await);
         }
@@ -322,6 +329,17 @@ impl<'a> Standby<'a> {
             collections: map.wire().collections.iter().map(|info| info.name.clone()).collect(),
             subscriptions: map.wire().subscriptions.iter().map(|info| info.name.clone()).collect(),
         })
+    }
+
+    async fn report_dropped_events(&self, storage: &Storage, round: &StandbyRound) -> Result<()> {
+        let (plan, _) = rounds::plan(storage, &rounds::chains(storage, round).await?, round).await?;
+        for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
+            if *missing > 0 {
+                let text = format!("subscription {name} had dropped {missing} events before the cut");
+                (self.observer)(Event::Notice(text));
+            }
+        }
+        Ok(())
     }
 }
 

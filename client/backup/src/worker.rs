@@ -132,7 +132,7 @@ impl<'a> Worker<'a> {
 
     async fn back_up(&self) -> Result<CutSummary> {
         if let Some(chain) = self.open_chain().await? {
-            match Box::pin(self.continue_chain(&chain)).await {
+            match Box::pin(self.continue_chain(chain)).await {
                 Err(error) if is_lost(&error) || error.is::<Damage>() => {
                     self.notice(format!("starting a new chain with a full backup: {error}"));
                 }
@@ -183,20 +183,24 @@ impl<'a> Worker<'a> {
         chain.is_deleted() || (cuts > 0 && (self.options.full || is_old || cuts >= CUTS_MAX))
     }
 
-    async fn continue_chain(&self, chain: &Chain) -> Result<CutSummary> {
+    async fn continue_chain(&self, mut chain: Chain) -> Result<CutSummary> {
         let head = chain.head.clone()?;
-        ensure!(
-            self.client.map().await?.wire().backup_chains.contains_key(&chain.name),
-            BackupError::ChainLost
-        );
+        let map = self.client.map().await?;
+        let recorded = &map.wire().backup_chains;
+        ensure!(recorded.contains_key(&chain.name), BackupError::ChainLost);
         if !self.succeeded {
-            retention::check_and_clean(self.storage, chain).await?;
+            retention::check_and_clean(self.storage, &chain).await?;
         }
         if chain.cuts.is_empty() {
             self.client.renew_chain(&chain.name, &head.start, self.options.record_for, None).await?;
             self.notice(format!("resuming the full backup of chain {}", chain.name));
+            // The worker that started it may have stopped before it ended the previous one.
+            let is_open = |old: &Chain| old.name != chain.name && recorded.contains_key(&old.name);
+            if let Some(old) = Chain::all(self.storage).await?.into_iter().rfind(is_open) {
+                self.end_chain(&old, &mut chain).await?;
+            }
         }
-        self.add_cut(chain).await
+        self.add_cut(&chain).await
     }
 
     async fn start_chain(&self) -> Result<Chain> {
@@ -213,15 +217,20 @@ impl<'a> Worker<'a> {
         }
         let mut chain = Chain { name, cuts: first..first, head: Ok(head?) };
         if let Some(old) = old {
-            if let Err(error) = Box::pin(self.add_bridge(&old, &mut chain)).await {
-                self.notice(format!("a standby will have to load the new chain in full: {error}"));
-            }
-            self.client.end_chain(&old.name).await?;
-            if old.cuts.is_empty() && old.head.is_ok() {
-                retention::delete(self.storage, &old.name).await?;
-            }
+            self.end_chain(&old, &mut chain).await?;
         }
         Ok(chain)
+    }
+
+    async fn end_chain(&self, old: &Chain, new: &mut Chain) -> Result<()> {
+        if let Err(error) = Box::pin(self.add_bridge(old, new)).await {
+            self.notice(format!("a standby will have to load the new chain in full: {error}"));
+        }
+        self.client.end_chain(&old.name).await?;
+        if old.cuts.is_empty() && old.head.is_ok() {
+            retention::delete(self.storage, &old.name).await?;
+        }
+        Ok(())
     }
 
     async fn start_recording(&self, chain: &str) -> Result<Head> {

@@ -81,6 +81,10 @@ async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster:
                 }
             }
         }
+        output.notice("a promotion has begun; if it is interrupted, run `borough standby promote` again");
+        while standby.is_promoting().await.unwrap_or(true) {
+            sleep(POLL_EVERY).await;
+        }
         output.notice("the standby has been promoted");
         Ok(())
     };

@@ -89,6 +89,18 @@ async fn dev_has_a_router_in_each_slow_zone_and_starts_again_without_them() -> a
 }
 
 #[tokio::test]
+async fn dev_serves_with_a_delay_that_the_default_timeouts_do_not_allow() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let flags = ["--zones", "3", "--delay", "200ms"].map(str::to_owned).to_vec();
+    let mut dev = Process::start("dev", dir.path(), &[dev_args(dir.path(), "1"), flags].concat(), &[])?;
+    Http::new(&dev.line("ready: ", LIMIT).await?)?.put("/v1/users/1", &json!({})).expect(201).await?;
+    ensure!(dev.stderr().contains("raft.election-timeout-max=1600ms"), "{}", dev.stderr());
+    dev.signal(Signal::SIGINT)?;
+    ensure!(dev.wait_end(LIMIT).await?.success(), "{}", dev.stderr());
+    Ok(())
+}
+
+#[tokio::test]
 async fn dev_says_why_a_child_cannot_start() -> anyhow::Result<()> {
     for (setup, cause) in
         [("export BOROUGH_CACHE_BYTES=plenty", "plenty"), ("ulimit -n 32", "Too many open files")]

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::chain_lost;
+use crate::fault::crash;
 use crate::raft::Generation;
 use crate::state::changes::Query;
 use crate::state::copy::{self, Selection};
@@ -116,6 +117,7 @@ pub async fn changes(
     // The service has limited the number of reads already.
     let page = leader.shard.poll_changes(query, Default::default(), &Semaphore::new(1), deadline).await;
     confirm_intact(leader, generation).await?;
+    crash::reached("changes-read");
     let page = page.map_err(|error| Fault::new(FaultCode::NotFresh, error.to_string()))?;
     let Some(page) = page.ok().filter(|page| page.more || page.position >= end) else {
         return Ok(chain_lost());

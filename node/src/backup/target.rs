@@ -82,6 +82,7 @@ pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Re
     let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };
     let mut command = wire::Command { raise: Some(Box::new(raise)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
+    crash::reached("versions-raised");
     for subscription in subscriptions(leader, &restore, deadline).await? {
         subscription.resume_expiry().await?;
     }

@@ -40,18 +40,23 @@ fn disk(node: &NodeDiagnostics) -> Option<Condition> {
 
 fn link(node: &NodeDiagnostics) -> Option<Condition> {
     let slowest = node.round_trips.iter().filter(|trip| trip.ms > trip.ms_max).max_by_key(|trip| trip.ms)?;
-    let (id, peer, heartbeat) = (node.id, slowest.peer, slowest.ms.min(60_000).next_multiple_of(50));
+    let (id, peer) = (node.id, slowest.peer);
     let message = format!(
         "a round trip from node {id} to node {peer} takes {} ms, which can cause elections",
         slowest.ms
     );
-    let remedy = format!(
-        "restart the nodes one by one with `--set raft.heartbeat={heartbeat}ms --set raft.election-timeout-min={}ms \
-         --set raft.election-timeout-max={}ms`",
-        heartbeat * 3,
-        heartbeat * 4
-    );
+    let remedy = format!("restart the nodes one by one with `{}`", slow_link_flags(slowest.ms));
     Some(Kind::LINK_SLOW.warning(format!("node {id}"), message, remedy))
+}
+
+/// The flags of `borough node` that keep elections quiet on a link with this round trip.
+pub fn slow_link_flags(round_trip_ms: u64) -> String {
+    let heartbeat = round_trip_ms.min(60_000).next_multiple_of(50);
+    let (min, max) = (heartbeat * 3, heartbeat * 4);
+    format!(
+        "--set raft.heartbeat={heartbeat}ms --set raft.election-timeout-min={min}ms \
+         --set raft.election-timeout-max={max}ms"
+    )
 }
 
 fn keys(id: u64, keys: &IdempotencyKeys) -> Option<Condition> {

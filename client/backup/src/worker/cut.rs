@@ -38,7 +38,7 @@ impl Worker<'_> {
     /// If a standby follows the location, stores what it needs to cross from the `old` chain to the `new` one.
     pub(super) async fn add_bridge(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         let (Some(cut), Ok(head)) = (old.last(), &mut new.head) else { return Ok(()) };
-        if followed_cut(self.storage).await?.is_none() {
+        if head.bridge.is_some() || followed_cut(self.storage).await?.is_none() {
             return Ok(());
         }
         let (last, _) = old.cut(self.storage, cut).await?;

@@ -89,7 +89,9 @@ async fn follows_definitions_and_unique_values_across_chains() -> Result<()> {
     printed(&worker, "installed cut 2 ", 1).await?;
     let refusal = new.get("/v1/members/1").expect(503).await?;
     ensure!(refusal.to_string().contains("standby"), "{refusal}");
-    to.fails("collection delete members --yes", "is a standby").await?;
+    for line in ["collection delete members --yes", "cluster split 0 --force", "restore --from @"] {
+        to.fails(line, "is a standby").await?;
+    }
 
     change(old, from).await?;
     swap_emails(old, [4, 5]).await?;
@@ -193,6 +195,44 @@ async fn a_kill_inside_a_cut_leaves_every_transfer_whole() -> Result<()> {
     check_eq!(balances.iter().sum::<i64>(), 100 * ACCOUNTS as i64);
     ensure!(balances.iter().any(|&balance| balance != 100), "no transfer arrived");
     check_eq!(new.get("/v1/users:count").expect(200).await?.json()?["count"], ACCOUNTS + 4);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -> Result<()> {
+    /// Runs `line` until the cluster's node reaches `point`, and stops both.
+    async fn interrupt(cluster: &mut Cluster, shell: &Shell, line: &str, point: &str) -> Result<()> {
+        let stop = Breakpoint::set(&cluster.nodes[0], point)?;
+        let mut command = Process::start(point, cluster.dir(), &shell.words(line), &shell.env)?;
+        ensure!(stop.hit_during(tokio::time::sleep(HEAL_LIMIT)).await, "{point} was not reached");
+        command.terminate(HEAL_LIMIT).await?;
+        cluster.nodes[0].kill()?;
+        cluster.nodes[0].launch().await?;
+        cluster.wait_whole(HEAL_LIMIT).await.map(drop)
+    }
+
+    let mut sites = Sites::start().await?;
+    sites.from.ok("put users gone {}").await?;
+    sites.cut("").await?;
+    let mut worker = sites.worker("standby")?;
+    printed(&worker, "installed cut 1 ", 1).await?;
+    sites.from.ok("delete users gone").await?;
+    sites.from.ok("put users new {}").await?;
+    interrupt(&mut sites.primary, &sites.from, "backup run --to @ --full", "changes-read").await?;
+    sites.follow(&worker, "").await?;
+    ensure!(!worker.stderr().contains("in full"), "{}", worker.stderr());
+
+    interrupt(&mut sites.standby, &sites.to, "standby promote --from @", "versions-raised").await?;
+    until(HEAL_LIMIT, "the worker to notice the promotion", || async {
+        ensure!(worker.stderr().contains("if it is interrupted"));
+        Ok(())
+    })
+    .await?;
+    check_eq!(sites.status().await?["state"], "promoting");
+    ensure!(!worker.stderr().contains("has been promoted"), "{}", worker.stderr());
+    sites.to.says("standby promote --from @", "promoted at cut 2").await?;
+    ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
+    check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
     Ok(())
 }
 

@@ -9,7 +9,9 @@ const BACK_UP: &str =
 const RETRY: &str = "remove the cause, then run `borough backup run --to LOCATION`";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
-    if facts.config.backup_age_max.is_zero() {
+    // A backup of a standby would lack its collections.
+    let is_standby = facts.map.restores.iter().any(|restore| restore.standby.is_some());
+    if facts.config.backup_age_max.is_zero() || is_standby {
         return Vec::new();
     }
     let last_ms = facts.catalog.last_backup.as_ref().map(|last| last.time_ms);

@@ -54,7 +54,12 @@ pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
             running.operation
         ));
     }
-    (!map.restores.is_empty()).then(|| "a restore is unfinished; finish it first".to_owned())
+    map.restores.first().map(|restore| match restore.standby {
+        Some(_) => {
+            "this cluster is a standby; its shards can change after `borough standby promote`".to_owned()
+        }
+        None => "a restore is unfinished; finish it first".to_owned(),
+    })
 }
 
 fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<wire::CatalogReply, String> {
