@@ -1,4 +1,4 @@
-//! A router's `zone` and `placement.leader-zones`, with more zones than replicas, while a zone fails and returns.
+//! A router's `zone` and `placement.leader-zones`, while a zone fails and returns.
 
 use std::collections::BTreeSet;
 
@@ -54,6 +54,38 @@ async fn reads_and_leaders_stay_in_their_zones_and_return_after_a_failure() -> R
     cluster.node_mut(in_d)?.launch().await?;
     wait_led_by(&cluster, in_d, &[in_b, in_d]).await?;
     wait_local(&near_d.http, &ids, in_d).await?;
+    cluster.ends_are_explained()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_return_to_three_zones_after_a_long_outage() -> Result<()> {
+    let env = env(&[
+        ("BOROUGH_PLACEMENT__LEADER_ZONES", "c,b"),
+        ("BOROUGH_PLACEMENT__SETTLE", "1s"),
+        ("BOROUGH_RAFT__SUSPECT_AFTER", "2s"),
+        ("BOROUGH_RAFT__DOWN_AFTER", "8s"),
+    ]);
+    let zones = ["a", "b", "c", "a"].map(str::to_owned).to_vec();
+    let mut cluster =
+        Cluster::start(Options { nodes: 4, shards: 2, env, zones, ..Options::default() }).await?;
+    let (in_b, in_c) = (node_in(&cluster, "b").await?, node_in(&cluster, "c").await?);
+    let survivors: Vec<u64> =
+        cluster.status().await?.nodes.iter().map(|node| node.id).filter(|id| *id != in_c).collect();
+    wait_led_by(&cluster, in_c, &[in_b, in_c]).await?;
+
+    cluster.node_mut(in_c)?.kill()?;
+    wait_led_by(&cluster, in_b, &survivors).await?;
+
+    cluster.node_mut(in_c)?.launch().await?;
+    wait_led_by(&cluster, in_c, &[in_b, in_c]).await?;
+    until(HEAL_LIMIT, "one replica in each zone", || async {
+        for shard in cluster.status().await?.shards {
+            ensure!(shard.replicas.len() == 3, "{shard:?}");
+            ensure!(shard.replicas.contains(&in_b) && shard.replicas.contains(&in_c), "{shard:?}");
+        }
+        Ok(())
+    })
+    .await?;
     cluster.ends_are_explained()
 }
 
