@@ -56,7 +56,7 @@ impl Backups {
             recorder.invoke(process, "cut", COLLECTION, Value::Null);
             match Box::pin(worker.run()).await.and_then(|summary| summary.context("no cut")) {
                 Ok(summary) => {
-                    let documents = read_documents(&self.storage, Point::Cut(summary.cut)).await?;
+                    let documents = self.documents(summary.cut).await?;
                     recorder.end(process, Kind::Ok, "cut", COLLECTION, json!(contents(&documents)?), None);
                     best = best.max((!summary.full, summary.cut));
                     if summary.cut.is_multiple_of(CUTS_PER_CHAIN) {
@@ -80,6 +80,14 @@ impl Backups {
         }
     }
 
+    /// The workload's documents at `cut`. Nemeses write to another collection, which is backed up too.
+    async fn documents(&self, cut: u64) -> Result<Documents> {
+        let mut documents = read_documents(&self.storage, Point::Cut(cut)).await?;
+        documents
+            .retain(|(collection, ..), _| [COLLECTION, combined::COLLECTION].contains(&collection.as_str()));
+        Ok(documents)
+    }
+
     /// Restores `cut` into a cluster of another size, which must then equal the files, or the model of `combined`.
     pub async fn restore(
         &self,
@@ -100,7 +108,7 @@ impl Backups {
         options.point = Point::Cut(cut);
         let connection = connect(target.seeds(), None, None, PATIENCE)?;
         Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
-        let documents = read_documents(&self.storage, options.point).await?;
+        let documents = self.documents(cut).await?;
         if let Some(site) = combined {
             Box::pin(combined::audit_restored(site, target.http(), &contents(&documents)?)).await?;
         } else {

@@ -24,7 +24,7 @@ pub use audit::{audit_restored, audit_source};
 
 /// Longer than a write's deadline.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(35);
-const COLLECTION: &str = "combined";
+pub const COLLECTION: &str = "combined";
 /// Two documents share a value in this unique index, which keeps its build unfinished until the audit deletes one.
 const BLOCKED_INDEX: &str = "serial";
 const TWINS: [&str; 2] = ["twin.1", "twin.2"];
