@@ -18,6 +18,8 @@ struct Times {
     heard: Instant,
     /// When this replica last started an election or granted a vote.
     elected: Instant,
+    /// A random addition to the wait before this replica repeats its election.
+    jitter: Duration,
     /// The value of `heard` when the last silence was reported.
     reported: Option<Instant>,
     /// The number of vote requests being handled.
@@ -42,6 +44,7 @@ impl Contact {
             opened: now,
             heard: now,
             elected: now,
+            jitter: Duration::ZERO,
             reported: None,
             voting: 0,
             leading: None,
@@ -97,14 +100,17 @@ impl Contact {
     /// Whether to start an election now; if so, records it as started. Rank 0 is due `lease` after the last
     /// message from a leader, and each further rank one `pause` later. A replica that is voting or has just
     /// voted gives that candidate time to win. Otherwise candidates would keep disrupting each other whenever
-    /// a vote takes longer than `pause`.
+    /// a vote takes longer than `pause`. A repeat waits up to two more pauses at random, because candidates that
+    /// happen to start together, as after a restart, would otherwise split the vote for ever.
     pub fn is_due(&self, now: Instant, lease: Duration, pause: Duration, rank: u32) -> bool {
         let mut times = self.0.lock();
         let due = times.heard + lease + pause.saturating_mul(rank);
-        if times.voting > 0 || now < due || now < times.elected + (lease / 2).max(pause * 2) {
+        let repeat = times.elected + (lease / 2).max(pause * 2) + times.jitter;
+        if times.voting > 0 || now < due || now < repeat {
             return false;
         }
         times.elected = now;
+        times.jitter = (pause * 2).mul_f64(rand::random());
         true
     }
 }
@@ -139,9 +145,9 @@ mod tests {
         assert!(!contact.is_due(at(1739), LEASE, PAUSE, 2));
         assert!(contact.is_due(at(1740), LEASE, PAUSE, 2));
         assert!(!contact.is_due(at(2239), LEASE, PAUSE, 2), "it has just asked");
-        assert!(contact.is_due(at(2240), LEASE, PAUSE, 2));
-        contact.heard(at(2300));
-        assert!(!contact.is_due(at(3299), LEASE, PAUSE, 0));
+        assert!(contact.is_due(at(2480), LEASE, PAUSE, 2));
+        contact.heard(at(2500));
+        assert!(!contact.is_due(at(3499), LEASE, PAUSE, 0));
     }
 
     #[test]
@@ -152,7 +158,19 @@ mod tests {
         contact.heard(at(1000));
         assert!(contact.is_due(at(2000), LEASE, pause, 0));
         assert!(!contact.is_due(at(3439), LEASE, pause, 0));
-        assert!(contact.is_due(at(3440), LEASE, pause, 0));
+        assert!(contact.is_due(at(4880), LEASE, pause, 0));
+    }
+
+    #[test]
+    fn candidates_that_start_together_drift_apart() {
+        let start = Instant::now();
+        let candidates = [Contact::new(start), Contact::new(start)];
+        let is_alone = |tick: u64| {
+            let now = start + LEASE * 10 + Duration::from_millis(50 * tick);
+            candidates[0].is_due(now, LEASE, PAUSE, 0) != candidates[1].is_due(now, LEASE, PAUSE, 1)
+        };
+        assert!(!is_alone(0));
+        assert!((1..1000).any(is_alone));
     }
 
     #[test]
@@ -185,7 +203,7 @@ mod tests {
         assert!(contact.is_due(at(2100), LEASE, PAUSE, 0), "that candidate has not won");
         // A refused vote delays nothing once the reply is sent.
         drop(contact.asked());
-        assert!(contact.is_due(at(2600), LEASE, PAUSE, 0));
+        assert!(contact.is_due(at(2840), LEASE, PAUSE, 0));
     }
 
     #[test]

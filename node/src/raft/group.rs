@@ -231,8 +231,8 @@ impl Group {
     }
 
     /// Starts an election if no leader has been heard for `lease`. Voters take turns, `rank_pause` apart,
-    /// plus the time that votes take on a slow link, which avoids split votes without another randomised
-    /// timeout. Raft's own election timer is disabled.
+    /// plus the time that votes take on a slow link, which makes split votes rare.
+    /// Raft's own election timer is disabled.
     /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
         let (rank, round_trip) = {
