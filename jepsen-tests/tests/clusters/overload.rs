@@ -336,9 +336,17 @@ async fn paused_node(cluster: &mut Cluster) -> Result<()> {
     let breaker = format!("borough_router_node_breaker_open{{node=\"{paused}\"}}");
     let hedges = || metric(&router, "borough_router_hedges_total{result=\"won\"}");
     let before = hedges().await?;
-    cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
-    for _ in 0..60 {
-        http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+    // A router that finds the node busy or unconnected at this moment avoids it, and has no read to hedge.
+    for _ in 0..10 {
+        cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
+        for _ in 0..60 {
+            http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+        }
+        if hedges().await? > before {
+            break;
+        }
+        cluster.node_mut(paused)?.signal(Signal::SIGCONT)?;
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
     ensure!(hedges().await? > before, "no read was hedged");
     // More than the retry budget holds.
