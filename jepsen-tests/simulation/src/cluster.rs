@@ -18,10 +18,6 @@ use crate::{disk, system, trace, verdict};
 
 /// After the faults, everything must be whole again within this.
 const WHOLE_MAX_NS: u64 = 120_000_000_000;
-/// A run with fewer answered calls shows too little.
-const ANSWERED_MIN: usize = 50;
-/// How long the load may go on after the repair to reach that number.
-const CATCH_UP_MAX_NS: u64 = 10_000_000_000;
 /// The cluster must be made within this.
 const CREATE_MAX_NS: u64 = 30_000_000_000;
 /// Replicas must be the same this long after the last call.
@@ -81,7 +77,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     let new_shards = map.shards().iter().filter(|shard| map.was_target(ShardId(shard.id))).count();
     let (broken, undecided) = verdict::of_history(calls);
     violations.extend(broken);
-    if counts.ok < ANSWERED_MIN {
+    if counts.ok < 50 {
         violations.push(format!("only {} calls were answered: the cluster was hardly available", counts.ok));
     }
     drop((hosts, clients));
@@ -143,10 +139,6 @@ impl Cluster {
             self.tick()?;
         }
         self.repair()?;
-        // Some schedules leave no majority for most of the run. The repaired cluster must make up for it.
-        self.tick_until(CATCH_UP_MAX_NS, |cluster| {
-            jepsen_tests::checker::counts(&cluster.shared.calls.lock()).ok >= ANSWERED_MIN
-        })?;
         self.shared.stopping.store(true, Ordering::Relaxed);
         let shared = Arc::clone(&self.shared);
         if !self.tick_until(WHOLE_MAX_NS, |_| shared.finished.lock().is_some())? {
