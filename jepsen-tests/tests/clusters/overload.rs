@@ -335,18 +335,17 @@ async fn paused_node(cluster: &mut Cluster) -> Result<()> {
     let paused = leader(&http).await?;
     let breaker = format!("borough_router_node_breaker_open{{node=\"{paused}\"}}");
     let hedges = || metric(&router, "borough_router_hedges_total{result=\"won\"}");
+    // A router avoids a node that is busy or unconnected, and would then have no read to hedge.
+    until(HEAL_LIMIT, "a stale read from the leader", || async {
+        let read = http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+        check_eq!(read.need("borough-node")?.parse::<u64>()?, paused);
+        Ok(())
+    })
+    .await?;
     let before = hedges().await?;
-    // A router that finds the node busy or unconnected at this moment avoids it, and has no read to hedge.
-    for _ in 0..10 {
-        cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
-        for _ in 0..60 {
-            http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
-        }
-        if hedges().await? > before {
-            break;
-        }
-        cluster.node_mut(paused)?.signal(Signal::SIGCONT)?;
-        tokio::time::sleep(Duration::from_millis(500)).await;
+    cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
+    for _ in 0..60 {
+        http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
     }
     ensure!(hedges().await? > before, "no read was hedged");
     // More than the retry budget holds.
