@@ -3,6 +3,7 @@
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 mod forwarding;
+mod growing;
 mod long;
 mod tokens;
 mod transactions;

@@ -10,7 +10,7 @@ use borough_proto::{NodeId, ShardId};
 
 use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
-use super::observe::Observed;
+use super::observe::{Health, Observed};
 use super::plan::bytes_of;
 
 /// The disk space needed per byte of copied documents. It is sled's overhead, the larger of the two engines'.
@@ -58,11 +58,39 @@ pub fn start(
             return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
         }
     }
+    for source in &sources {
+        check_replicas(map, observed, source, shard)?;
+    }
     // The first target starts out with the same leader.
     nodes.sort_by_key(|&node| Some(node) != observed.leader(ShardId(shard.id)));
     let (sources, nodes) =
         (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
     Ok(Start { sources, nodes, bytes })
+}
+
+/// Whether a replica is gone for good, with its node or alone.
+pub(crate) fn is_lost(observed: &Observed, replica: &wire::ReplicaInfo) -> bool {
+    let node = NodeId(replica.node);
+    observed.health(node) == Health::Down || observed.has_lost(node, replica.id)
+}
+
+/// Fails if `target` has fewer working replicas than `source`, so that replacing it would cost fault tolerance.
+pub(crate) fn check_replicas(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    source: &wire::ShardInfo,
+    target: &wire::ShardInfo,
+) -> Result<(), String> {
+    let works =
+        |replica: &&wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && !is_lost(observed, replica);
+    let [before, after] = [source, target].map(|info| info.replicas.iter().filter(works).count());
+    if after >= before.min(map.replication_factor as usize) {
+        return Ok(());
+    }
+    Err(format!(
+        "shard {} has {before} replicas, but its successor would have only {after}; try again once all shards have their replicas",
+        source.id
+    ))
 }
 
 /// Why a shard should be split.

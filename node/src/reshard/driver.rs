@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::ShardId;
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
-use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationState};
-use borough_proto::{NodeId, ShardId};
+use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationKind, OperationState};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use prost::Message;
@@ -18,7 +18,8 @@ use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
 use crate::fault::defect::{self, Defect};
 use crate::fault::{crash, planted};
 use crate::node::Node;
-use crate::placement::observe::Health;
+use crate::placement::catalog::operations::is_open;
+use crate::placement::reshard::{check_replicas, is_lost};
 use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
@@ -104,6 +105,7 @@ impl Driver<'_> {
                 cause.unwrap_or_default()
             )
         })??;
+        self.check_redundancy()?;
         Ok(since)
     }
 
@@ -234,6 +236,7 @@ impl Driver<'_> {
     async fn call(&self, shard: u32, wanted: Call) -> Result<wire::ReshardReply> {
         let mut failed = false;
         loop {
+            self.check_redundancy()?;
             match call(self.node, request(shard, wanted.clone())).await {
                 Err(fault) if fault.code() == FaultCode::Invalid => return Err(fault.detail),
                 Err(fault) => {
@@ -252,14 +255,30 @@ impl Driver<'_> {
         }
     }
 
+    /// The sources may gain replicas or be repaired meanwhile, but the targets keep those that they started with.
+    fn check_redundancy(&self) -> Result<()> {
+        let (map, observed) = (self.node.map.get(), self.node.observed.lock());
+        let mut sources = self.reshard.sources.iter().filter_map(|source| map.shard(ShardId(source.id)));
+        let checked = sources.try_for_each(|source| {
+            self.reshard
+                .targets
+                .iter()
+                .try_for_each(|target| check_replicas(map.wire(), &observed, source, target))
+        });
+        drop(observed);
+        // A change of the replica count promises nothing until it ends, and it waits for the new shards.
+        let changes_count = |it: &wire::Operation| it.kind() == OperationKind::Replicas && is_open(it);
+        match checked {
+            Err(_) if self.node.catalog.catalog().operations.iter().any(changes_count) => Ok(()),
+            checked => checked,
+        }
+    }
+
     /// Nothing repairs a target, and its nodes cannot be drained while it waits.
     fn check_targets(&self, failing: u32) -> Result<()> {
         let observed = self.node.observed.lock();
         let target = self.reshard.targets.iter().filter(|target| target.id == failing);
-        let is_lost = |replica: &&wire::ReplicaInfo| {
-            observed.health(NodeId(replica.node)) == Health::Down
-                || observed.has_lost(NodeId(replica.node), replica.id)
-        };
+        let is_lost = |replica: &&wire::ReplicaInfo| is_lost(&observed, replica);
         // An election after the loss of one replica is no reason to give up.
         let is_leaderless = || {
             observed.leader(ShardId(failing)).is_none() && observed.last_leader(ShardId(failing)).is_none()

@@ -93,6 +93,28 @@ impl Cluster {
 }
 
 #[test]
+fn a_successor_needs_as_many_working_replicas_as_its_source() {
+    let on = |nodes: &[u64]| {
+        let voter = |&node| wire::ReplicaInfo { id: 100 + node, node, role: ReplicaRole::Voter.into() };
+        wire::ShardInfo { replicas: nodes.iter().map(voter).collect(), ..Default::default() }
+    };
+    let cluster = Cluster::new(4, 2);
+    let mut map = wire::ClusterMap { replication_factor: 3, ..cluster.map().wire().clone() };
+    let mut observed = cluster.observed(|_| (1, 0.0));
+    map.shards[1].replicas = on(&[1, 2, 3]).replicas;
+    assert!(start(&map, &observed, &map.shards[0], true).unwrap_err().contains("would have only 1"));
+    assert_eq!(start(&map, &observed, &map.shards[1], true).unwrap().nodes.len(), 3);
+
+    let target = on(&[1, 2, 3]);
+    assert_eq!(check_replicas(&map, &observed, &on(&[1, 2, 3, 4]), &target), Ok(()), "one is surplus");
+    observed.report(wire::NodeReport { node: 3, lost: vec![103], ..Default::default() });
+    let mut source = on(&[1, 2, 3, 4]);
+    assert!(check_replicas(&map, &observed, &source, &target).unwrap_err().contains("would have only 2"));
+    source.replicas[3].set_role(ReplicaRole::Learner);
+    assert_eq!(check_replicas(&map, &observed, &source, &target), Ok(()), "it is not repaired yet");
+}
+
+#[test]
 fn a_commit_swaps_the_shards_and_a_merge_rejoins_the_halves() {
     let mut cluster = Cluster::new(1, 3);
     let before = cluster.map().shards()[1].clone();
