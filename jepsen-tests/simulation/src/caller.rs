@@ -29,6 +29,8 @@ pub const LISTS: [&str; 2] = ["list-a", "list-b"];
 /// An append is resent for so long.
 const RESEND_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
+/// After an unknown outcome, a caller adds this to its process number in the history.
+pub const PROCESS_STEP: u64 = 1000;
 
 pub struct Caller {
     number: u64,
@@ -136,7 +138,7 @@ impl Caller {
         });
         crate::trace::event(format_args!("{}", describe(calls.last())));
         if kind == Kind::Info {
-            self.process += 1000;
+            self.process += PROCESS_STEP;
         }
         kind == Kind::Ok
     }

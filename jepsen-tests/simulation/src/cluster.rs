@@ -18,12 +18,14 @@ use crate::{disk, system, trace, verdict};
 
 /// After the faults, everything must be whole again within this.
 const WHOLE_MAX_NS: u64 = 120_000_000_000;
+/// With one host out, the others must serve the callers within this.
+const OUTAGE_MAX_NS: u64 = 30_000_000_000;
 /// The cluster must be made within this.
 const CREATE_MAX_NS: u64 = 30_000_000_000;
 /// Replicas must be the same this long after the last call.
 const EQUAL_MAX_NS: u64 = 30_000_000_000;
-/// How often that is looked at.
-const EQUAL_EVERY_NS: u64 = 250_000_000;
+/// How often the replicas and the history are checked.
+const CHECK_EVERY_NS: u64 = 250_000_000;
 
 /// What came of a schedule.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -40,6 +42,8 @@ pub struct Outcome {
     /// Shards at the end that a split or merge has created.
     pub new_shards: usize,
     pub faults: usize,
+    /// How long the cluster took to serve the callers with one host out.
+    pub outage_ms: u64,
     /// A key was too hard to decide.
     pub undecided: bool,
     pub violations: Vec<String>,
@@ -55,6 +59,7 @@ struct Cluster {
     removing: Option<HostId>,
     violations: Vec<String>,
     faults: usize,
+    outage_ns: u64,
 }
 
 /// Runs the schedule of `seed` with its files in the current directory; with `lies`, disks acknowledge what they have not written.
@@ -68,7 +73,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     disk::begin(seed ^ 2, lies)?;
     let mut cluster = Cluster::new(schedule)?;
     cluster.live()?;
-    let Cluster { shared, mut violations, faults, hosts, clients, .. } = cluster;
+    let Cluster { shared, mut violations, faults, outage_ns, hosts, clients, .. } = cluster;
     let calls = std::mem::take(&mut *shared.calls.lock());
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
@@ -77,9 +82,6 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
     let new_shards = map.shards().iter().filter(|shard| map.was_target(ShardId(shard.id))).count();
     let (broken, undecided) = verdict::of_history(calls);
     violations.extend(broken);
-    if counts.ok < 50 {
-        violations.push(format!("only {} calls were answered: the cluster was hardly available", counts.ok));
-    }
     drop((hosts, clients));
     Ok(Outcome {
         seed,
@@ -91,6 +93,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
         transfers,
         new_shards,
         faults,
+        outage_ms: outage_ns / 1_000_000,
         undecided,
         violations,
     })
@@ -120,6 +123,7 @@ impl Cluster {
             removing: None,
             violations: Vec::new(),
             faults: 0,
+            outage_ns: 0,
         })
     }
 
@@ -138,7 +142,8 @@ impl Cluster {
             }
             self.tick()?;
         }
-        self.repair()?;
+        self.serve_with_outage()?;
+        self.repair(None)?;
         self.shared.stopping.store(true, Ordering::Relaxed);
         let shared = Arc::clone(&self.shared);
         if !self.tick_until(WHOLE_MAX_NS, |_| shared.finished.lock().is_some())? {
@@ -150,16 +155,41 @@ impl Cluster {
         self.compare()
     }
 
+    /// Checks that the cluster recovers and serves with one host out. The random faults cannot show that, because they
+    /// overlap and may never leave a majority.
+    fn serve_with_outage(&mut self) -> anyhow::Result<()> {
+        let (load, (host, fault)) = (self.schedule.load, self.schedule.outage.clone());
+        let replicated = self.clients.spawn(load::replicated(load));
+        self.repair(Some(host))?;
+        // The faults may have begun before the groups had three voters. Until then no host can be spared.
+        if !replicated.is_finished() {
+            self.repair(None)?;
+            if !self.tick_until(WHOLE_MAX_NS, |_| replicated.is_finished())? {
+                self.violations.push("the groups did not get all their replicas".to_owned());
+                return Ok(());
+            }
+        }
+        self.suffer(fault)?;
+        let begin = system::now_ns();
+        loop {
+            self.tick_until(CHECK_EVERY_NS, |_| false)?;
+            self.outage_ns = system::now_ns() - begin;
+            let lacking = verdict::of_availability(&self.shared.calls.lock(), begin, load.callers);
+            let Some(lacking) = lacking else { return Ok(()) };
+            if self.outage_ns >= OUTAGE_MAX_NS {
+                self.violations.push(format!("unavailable without h{host}: {lacking}"));
+                return Ok(());
+            }
+        }
+    }
+
     /// Waits until the replicas are the same.
     fn compare(&mut self) -> anyhow::Result<()> {
         let held = |(&id, host): (&HostId, &Host)| host.held.lock().clone().map(|engine| (id, engine));
         let engines: BTreeMap<_, _> = self.hosts.iter().filter_map(held).collect();
         let end = system::now_ns() + EQUAL_MAX_NS;
         loop {
-            let next = system::now_ns() + EQUAL_EVERY_NS;
-            while system::now_ns() < next {
-                self.tick()?;
-            }
+            self.tick_until(CHECK_EVERY_NS, |_| false)?;
             let Some(map) = self.shared.finished.lock().clone() else { return Ok(()) };
             let unlike = verdict::of_replicas(&map, &engines);
             if unlike.is_empty() {
@@ -268,9 +298,9 @@ impl Cluster {
         }
     }
 
-    /// No fault is left.
-    fn repair(&mut self) -> anyhow::Result<()> {
-        trace::event(format_args!("all is repaired"));
+    /// Ends every fault, and starts every host but `except`.
+    fn repair(&mut self, except: Option<HostId>) -> anyhow::Result<()> {
+        trace::event(format_args!("all is repaired, except {except:?}"));
         network::heal();
         network::set_weather(calm());
         self.paused.clear();
@@ -279,7 +309,7 @@ impl Cluster {
             disk::cut_at_next_sync(&host.root(), false);
         }
         // One that was told to stop is on its way out.
-        let ids: Vec<HostId> = self.hosts.keys().copied().collect();
+        let ids: Vec<HostId> = self.hosts.keys().copied().filter(|&id| Some(id) != except).collect();
         let stopping =
             |host: &Host| matches!(&host.process, Process::Running(running) if running.stop.is_cancelled());
         self.tick_until(Duration::from_secs(20).as_nanos() as u64, |cluster| {

@@ -72,6 +72,11 @@ pub struct Load {
     pub hosts: usize,
 }
 
+/// Whether this caller gives up on its calls early.
+pub fn is_impatient(caller: u64) -> bool {
+    caller % 4 == 3
+}
+
 fn channel() -> ChannelSettings {
     ChannelSettings { connector: Some(&SimulatedNetwork), ..ChannelSettings::default() }
 }
@@ -98,7 +103,7 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     shared.ready.store(true, Ordering::Relaxed);
     let tasks = TaskTracker::new();
     for number in 0..load.callers {
-        let client = clients.get(usize::from(number % 4 == 3)).or(clients.first()).cloned();
+        let client = clients.get(usize::from(is_impatient(number))).or(clients.first()).cloned();
         let Some(client) = client else { continue };
         tasks.spawn(Caller::new(number, load, client, Arc::clone(&shared)).run());
     }
@@ -223,6 +228,23 @@ async fn map_from(host: HostId) -> Result<Arc<ClusterMap>, String> {
     let first = tokio::time::timeout(CALL_MAX, updates.message()).await.map_err(|_| "no map")?;
     let update = first.map_err(|status| status.message().to_owned())?.ok_or("no map")?;
     ClusterMap::default().updated(update).map(Arc::new).map_err(|error| error.to_string())
+}
+
+/// Waits until every group has its voters. A new cluster starts with one replica of each, and adds the others.
+pub async fn replicated(load: Load) {
+    let has_voters = |group: &wire::ShardInfo| {
+        let voters = group.replicas.iter().filter(|replica| replica.role() != wire::ReplicaRole::Learner);
+        voters.count() >= load.replicas as usize
+    };
+    let seen_by = async |host| {
+        while !map_from(host)
+            .await
+            .is_ok_and(|map| map.meta().is_some_and(has_voters) && map.shards().iter().all(has_voters))
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    futures::future::select_all((1..=load.hosts).map(|host| Box::pin(seen_by(host)))).await;
 }
 
 /// Waits until every shard is as it should be and nothing is under way.

@@ -54,13 +54,29 @@ pub struct Schedule {
     pub distances_ms: Vec<u64>,
     /// By the time since the cluster was made, in nanoseconds.
     pub faults: Vec<(u64, Fault)>,
-    /// Then everything is repaired.
+    /// Then everything is repaired, apart from the outage.
     pub end_ns: u64,
+    /// The host that the cluster must do without after `end_ns`, and how it fails.
+    pub outage: (HostId, Fault),
 }
 
 /// Chunks arrive soon, some a little later.
 pub fn calm() -> Weather {
     Weather { usual_ms: 1, late_ms: 8, late_share: 0.05 }
+}
+
+fn outage(seed: u64, hosts: usize) -> (HostId, Fault) {
+    let mut rng = StdRng::seed_from_u64(!seed);
+    let (host, kept) = (rng.random_range(1..=hosts), rng.random_range(0..30));
+    let fault = match rng.random_range(0..5) {
+        0 => Fault::Kill(host, kept),
+        1 => Fault::CutPower(host, kept),
+        2 => Fault::Pause(host),
+        3 => Fault::Partition { side: vec![host], one_way: rng.random() },
+        // It can send but not receive.
+        _ => Fault::Partition { side: (0..=hosts).filter(|&other| other != host).collect(), one_way: true },
+    };
+    (host, fault)
 }
 
 impl Schedule {
@@ -88,6 +104,7 @@ impl Schedule {
             distances_ms: Vec::new(),
             faults: Vec::new(),
             end_ns,
+            outage: outage(seed, hosts),
         };
         schedule.membership(&mut rng);
         let mut at = SECOND_NS / 2;

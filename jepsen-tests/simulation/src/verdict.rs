@@ -12,13 +12,28 @@ use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
 use jepsen_tests::checker::linearizable::{self, Bounds};
 use jepsen_tests::checker::{Report, Verdict, idempotent, transfer};
-use jepsen_tests::record::Call;
+use jepsen_tests::record::{Call, Kind};
 
-use crate::caller::{LISTS, transactions::LEDGER};
+use crate::caller::{LISTS, PROCESS_STEP, transactions::LEDGER};
+use crate::load::is_impatient;
 use crate::network::{self, HostId};
 
 /// What the search may cost for each key.
 const BOUNDS: Bounds = Bounds { configurations_max: 300_000, memory_max_bytes: 256 << 20, until: None };
+/// Successful calls of each patient caller. A shard without a leader would hold it up long before that.
+const SERVED_MIN: usize = 20;
+
+/// What the calls that began after `since_ns` still lack to show that the cluster is available.
+pub fn of_availability(calls: &[Call], since_ns: u64, callers: u64) -> Option<String> {
+    let served = || calls.iter().filter(|call| call.start_ns > since_ns && call.end == Kind::Ok);
+    for caller in (0..callers).filter(|&caller| !is_impatient(caller)) {
+        let count = served().filter(|call| call.process % PROCESS_STEP == caller).count();
+        if count < SERVED_MIN {
+            return Some(format!("only {count} calls of caller {caller} succeeded"));
+        }
+    }
+    (!served().any(|call| call.f == "transfer")).then(|| "no transfer succeeded".to_owned())
+}
 
 /// Violations of the history, and whether any key was too hard to decide.
 pub fn of_history(mut calls: Vec<Call>) -> (Vec<String>, bool) {

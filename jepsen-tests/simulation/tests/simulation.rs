@@ -35,7 +35,7 @@ fn schedules_keep_every_promise() {
         outcomes.values().filter(|outcome| !outcome["violations"].as_array().unwrap().is_empty()).collect();
     assert!(broken.is_empty(), "{broken:#?}");
     let sum = |name: &str| outcomes.values().map(|outcome| outcome[name].as_u64().unwrap()).sum::<u64>();
-    assert!(sum("calls_ok") > 5000 && sum("transfers") > 500 && sum("faults") > 200, "{outcomes:#?}");
+    assert!(sum("calls_ok") > 13_000 && sum("transfers") > 1200 && sum("faults") > 200, "{outcomes:#?}");
     assert!(sum("new_shards") > 10, "{outcomes:#?}");
 }
 
