@@ -6,8 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::conditions::Kind;
 use borough_proto::http_api::{ClusterDetails, headers};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
 use jepsen_tests::http::{Call, Http};
+use jepsen_tests::preload::{self, layout::Word};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
@@ -86,6 +87,27 @@ async fn replicas_return_to_three_zones_after_a_long_outage() -> Result<()> {
         Ok(())
     })
     .await?;
+    cluster.ends_are_explained()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_leave_a_full_node_and_return_when_it_has_room() -> Result<()> {
+    let env = env(&[("BOROUGH_PLACEMENT__LEADER_ZONES", "a,c")]);
+    let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
+    let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
+    let mut cluster =
+        Cluster::start(Options { shards: 2, env, zones, preload, ..Options::default() }).await?;
+    let (in_a, in_c) = (node_in(&cluster, "a").await?, node_in(&cluster, "c").await?);
+    wait_led_by(&cluster, in_a, &[]).await?;
+
+    cluster.node_mut(in_a)?.shim()?.set(Word::FreeBytes, 200 << 20)?;
+    wait_led_by(&cluster, in_c, &[]).await?;
+    let http = cluster.http();
+    until(HEAL_LIMIT, "a write", || http.put("/v1/users/1", &json!({})).key("once").expect(201)).await?;
+
+    cluster.node_mut(in_a)?.shim()?.set(Word::FreeBytes, 100 << 30)?;
+    wait_led_by(&cluster, in_a, &[]).await?;
+    http.get("/v1/users/1").expect(200).await?;
     cluster.ends_are_explained()
 }
 
