@@ -68,6 +68,7 @@ kinds! {
     BACKUP_MISSING "backup_missing" "backups";
     BACKUP_STALE "backup_stale" "backups";
     BACKUP_FAILING "backup_failing" "backups";
+    PROMOTION_UNFINISHED "promotion_unfinished" "backups";
 }
 
 impl Kind {

@@ -230,7 +230,9 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     .await?;
     check_eq!(sites.status().await?["state"], "promoting");
     ensure!(!worker.stderr().contains("has been promoted"), "{}", worker.stderr());
+    until(HEAL_LIMIT, "doctor to report it", || sites.to.fails("doctor", "standby promote")).await?;
     sites.to.says("standby promote --from @", "promoted at cut 2").await?;
+    until(HEAL_LIMIT, "doctor to pass", || sites.to.ok("doctor")).await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
     Ok(())
