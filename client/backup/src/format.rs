@@ -89,6 +89,9 @@ pub struct Cut {
     pub after: Positions,
     pub positions: Positions,
     pub collections: Vec<Collection>,
+    /// The collections that are left out because they were being restored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restoring: Vec<String>,
     /// None in a chain that does not include subscriptions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscriptions: Option<Vec<Subscription>>,

@@ -18,8 +18,9 @@ use borough_proto::{ClusterMap, format};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::format::{Damage, Subscription};
+use crate::format::{Cut, Damage, Subscription};
 use crate::install::{Claims, Installer};
+use crate::plan::Plan;
 use crate::restore::wait_for_index;
 use crate::verify::check_files;
 use crate::{Chain, Event, Observer, Phase, Restored, Storage, age};
@@ -72,12 +73,14 @@ pub struct Standby<'a> {
     marked: Option<(String, Instant)>,
     /// The last round that the observer was told of.
     reported: u64,
+    /// The collections that it was last told are missing.
+    lacking: Vec<String>,
     was_standby: bool,
 }
 
 impl<'a> Standby<'a> {
     pub fn new(client: &'a BackupClient, observer: Observer<'a>) -> Self {
-        Self { client, observer, marked: None, reported: 0, was_standby: false }
+        Self { client, observer, marked: None, reported: 0, lacking: Vec::new(), was_standby: false }
     }
 
     async fn view(&self) -> Result<Option<View>> {
@@ -98,7 +101,8 @@ impl<'a> Standby<'a> {
         Ok(Some(view.standby.installed_time_ms).filter(|&time_ms| time_ms > 0))
     }
 
-    pub async fn status(&self, storage: &Storage) -> Result<StandbyStatus> {
+    /// Without a `storage`, the newest cut is unknown.
+    pub async fn status(&self, storage: Option<&Storage>) -> Result<StandbyStatus> {
         let View { standby, round, .. } = self.view().await?.context(NO_STANDBY)?;
         let state = match standby.phase() {
             Installing if round.full => StandbyState::Loading,
@@ -108,7 +112,10 @@ impl<'a> Standby<'a> {
         };
         let lag_seconds =
             (standby.installed_time_ms > 0).then(|| age(standby.installed_time_ms).as_secs_f64());
-        let chains = rounds::chains(storage, &round).await;
+        let chains = match storage {
+            Some(storage) => rounds::chains(storage, &round).await,
+            None => Ok(Vec::new()),
+        };
         let chains = chains.inspect_err(|error| (self.observer)(Event::Notice(error.to_string())));
         let newest_cut = chains.ok().and_then(|chains| chains.last()?.last());
         Ok(StandbyStatus { state, cut: round.cut, time_ms: round.time_ms, lag_seconds, newest_cut })
@@ -198,15 +205,15 @@ impl<'a> Standby<'a> {
         Ok(())
     }
 
-    /// Verifies the files of the `next` round, so that damage leaves the installed cut whole, and begins it.
-    async fn begin(
-        &mut self,
+    /// The verified files of the `next` round, and the id of their cluster.
+    async fn verify(
+        &self,
         storage: &Storage,
         chains: &[Chain],
         last: &StandbyRound,
-        next: StandbyRound,
-    ) -> Result<()> {
-        let (plan, primary) = rounds::plan(storage, chains, &next).await?;
+        next: &StandbyRound,
+    ) -> Result<(Plan, String)> {
+        let (plan, primary) = rounds::plan(storage, chains, next).await?;
         ensure!(
             primary != self.client.map().await?.cluster_id(),
             "{storage} holds the backups of this very cluster\nhint: give the standby's address with --router"
@@ -217,6 +224,28 @@ impl<'a> Standby<'a> {
         );
         let observer = if next.full { self.observer } else { &drop };
         check_files(storage, &plan, false, observer).await?.pop().map_or(Ok(()), Err)?;
+        Ok((plan, primary))
+    }
+
+    /// Begins the `next` round, or a part of it whose files are intact. So damage leaves the installed cut whole, and the
+    /// standby gets every cut before it.
+    async fn begin(
+        &mut self,
+        storage: &Storage,
+        chains: &[Chain],
+        last: &StandbyRound,
+        mut next: StandbyRound,
+    ) -> Result<()> {
+        let (plan, primary) = loop {
+            match self.verify(storage, chains, last, &next).await {
+                Err(error) if error.is::<Damage>() && next.cut > next.first_cut => {
+                    // Every attempt at a full round reads all pages, so there is only one more.
+                    next.cut = if next.full { next.first_cut } else { next.first_cut.midpoint(next.cut) };
+                }
+                verified => break verified?,
+            }
+        };
+        self.report_lacking(&plan.cut);
         self.wait_for_claims().await?;
         let reloads = next.full && last.number > 0;
         let mut begin = rounds::begin(StandbyRound { primary, ..next }, &plan);
@@ -319,7 +348,7 @@ impl<'a> Standby<'a> {
         self.client.finish_restore(restore.id).await?;
         if let Some(storage) = storage {
             // The cluster serves already, so the promotion must not fail here.
-            drop(self.report_dropped_events(storage, &round).await);
+            drop(self.report_losses(storage, &round).await);
             // Otherwise the mark expires.
             drop(storage.delete(&mark::file(map.cluster_id())).await);
         }
@@ -331,8 +360,19 @@ impl<'a> Standby<'a> {
         })
     }
 
-    async fn report_dropped_events(&self, storage: &Storage, round: &StandbyRound) -> Result<()> {
+    fn report_lacking(&mut self, cut: &Cut) {
+        for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
+            (self.observer)(Event::Notice(format!(
+                "cut {} lacks collection {name}, which the primary was restoring; after a promotion, restore it from an earlier cut",
+                cut.number
+            )));
+        }
+        self.lacking.clone_from(&cut.restoring);
+    }
+
+    async fn report_losses(&mut self, storage: &Storage, round: &StandbyRound) -> Result<()> {
         let (plan, _) = rounds::plan(storage, &rounds::chains(storage, round).await?, round).await?;
+        self.report_lacking(&plan.cut);
         for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
             if *missing > 0 {
                 let text = format!("subscription {name} had dropped {missing} events before the cut");

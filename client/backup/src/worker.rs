@@ -86,7 +86,6 @@ impl<'a> Worker<'a> {
             (self.succeeded, self.options.full) = (true, false);
             return Ok(None);
         }
-        let mut restoring = self.restoring().await?;
         let result = self.lease.hold(self.observer, Box::pin(self.back_up())).await;
         self.succeeded = result.is_ok();
         let cut = result?;
@@ -100,15 +99,13 @@ impl<'a> Worker<'a> {
                 );
             }
         }
-        restoring.extend(self.restoring().await?);
-        restoring.retain(|name| !cut.collections.contains(name));
-        for name in &restoring {
+        for name in &cut.restoring {
             self.notice(format!(
                 "this cut lacks collection {name}, which is being restored; back up again afterwards"
             ));
         }
         // An old chain may hold the only copy of those collections.
-        if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
+        if let Some(keep) = self.options.keep.filter(|_| cut.restoring.is_empty()) {
             Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
         }
         Ok(Some(cut))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use borough_backup::{Event, Standby, StandbyState, age};
 use borough_proto::http_api::format_time;
 use serde_json::json;
@@ -28,7 +28,9 @@ pub async fn standby(command: StandbyCommand) -> Result<()> {
         }
         StandbyCommand::Status { source, cluster } => Box::pin(status(&source, &cluster)).await,
         StandbyCommand::Promote { from, installed: _, json, bucket, cluster } => {
-            let storage = from.map(|from| open(&from, &bucket, false)).transpose()?;
+            let storage = from.map(|from| open(&from, &bucket, false)).transpose().map_err(|error| {
+                anyhow!("{error:#}\nhint: if the backup is lost, `borough standby promote --installed` needs no files")
+            })?;
             let (connection, output) = (nodes::connect(&cluster).await?, Output::new(json)?);
             let observer = |event| output.show(event);
             let promoted =
@@ -92,9 +94,11 @@ async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster:
 }
 
 async fn status(source: &BackupSource, cluster: &NodeAccess) -> Result<()> {
-    let (storage, connection) = (open(&source.from, &source.bucket, false)?, nodes::connect(cluster).await?);
-    let output = Output::new(false)?;
-    let status = Standby::new(&connection.client, &|event| output.show(event)).status(&storage).await?;
+    let (connection, output) = (nodes::connect(cluster).await?, Output::new(false)?);
+    let storage =
+        open(&source.from, &source.bucket, false).inspect_err(|error| output.notice(&explain(error))).ok();
+    let status =
+        Standby::new(&connection.client, &|event| output.show(event)).status(storage.as_ref()).await?;
     if source.json {
         return print(&(serde_json::to_string(&status)? + "\n"));
     }

@@ -26,7 +26,11 @@ impl Worker<'_> {
             // All pages are read before the cut is taken, so none holds a later write.
             (cut.after, cut.pages) = (head.start.clone(), self.copy_pages(chain, &head).await?);
         }
+        let mut restoring = self.restoring().await?;
         cut.define(self.client.cut(&chain.name).await?, head.subscriptions)?;
+        restoring.extend(self.restoring().await?);
+        restoring.retain(|name| cut.collections.iter().all(|included| included.name != *name));
+        cut.restoring = restoring.into_iter().collect();
         let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
         cut.changes = self.copy_changes(&cut, head.ranges.clone(), &stem).await?;
         self.commit(chain, head, &cut).await?;

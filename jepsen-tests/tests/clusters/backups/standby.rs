@@ -56,6 +56,17 @@ impl Sites {
     }
 }
 
+/// Runs `line` until the cluster's node reaches `point`, and stops both.
+async fn interrupt(cluster: &mut Cluster, shell: &Shell, line: &str, point: &str) -> Result<()> {
+    let stop = Breakpoint::set(&cluster.nodes[0], point)?;
+    let mut command = Process::start(point, cluster.dir(), &shell.words(line), &shell.env)?;
+    ensure!(stop.hit_during(tokio::time::sleep(HEAL_LIMIT)).await, "{point} was not reached");
+    command.terminate(HEAL_LIMIT).await?;
+    cluster.nodes[0].kill()?;
+    cluster.nodes[0].launch().await?;
+    cluster.wait_whole(HEAL_LIMIT).await.map(drop)
+}
+
 async fn set_email(http: &Http, id: u32, email: &str, status: u16) -> Result<()> {
     http.put(&format!("/v1/members/{id}"), &json!({"email": email})).expect(status).await.map(drop)
 }
@@ -200,17 +211,6 @@ async fn a_kill_inside_a_cut_leaves_every_transfer_whole() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -> Result<()> {
-    /// Runs `line` until the cluster's node reaches `point`, and stops both.
-    async fn interrupt(cluster: &mut Cluster, shell: &Shell, line: &str, point: &str) -> Result<()> {
-        let stop = Breakpoint::set(&cluster.nodes[0], point)?;
-        let mut command = Process::start(point, cluster.dir(), &shell.words(line), &shell.env)?;
-        ensure!(stop.hit_during(tokio::time::sleep(HEAL_LIMIT)).await, "{point} was not reached");
-        command.terminate(HEAL_LIMIT).await?;
-        cluster.nodes[0].kill()?;
-        cluster.nodes[0].launch().await?;
-        cluster.wait_whole(HEAL_LIMIT).await.map(drop)
-    }
-
     let mut sites = Sites::start().await?;
     sites.from.ok("put users gone {}").await?;
     sites.cut("").await?;
@@ -299,4 +299,52 @@ async fn late_cuts_gaps_and_damage() -> Result<()> {
     }
     check_eq!(queue.backlog("events").await?, 0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_is_behind_gets_every_cut_before_the_damage() -> Result<()> {
+    let sites = Sites::start().await?;
+    let Sites { from, to, .. } = &sites;
+    sites.cut("").await?;
+    let mut worker = sites.worker("standby")?;
+    printed(&worker, "installed cut 1 ", 1).await?;
+    worker.kill()?;
+    for cut in 2..=7 {
+        from.ok(&format!("put users {cut} {{}}")).await?;
+        sites.cut("").await?;
+    }
+    let chain = from.cuts().await?[0]["chain"].as_str().context("no chain")?.to_owned();
+    for file in fs::read_dir(from.backup.join(chain).join("changes"))? {
+        let file = file?;
+        if file.file_name().to_string_lossy().starts_with("000006.") {
+            fs::remove_file(file.path())?;
+        }
+    }
+    to.fails("standby promote --from @", "000006.").await?;
+    check_eq!(sites.status().await?["cut"], 5);
+
+    fs::remove_dir_all(&from.backup)?;
+    to.says("standby status --from @", "installed cut 5 ").await?;
+    to.fails("standby promote --from @", "--installed").await?;
+    to.says("standby promote --installed", "promoted at cut 5").await?;
+    check_eq!(to.ok("count users").await?.trim(), "4");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_collection_that_the_primary_is_restoring_is_reported_as_missing() -> Result<()> {
+    const NOTICE: &str = "lacks collection users, which the primary was restoring";
+    let mut sites = Sites::start().await?;
+    sites.from.ok("put users 1 {}").await?;
+    sites.cut("").await?;
+    let worker = sites.worker("standby")?;
+    printed(&worker, "installed cut 1 ", 1).await?;
+    interrupt(&mut sites.primary, &sites.from, "restore --from @ --replace", "page-installed").await?;
+    for _ in 0..2 {
+        sites.follow(&worker, "").await?;
+    }
+    check_eq!(worker.stderr().matches(NOTICE).count(), 1, "{}", worker.stderr());
+    sites.to.says("standby promote --from @", NOTICE).await?;
+    sites.to.ok("restore --from @ --cut 1 --collection users").await?;
+    sites.to.ok("get users 1").await.map(drop)
 }
