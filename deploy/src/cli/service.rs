@@ -44,8 +44,8 @@ pub struct DevArgs {
 }
 
 fn delay(text: &str) -> Result<Duration, &'static str> {
-    let delay = super::time::duration(text).ok().filter(|delay| *delay <= Duration::from_millis(500));
-    delay.ok_or("expected a positive duration with a unit, such as 35ms, and at most 500ms")
+    let delay = super::time::duration(text).ok().filter(|delay| *delay <= Duration::from_millis(250));
+    delay.ok_or("expected a positive duration with a unit, such as 35ms, and at most 250ms")
 }
 
 #[derive(Debug, Clone, Args)]

@@ -106,7 +106,9 @@ async fn send_to(
         take_report(node, report)
     } else {
         let mut client = node.peers.client(target).map_err(|error| Failure::NoReply(error.to_string()))?;
-        tokio::time::timeout(REPORT_EVERY * 2, client.report(report)).await??.into_inner()
+        tokio::time::timeout(node.peers.round_trips.extend(REPORT_EVERY * 2, 1), client.report(report))
+            .await??
+            .into_inner()
     };
     if reply.accepted {
         Ok((target, reply))

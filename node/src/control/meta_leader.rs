@@ -63,7 +63,7 @@ where
         } else {
             node.peers.client(member).ok().map(|client| Box::pin(call(Target::Remote(Box::new(client)))))
         };
-        let until = deadline.min(Instant::now() + CALL_MAX);
+        let until = deadline.min(Instant::now() + node.peers.round_trips.extend(CALL_MAX, 3));
         async move {
             match tokio::time::timeout_at(until, async { asking?.await }).await? {
                 Some(Asked::Done(answer)) => Ok(answer),

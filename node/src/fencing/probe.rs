@@ -18,7 +18,13 @@ pub async fn ask(peers: &Peers, addr: &str, probe: &wire::Probe) -> Option<wire:
     let request =
         wire::InitRequest { asking: "probe".to_owned(), probe: Some(probe.clone()), ..Default::default() };
     let mut client = peers.cluster_client(addr).ok()?;
-    Some(tokio::time::timeout(TIMEOUT, client.init(request)).await.ok()?.ok()?.into_inner())
+    Some(
+        tokio::time::timeout(peers.round_trips.extend(TIMEOUT, 1), client.init(request))
+            .await
+            .ok()?
+            .ok()?
+            .into_inner(),
+    )
 }
 
 /// Asks all addresses at once.

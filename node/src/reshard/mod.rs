@@ -33,6 +33,11 @@ fn request(shard: u32, call: Call) -> wire::ReshardRequest {
     wire::ReshardRequest { shard, call: Some(call), quiesce_ms: 0 }
 }
 
+/// How long one call may take. Reading a page confirms the leadership three times, and the caller may be far away.
+fn call_max(node: &Node, request: &wire::ReshardRequest) -> Duration {
+    node.peers.round_trips.extend(CALL_MAX, 4) + quiesce_wait(request)
+}
+
 fn quiesce_wait(request: &wire::ReshardRequest) -> Duration {
     Duration::from_millis(request.quiesce_ms.into()).min(QUIESCE_MAX)
 }
@@ -59,7 +64,7 @@ async fn send(
     } else {
         let mut client =
             node.peers.reshard_client(to).map_err(|error| Failure::NoReply(error.to_string()))?;
-        timeout(CALL_MAX + quiesce_wait(&request), client.call(request)).await??.into_inner()
+        timeout(call_max(node, &request), client.call(request)).await??.into_inner()
     };
     match reply.fault {
         Some(fault) if fault.code() == FaultCode::NotLeader => Err(Failure::Refused(fault)),

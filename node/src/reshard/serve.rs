@@ -10,7 +10,7 @@ use borough_proto::{ShardId, format};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{CALL_MAX, QUIESCE_MIN, quiesce_wait};
+use super::{CALL_MAX, QUIESCE_MIN, call_max, quiesce_wait};
 use crate::backup::source::read;
 use crate::clock::now_ms;
 use crate::fault::defect::{self, Defect};
@@ -31,7 +31,7 @@ const REOPEN_POLL: Duration = Duration::from_millis(200);
 
 /// Answers a call of the meta leader.
 pub async fn serve(node: &Arc<Node>, request: wire::ReshardRequest) -> wire::ReshardReply {
-    let deadline = Instant::now() + CALL_MAX + quiesce_wait(&request);
+    let deadline = Instant::now() + call_max(node, &request);
     let served = timeout_at(deadline, Box::pin(answer(node, request, deadline))).await;
     let served = served.unwrap_or_else(|_| Err(Fault::new(FaultCode::DeadlineExceeded, "timed out")));
     served.unwrap_or_else(|fault| wire::ReshardReply { fault: Some(fault), ..Default::default() })

@@ -378,7 +378,7 @@ impl Peer {
             if early || state.retired || self.stop.is_cancelled() {
                 return Err(CallError::NotSent);
             }
-            state.opening = Some(self.start()?);
+            state.opening = Some(self.start(probed)?);
         }
         match &state.opening {
             Some(mux) if !probed => Ok(Arc::clone(mux)),
@@ -386,12 +386,13 @@ impl Peer {
         }
     }
 
-    fn start(self: &Arc<Self>) -> Result<Arc<Mux<DataProtocol>>, CallError> {
+    fn start(self: &Arc<Self>, is_probe: bool) -> Result<Arc<Mux<DataProtocol>>, CallError> {
         let channel = self.settings.channel.lazy(&self.addr).map_err(|error| {
             info!(%error, "node has no usable address");
             CallError::NotSent
         })?;
-        let patience = self.settings.channel.connect_timeout;
+        // With TLS a stream takes three round trips to open. No call waits for a probe, so it can allow for a slow link.
+        let patience = self.settings.channel.connect_timeout * if is_probe { 3 } else { 1 };
         let peer = Arc::clone(self);
         let (mux, run) = Mux::new(self.settings.mux, async move |requests| {
             let requests = peer.headers.load().request(requests);
@@ -481,7 +482,38 @@ impl Peer {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+    use crate::exchange::scripted::{Act, Cluster};
+
+    #[tokio::test]
+    async fn a_stream_that_is_slow_to_open_opens_as_a_probe() {
+        let (settings, limit) = (PoolSettings::default(), Duration::from_secs(60));
+        let cluster = Cluster::called_by(Caller::Client, limit, 1, |_, _| Act::Silence).await;
+        let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut map = cluster.forwarder.watch().map().wire().clone();
+        let addr = std::mem::replace(&mut map.nodes[0].addr, relay.local_addr().unwrap().to_string());
+        let relaying = async {
+            loop {
+                let (mut near, _) = relay.accept().await.unwrap();
+                tokio::time::sleep(settings.channel.connect_timeout.mul_f64(1.2)).await;
+                let mut far = TcpStream::connect(&addr).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+            }
+        };
+        let pool = Pool::new(settings, TaskTracker::new(), CancellationToken::new());
+        pool.sync(&map.try_into().unwrap());
+        let opening = async {
+            while !pool.is_connected(NodeId(1)) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            opened = tokio::time::timeout(limit, opening) => opened.expect("the stream never opened"),
+            () = relaying => unreachable!(),
+        }
+    }
 
     #[test]
     fn the_logged_cause_is_the_innermost_message() {
