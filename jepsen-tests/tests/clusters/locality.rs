@@ -30,6 +30,9 @@ async fn reads_and_leaders_stay_in_their_zones_and_return_after_a_failure() -> R
 
     let http = cluster.http();
     http.create_collection("users", &json!({})).await?;
+    let index = json!({"fields": [{"field": "n", "type": "number"}], "scope": "global"});
+    let created = http.put("/admin/v1/collections/users/indexes/byNumber", &index).send().await?;
+    ensure!(created.status < 300, "{created}");
     let ids: Vec<String> = cluster.ids_by_shard("user", 1).await?.into_values().flatten().collect();
     for id in &ids {
         http.put(&format!("/v1/users/{id}"), &json!({"n": 1})).expect(201).await?;
@@ -138,6 +141,11 @@ async fn wait_local(http: &Http, ids: &[String], node: u64) -> Result<()> {
             let read = http.get(&path).header(headers::SESSION, written.need(headers::SESSION)?);
             served.insert(read.expect(200).await?.need(headers::NODE)?.to_owned());
         }
+        let listed = http.get("/v1/users:count").expect(200).await?;
+        let query = http.get("/v1/users?n=1").header(headers::SESSION, listed.need(headers::SESSION)?);
+        let found = query.expect(200).await?;
+        check_eq!(found.json()?["items"].as_array().map(Vec::len), Some(ids.len()));
+        served.extend(found.need(headers::NODE)?.split(',').map(|node| node.trim().to_owned()));
         check_eq!(served, BTreeSet::from([node.to_string()]));
         Ok(())
     })
@@ -159,4 +167,33 @@ async fn read_all(http: &Http, ids: &[String]) -> Result<BTreeSet<String>> {
         served.extend(answer.need(headers::NODE)?.split(',').map(|node| node.trim().to_owned()));
     }
     Ok(served)
+}
+
+mod long {
+    use std::time::Duration;
+
+    use jepsen_tests::reshard;
+
+    use super::*;
+
+    /// Reading one page of a split takes three round trips.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "run by .ci/full: every step waits for slow links"]
+    async fn a_split_ends_on_very_slow_links() -> Result<()> {
+        let env = env(&[
+            ("BOROUGH_PLACEMENT__LEADER_ZONES", "a"),
+            ("BOROUGH_RAFT__HEARTBEAT", "1s"),
+            ("BOROUGH_RAFT__ELECTION_TIMEOUT_MIN", "3s"),
+            ("BOROUGH_RAFT__ELECTION_TIMEOUT_MAX", "4s"),
+        ]);
+        let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
+        let delay = |from, to| Duration::from_millis(if from == to { 0 } else { 520 });
+        let delays = (0..3).map(|from| (0..3).map(|to| delay(from, to)).collect()).collect();
+        let options = Options { shards: 1, env, zones, delays, links: true, ..Options::default() };
+        let cluster = Cluster::start(options).await?;
+        let http = &cluster.http();
+        http.put("/v1/users/1", &json!({})).expect(201).await?;
+        check_eq!(reshard::run(http, 0, false).await?.len(), 2);
+        until(HEAL_LIMIT, "a read", || http.get("/v1/users/1").expect(200)).await.map(drop)
+    }
 }

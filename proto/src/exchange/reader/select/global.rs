@@ -54,6 +54,11 @@ impl<C: ReadContext> Reader<'_, C> {
         if relaxed && self.shards(None)?.into_iter().any(is_in_session) {
             return Ok(None);
         }
+        // The ordinary rows can serve a session that has seen every shard without leaving the zone.
+        let is_seen = |shard| self.context.freshness(shard).is_some();
+        if !relaxed && self.forwarder.zone().is_some() && self.shards(None)?.into_iter().all(is_seen) {
+            return Ok(None);
+        }
         let refinement = Refinement::new(&selection.select)
             .map_err(|invalid| failure(home, Why::Internal, &invalid.to_string()))?;
         let (seen, bytes, matches) =
