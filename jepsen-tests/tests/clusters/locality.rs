@@ -10,7 +10,7 @@ use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::preload::{self, layout::Word};
 use jepsen_tests::wait::until;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::monitoring::env;
 
@@ -144,7 +144,7 @@ async fn wait_local(http: &Http, ids: &[String], node: u64) -> Result<()> {
         let listed = http.get("/v1/users:count").expect(200).await?;
         let query = http.get("/v1/users?n=1").header(headers::SESSION, listed.need(headers::SESSION)?);
         let found = query.expect(200).await?;
-        check_eq!(found.json()?["items"].as_array().map(Vec::len), Some(ids.len()));
+        check_eq!(found.json()?.get("items").and_then(Value::as_array).map(Vec::len), Some(ids.len()));
         served.extend(found.need(headers::NODE)?.split(',').map(|node| node.trim().to_owned()));
         check_eq!(served, BTreeSet::from([node.to_string()]));
         Ok(())
