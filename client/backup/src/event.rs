@@ -46,9 +46,6 @@ pub struct CutSummary {
     pub time_ms: u64,
     pub full: bool,
     pub collections: Vec<String>,
-    /// The collections that are left out because they were being restored.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub restoring: Vec<String>,
     pub subscriptions: Vec<String>,
     pub records: u64,
     pub bytes: u64,
@@ -62,7 +59,6 @@ impl From<&Cut> for CutSummary {
             time_ms: cut.time_ms,
             full: cut.previous.is_none(),
             collections: cut.collections.iter().map(|collection| collection.name.clone()).collect(),
-            restoring: cut.restoring.clone(),
             subscriptions: cut.subscriptions.iter().flatten().map(|found| found.name.clone()).collect(),
             records: cut.files().map(|file| file.records).fold(0, u64::saturating_add),
             bytes: cut.files().map(|file| file.bytes).fold(0, u64::saturating_add),

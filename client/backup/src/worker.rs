@@ -86,6 +86,7 @@ impl<'a> Worker<'a> {
             (self.succeeded, self.options.full) = (true, false);
             return Ok(None);
         }
+        let mut restoring = self.restoring().await?;
         let result = self.lease.hold(self.observer, Box::pin(self.back_up())).await;
         self.succeeded = result.is_ok();
         let cut = result?;
@@ -99,13 +100,15 @@ impl<'a> Worker<'a> {
                 );
             }
         }
-        for name in &cut.restoring {
+        restoring.extend(self.restoring().await?);
+        restoring.retain(|name| !cut.collections.contains(name));
+        for name in &restoring {
             self.notice(format!(
                 "this cut lacks collection {name}, which is being restored; back up again afterwards"
             ));
         }
         // An old chain may hold the only copy of those collections.
-        if let Some(keep) = self.options.keep.filter(|_| cut.restoring.is_empty()) {
+        if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
             Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
         }
         Ok(Some(cut))
