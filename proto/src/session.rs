@@ -94,6 +94,15 @@ impl Session {
         self.min_index(shard).filter(|_| !map_is_behind && !map.is_gone(shard))
     }
 
+    /// The shards of `map` that may hold what was seen. A token does not say where the documents of a split or merged
+    /// shard went, so then these are all of them.
+    pub fn shards_in(&self, map: &ClusterMap) -> Vec<ShardId> {
+        let named = self.seen.range(..CLUSTER).count();
+        let all = || map.shards().iter().map(|shard| ShardId(shard.id));
+        let current: Vec<_> = all().filter(|shard| self.seen.contains_key(shard)).collect();
+        if self.everything || current.len() < named { all().collect() } else { current }
+    }
+
     /// The token for `Borough-Session`.
     pub fn encode(&self) -> String {
         let mut bytes = vec![if self.everything { VERSION_EVERYTHING } else { VERSION }];

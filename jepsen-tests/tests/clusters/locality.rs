@@ -9,6 +9,8 @@ use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::proxy::{End, Rule};
+use jepsen_tests::reshard;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -114,6 +116,107 @@ async fn leaders_leave_a_full_node_and_return_when_it_has_room() -> Result<()> {
     cluster.ends_are_explained()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_finds_unique_values_in_its_zone_and_never_misses_one_it_has_read() -> Result<()> {
+    let env = env(&[("BOROUGH_PLACEMENT__LEADER_ZONES", "a")]);
+    let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
+    let options = Options { shards: 3, env, zones, links: true, ..Options::default() };
+    let mut cluster = Cluster::start(options).await?;
+    let (in_a, in_b) = (node_in(&cluster, "a").await?, node_in(&cluster, "b").await?);
+    let near = Router::start_with(cluster.dir(), "near", &cluster.seeds(), &["--set", "zone=b"]).await?;
+    let (http, near) = (&cluster.http(), &near.http);
+    let index = json!({"fields": [{"field": "email", "type": "string"}], "unique": true});
+    let created = http.put("/admin/v1/collections/users/indexes/byEmail", &index).send().await?;
+    ensure!(created.status < 300, "{created}");
+    wait_led_by(&cluster, in_a, &[]).await?;
+    for router in [http, near] {
+        until(HEAL_LIMIT, "the index", || router.get("/v1/users?email=none").expect(200)).await?;
+    }
+    let ids: Vec<String> = cluster.ids_by_shard("user", 1).await?.into_values().flatten().collect();
+    let [former, owner] = [0, 1].map(|shard| format!("/v1/users/{}", ids[shard]));
+    let (moved, new) =
+        (&claimed_in_first_shard(http, "moved").await?, &claimed_in_first_shard(http, "new").await?);
+    near.put(&former, &json!({"email": moved, "former": true, "text": "x".repeat(1_000_000)}))
+        .expect(201)
+        .await?;
+    let own = &claimed_in_first_shard(http, "own").await?;
+    let written = near.put(&owner, &json!({"email": own})).expect(201).await?;
+    let counted = near.get("/v1/users:count").expect(200).await?;
+    let (writer, everywhere) = (written.need(headers::SESSION)?, counted.need(headers::SESSION)?);
+    for (session, email, owner) in
+        [(writer, own, &ids[1..2]), (everywhere, moved, &ids[..1]), (everywhere, new, &[])]
+    {
+        until(HEAL_LIMIT, "a lookup to be local", || async {
+            let served = look_up(near, &[(headers::SESSION, session)], email, owner).await?;
+            check_eq!(served, BTreeSet::from([in_b.to_string()]));
+            Ok(())
+        })
+        .await?;
+    }
+
+    // The local node stops following, but its router still reaches every node.
+    let local = cluster.node_mut(in_b)?.end.context("no proxy")?;
+    let ways = (1..=3).map(End::Node).flat_map(|other| [(local, other), (other, local)]);
+    let rules = ways.map(|way| (way, Rule { hold: true, ..Rule::default() }));
+    let links = cluster.links.as_ref().context("no proxies")?;
+    links.set(0, rules.collect());
+    http.put(&former, &json!({})).expect(200).await?;
+    for email in [moved, new] {
+        http.put(&owner, &json!({"email": email})).expect(200).await?;
+        let read = near.get(&owner).headers(&[(headers::SESSION, everywhere), ("cache-control", "no-cache")]);
+        let read = read.expect(200).await?;
+        let session = (headers::SESSION, read.need(headers::SESSION)?);
+        for sent in [&[session][..], &[session, ("cache-control", "max-stale=600")]] {
+            look_up(near, sent, email, &ids[1..2]).await.with_context(|| format!("{email}, {sent:?}"))?;
+            let query = json!({"filter": format!("email = \"{email}\" AND former = true")});
+            let found = near.post("/v1/users:query", &query).headers(sent).expect(200).await?;
+            ensure!(found.json()?["items"] == json!([]), "the former owner was found");
+        }
+    }
+
+    // The token does not name the halves of a split shard, but they hold what it has seen.
+    links.set(0, Vec::new());
+    let halves = reshard::run(http, 1, false).await?;
+    let missed = near.get(&format!("/v1/users?email={own}")).header(headers::SESSION, writer);
+    let missed = missed.expect(200).await?;
+    let asked: Vec<_> = missed.need(headers::SHARD)?.split(',').map(str::trim).collect();
+    ensure!(halves.iter().all(|half| asked.contains(&half.to_string().as_str())), "{asked:?}");
+    cluster.ends_are_explained()
+}
+
+/// An unused email whose claim belongs to shard 0.
+async fn claimed_in_first_shard(http: &Http, prefix: &str) -> Result<String> {
+    for email in (0..100).map(|number| format!("{prefix}{number}")) {
+        if http.get(&format!("/v1/users?email={email}")).expect(200).await?.need(headers::SHARD)? == "0" {
+            return Ok(email);
+        }
+    }
+    anyhow::bail!("no claim is in shard 0")
+}
+
+/// Checks that every kind of lookup finds these owners, and returns the nodes that served them.
+async fn look_up(
+    http: &Http,
+    sent: &[(&str, &str)],
+    email: &str,
+    owners: &[String],
+) -> Result<BTreeSet<String>> {
+    let query = json!({"filter": format!("email = \"{email}\""), "fields": ["id"]});
+    let listed = http.get(&format!("/v1/users?email={email}")).headers(sent).expect(200).await?;
+    let queried = http.post("/v1/users:query", &query).headers(sent).expect(200).await?;
+    let counted = http.get(&format!("/v1/users:count?email={email}")).headers(sent).expect(200).await?;
+    for page in [listed.json()?, queried.json()?] {
+        let items = page.get("items").and_then(Value::as_array).context("no items")?;
+        check_eq!(json!(items.iter().map(|item| item.get("id")).collect::<Vec<_>>()), json!(owners));
+    }
+    check_eq!(counted.json()?, json!({"count": owners.len()}));
+    let mut served = BTreeSet::new();
+    for answer in [listed, queried, counted] {
+        served.extend(answer.need(headers::NODE)?.split(',').map(|node| node.trim().to_owned()));
+    }
+    Ok(served)
+}
+
 async fn node_in(cluster: &Cluster, zone: &str) -> Result<u64> {
     let nodes = cluster.status().await?.nodes;
     Ok(nodes.iter().find(|node| node.zone == zone).context("no node in the zone")?.id)
@@ -171,8 +274,6 @@ async fn read_all(http: &Http, ids: &[String]) -> Result<BTreeSet<String>> {
 
 mod long {
     use std::time::Duration;
-
-    use jepsen_tests::reshard;
 
     use super::*;
 

@@ -13,7 +13,6 @@ use crate::{ClusterMap, ShardId, wire};
 mod query;
 mod select;
 mod snapshot;
-mod unique;
 
 pub use query::Found;
 pub use select::Selected;
@@ -22,6 +21,11 @@ pub use select::Selected;
 pub trait ReadContext: Send + Sync {
     /// How fresh a read of `shard` must be; `None` is linearizable.
     fn freshness(&self, shard: ShardId) -> Option<wire::Freshness>;
+
+    /// The shards that may hold a document that the request's session has seen. By default, all of them.
+    fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
+        map.shards().iter().map(|shard| ShardId(shard.id)).collect()
+    }
 
     /// Records an answer for the session token.
     fn observe<T>(&mut self, answer: &Answer<T>);

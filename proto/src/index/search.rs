@@ -194,7 +194,7 @@ impl Selection {
             partition: plan.partition.clone(),
             scan,
             select: wire::Select::default(),
-            claim: None,
+            claim: plan.claim.clone(),
             after: None,
             page_size: PAGE_SIZE_DEFAULT,
             skip: 0,

@@ -158,7 +158,7 @@ impl<'a> Call<'a> {
     }
 
     /// What the caller has seen of this cluster.
-    fn seen(&self) -> Option<&Session> {
+    pub fn seen(&self) -> Option<&Session> {
         let topology = self.app.forwarder.watch().topology();
         self.session.as_ref().filter(|session| session.may_be_of(topology.map().cluster_id()))
     }

@@ -29,6 +29,10 @@ impl ReadContext for Reading<'_> {
         self.call.freshness(shard)
     }
 
+    fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
+        self.call.seen().map(|seen| seen.shards_in(map)).unwrap_or_default()
+    }
+
     fn observe<T>(&mut self, answer: &Answer<T>) {
         self.trace.note(answer);
     }

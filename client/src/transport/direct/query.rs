@@ -80,6 +80,11 @@ impl ReadContext for Reading<'_> {
         self.0.freshness(shard)
     }
 
+    fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
+        let seen = self.0.call.session.as_ref().and_then(|session| session.seen());
+        seen.map(|seen| seen.shards_in(map)).unwrap_or_default()
+    }
+
     fn observe<T>(&mut self, answer: &Answer<T>) {
         if let Some(session) = &self.0.call.session {
             answer.seen().for_each(|(shard, index)| session.observe(shard, index));

@@ -18,13 +18,8 @@ impl<C: ReadContext> Reader<'_, C> {
     /// # Errors
     /// The first error of a shard.
     pub async fn query(&mut self, plan: Plan, page_size: u32) -> Result<Found, ForwardError> {
-        let mut found = Found::default();
         if plan.is_empty() {
-            return Ok(found);
-        }
-        if let Some(claim) = &plan.claim {
-            found.documents.extend(self.owner(&plan.index, claim).await?);
-            return Ok(found);
+            return Ok(Found::default());
         }
         self.page_of_range(&plan, page_size).await
     }
@@ -38,8 +33,8 @@ impl<C: ReadContext> Reader<'_, C> {
             .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
         let range = match plan {
             Some(plan) if plan.is_empty() => return Ok(0),
-            Some(Plan { index, claim: Some(claim), .. }) => {
-                return Ok(self.owner(index, claim).await?.is_some().into());
+            Some(plan) if plan.claim.is_some() => {
+                return Ok(self.page_of_range(plan, 1).await?.documents.len() as u64);
             }
             Some(plan) => scan_of(plan),
             None => wire::IndexScan { collection, ..Default::default() },

@@ -4,6 +4,7 @@
 //! merges its shards' rows itself. Those that it leaves out are asked separately.
 
 mod global;
+mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
 use crate::http_api::QueryPlan;
 use crate::index::Invalid;
 use crate::index::plan::Plan;
-use crate::index::search::{Refinement, Selection, UrlPlan};
+use crate::index::search::{Selection, UrlPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::{NodeId, ShardId, format, wire};
@@ -441,21 +442,6 @@ impl<C: ReadContext> Reader<'_, C> {
     fn check_nodes(&self) -> Result<(), ForwardError> {
         format::check_nodes_for(self.map.wire(), format::V3)
             .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))
-    }
-
-    /// The document with the selection's unique value, if it matches the rest of the filter.
-    async fn look_up(&mut self, run: &mut Run<'_>) -> Result<Option<wire::Document>, ForwardError> {
-        let Selection { index: Some(index), claim: Some(claim), select, .. } = run.selection else {
-            return Ok(None);
-        };
-        let shard = self.shard_of(&claim.id)?;
-        let refinement =
-            Refinement::new(select).map_err(|invalid| failure(shard, Why::Internal, &invalid.to_string()))?;
-        run.asked.insert(shard);
-        let Some(document) = self.owner(index, claim).await? else { return Ok(None) };
-        run.asked.insert(self.shard_of(&document.id)?);
-        run.rows_read += 1;
-        Ok(refinement.matches(&document).then(|| refinement.project(document)))
     }
 
     fn pending(&self, run: &Run<'_>, after: Option<Bytes>) -> Result<Vec<Pending>, ForwardError> {

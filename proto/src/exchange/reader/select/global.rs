@@ -49,9 +49,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let Some(&(home, _)) = homes.first() else { return Ok(None) };
         // A session may have seen a document without seeing its rows, so only `max-stale` alone relaxes the reads.
         let relaxed = self.context.freshness(home).is_some_and(|fresh| fresh.max_stale_ms.is_some());
-        let is_in_session =
-            |shard| self.context.freshness(shard).is_none_or(|fresh| fresh.min_index.is_some());
-        if relaxed && self.shards(None)?.into_iter().any(is_in_session) {
+        if relaxed && !self.context.seen_shards(self.map).is_empty() {
             return Ok(None);
         }
         // The ordinary rows can serve a session that has seen every shard without leaving the zone.
