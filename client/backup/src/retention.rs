@@ -30,7 +30,7 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
         }
         if !std::mem::replace(&mut verified, true) {
             let mut report = Report::default();
-            report.add(storage, &newest, false, observer).await?;
+            report.add(storage, &newest, &[], false, observer).await?;
             if let Some(damage) = report.problems.first() {
                 bail!(
                     "old chains are kept because the newest is damaged: {damage}\nhint: run a backup with --full"

@@ -20,11 +20,12 @@ pub struct Report {
     pub problems: Vec<Damage>,
 }
 
-/// Reads every file of every cut. `deep` also decodes the records. Fails if there is nothing to restore.
+/// Reads every file of every cut and bridge. `deep` also decodes the records. Fails if there is nothing to restore.
 pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Result<Report> {
     let mut report = Report::default();
     for chain in Chain::list(storage).await? {
-        report.add(storage, &chain, deep, observer).await?;
+        let bridge = chain.head.as_ref().ok().and_then(|head| head.bridge.as_ref());
+        report.add(storage, &chain, bridge.map_or(&[], |bridge| &bridge.changes), deep, observer).await?;
     }
     ensure!(
         report.cuts > 0 || !report.problems.is_empty(),
@@ -34,16 +35,19 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
 }
 
 impl Report {
+    /// Checks the files that a restore from `chain` needs, and `more`.
     pub(crate) async fn add(
         &mut self,
         storage: &Storage,
         chain: &Chain,
+        more: &[DataFile],
         deep: bool,
         observer: Observer<'_>,
     ) -> Result<()> {
         self.problems.extend(chain.damage().cloned());
         let Some(last) = chain.last() else { return Ok(()) };
         let mut plan = Plan::of(storage, chain, last).await?;
+        plan.changes.extend_from_slice(more);
         self.cuts += chain.cuts.end - chain.cuts.start;
         self.files += plan.files().count();
         self.bytes = plan.files().map(|file| file.bytes).fold(self.bytes, u64::saturating_add);

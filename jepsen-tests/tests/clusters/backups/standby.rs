@@ -235,7 +235,12 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     until(HEAL_LIMIT, "doctor to pass", || sites.to.ok("doctor")).await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
-    Ok(())
+
+    // Only standbys read the changes between two chains, but `verify` covers them too.
+    sites.from.ok("backup verify --from @ --deep").await?;
+    let chain = sites.from.cuts().await?[1]["chain"].as_str().context("no chain")?.to_owned();
+    fs::remove_dir_all(sites.from.backup.join(chain).join("bridge"))?;
+    sites.from.fails("backup verify --from @", "/bridge/").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
