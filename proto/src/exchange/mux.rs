@@ -380,6 +380,10 @@ impl<P: Protocol> Stream for Requests<P> {
             drop(guard);
             return Poll::Ready(Some(P::pack(batch)));
         }
+        // Calls that were abandoned in the queue get no reply that would reset the count.
+        if state.silent_since.is_none() {
+            state.unanswered = 0;
+        }
         match state.phase {
             Phase::Open => {
                 state.sender = Some(cx.waker().clone());

@@ -119,6 +119,30 @@ async fn every_call_gets_its_own_answer_and_messages_are_shared() {
     assert!(messages < 500, "{messages} messages for 5000 calls");
 }
 
+#[tokio::test]
+async fn an_abandoned_call_stays_in_the_backlog_only_if_it_was_sent() {
+    use futures::poll;
+
+    let stream = std::cell::Cell::new(None);
+    let (mux, _driver) = Mux::<DataProtocol>::new(Limits::default(), |requests| {
+        stream.set(Some(requests));
+        std::future::ready(Ok(futures::stream::pending()))
+    });
+    let mut stream = stream.replace(None).unwrap();
+    for (sent, backlog) in [(false, 0), (true, 1)] {
+        let mut call = Box::pin(mux.call(request(ECHO, 0), soon()));
+        assert!(poll!(&mut call).is_pending());
+        if sent {
+            stream.next().await.unwrap();
+        }
+        drop(call);
+        // The stream yields once before it empties the queue.
+        assert!(poll!(stream.next()).is_pending());
+        assert!(poll!(stream.next()).is_pending());
+        assert_eq!(mux.backlog(), backlog, "sent: {sent}");
+    }
+}
+
 /// What has ended, by name.
 async fn all(mut answers: Answers<DataProtocol>) -> Vec<(usize, Result<wire::DataReply, CallError>)> {
     let mut ended = Vec::new();
