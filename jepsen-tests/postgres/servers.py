@@ -124,6 +124,11 @@ class Process:
     def wait(self) -> int:
         return self.child.wait(WAIT_SECONDS)
 
+    def pause(self) -> None:
+        """Returns once every thread has stopped."""
+        self.child.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.child.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
     def kill(self) -> None:
         self.child.kill()
         self.child.wait()

@@ -67,7 +67,7 @@ def test_a_frozen_cutover_cannot_undo_a_later_one(migration: Migration, database
         session.execute("ALTER SEQUENCE items_serial_seq RENAME TO locked")
         frozen = migration.start("cutover", "--pause-seconds", "600")
         wait_until(lambda: database.sql("SELECT 1 FROM pg_locks WHERE NOT granted"), frozen.output)
-        frozen.child.send_signal(signal.SIGSTOP)
+        frozen.pause()
         database.sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_locks WHERE locktype = 'advisory'")
     migration.switch()
     frozen.child.send_signal(signal.SIGCONT)

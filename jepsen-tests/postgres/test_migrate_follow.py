@@ -146,7 +146,7 @@ def test_a_second_worker_waits_and_a_frozen_one_is_replaced(
     first.kill()
     database.sql("UPDATE items SET n = 0")
     migration.converge()
-    second.child.send_signal(signal.SIGSTOP)
+    second.pause()
     database.sql("UPDATE items SET n = 1")
     migration.switch()
     borough.api("PUT", "/v1/items/1", {"n": 2})

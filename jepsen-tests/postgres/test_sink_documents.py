@@ -124,7 +124,7 @@ def test_a_paused_worker_cannot_bring_back_an_old_version(borough: Borough, data
         session.execute("LOCK users")
         write(borough, "users", [(1, {})])
         wait_until(lambda: database.value(waiting) == 1)
-        paused.child.send_signal(signal.SIGSTOP)
+        paused.pause()
     write(borough, "users", [(1, None)])
     start(borough, settings)
     wait_until(lambda: database.value(waiting) == 1)

@@ -164,12 +164,22 @@ impl Process {
         Ok(status)
     }
 
+    /// Sends a signal. On Linux, SIGSTOP blocks until every thread has stopped.
+    ///
     /// # Errors
     /// When it is known to have exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         ensure!(!self.reaped, "cannot send {signal} to {}: it has exited", self.name);
         let pid = Pid::from_raw(i32::try_from(self.pid())?);
-        kill(pid, signal).with_context(|| format!("send {signal} to {}", self.name))
+        kill(pid, signal).with_context(|| format!("send {signal} to {}", self.name))?;
+        // One thread receives the signal. Until it gets a CPU, the others keep serving requests.
+        #[cfg(target_os = "linux")]
+        if signal == Signal::SIGSTOP {
+            use nix::sys::wait::{Id, WaitPidFlag as Flag, waitid};
+            waitid(Id::Pid(pid), Flag::WSTOPPED | Flag::WEXITED | Flag::WNOWAIT)
+                .with_context(|| format!("wait for {} to stop", self.name))?;
+        }
+        Ok(())
     }
 
     /// Sends SIGKILL and reaps it.
@@ -327,6 +337,18 @@ mod tests {
         assert!(is_alive(pid));
         drop(process);
         assert!(!is_alive(pid));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn sigstop_has_taken_effect_when_the_call_returns() {
+        let dir = tempfile::tempdir().unwrap();
+        let process = shell(dir.path(), Logs::Combined, "while :; do :; done");
+        for signal in [Signal::SIGSTOP, Signal::SIGSTOP, Signal::SIGCONT].repeat(50) {
+            process.signal(signal).unwrap();
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid())).unwrap();
+            assert_eq!(stat.contains(") T "), signal == Signal::SIGSTOP, "{stat}");
+        }
     }
 
     #[tokio::test]

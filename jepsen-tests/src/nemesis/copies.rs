@@ -92,11 +92,10 @@ fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
-        let copied = if from.is_dir() { copy_tree(&from, &to) } else { std::fs::copy(&from, &to).map(drop) };
-        match copied {
-            // Deleted just before SIGSTOP took effect.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            copied => copied?,
+        if from.is_dir() {
+            copy_tree(&from, &to)?;
+        } else {
+            std::fs::copy(&from, &to)?;
         }
     }
     Ok(())

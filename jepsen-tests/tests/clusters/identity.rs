@@ -50,23 +50,17 @@ impl Live {
     }
 
     /// Pauses the victim and copies its directory.
-    async fn pause_and_copy(&mut self, name: &str) -> Result<PathBuf> {
+    fn pause_and_copy(&mut self, name: &str) -> Result<PathBuf> {
         let to = self.cluster.dir().join(name);
         let victim = self.victim()?;
         victim.signal(Signal::SIGSTOP)?;
-        // Repeated because a file may be renamed before the signal takes effect.
-        until(HEAL_LIMIT, "a copy", || async {
-            let status =
-                std::process::Command::new("cp").arg("-rT").args([&victim.data_dir, &to]).status()?;
-            ensure!(status.success(), "cp: {status}");
-            Ok(())
-        })
-        .await?;
+        let status = std::process::Command::new("cp").arg("-rT").args([&victim.data_dir, &to]).status()?;
+        ensure!(status.success(), "cp: {status}");
         Ok(to)
     }
 
-    async fn snapshot(&mut self, name: &str) -> Result<PathBuf> {
-        let copy = self.pause_and_copy(name).await?;
+    fn snapshot(&mut self, name: &str) -> Result<PathBuf> {
+        let copy = self.pause_and_copy(name)?;
         self.victim()?.signal(Signal::SIGCONT)?;
         Ok(copy)
     }
@@ -109,7 +103,7 @@ async fn copies_and_old_snapshots_are_refused() -> Result<()> {
     let mut live = Live::start().await?;
     live.serves().await?;
     let (original, addr) = (live.victim()?.data_dir.clone(), live.victim()?.addr.clone());
-    let (first, second) = (live.snapshot("first").await?, live.snapshot("second").await?);
+    let (first, second) = (live.snapshot("first")?, live.snapshot("second")?);
     exits(&mut *live.run(&first, ANY_PORT, &[])?, 74, RUNNING).await?;
     exits(&mut *live.run(&first, ANY_PORT, &["--take-identity"])?, 74, RUNNING).await?;
 
@@ -142,7 +136,7 @@ async fn copies_and_old_snapshots_are_refused() -> Result<()> {
 async fn a_rolled_back_node_exits_and_its_address_can_be_reused() -> Result<()> {
     let mut live = Live::start().await?;
     let addr = live.victim()?.addr.clone();
-    let copy = live.snapshot("copy").await?;
+    let copy = live.snapshot("copy")?;
     live.serves().await?;
     live.victim()?.kill()?;
     // With nobody to ask at the start, it is the leaders that notice, as with a VM that is rolled back.
@@ -176,7 +170,7 @@ async fn a_rolled_back_node_exits_and_its_address_can_be_reused() -> Result<()> 
 async fn a_paused_node_that_was_moved_exits_when_it_resumes() -> Result<()> {
     let mut live = Live::start().await?;
     live.serves().await?;
-    let copy = live.pause_and_copy("moved").await?;
+    let copy = live.pause_and_copy("moved")?;
     let _moved = live.run(&copy, ANY_PORT, &[])?;
     reports(&copy, "ready").await?;
     let mut original = live.cluster.nodes.pop().context("no node")?;
@@ -206,7 +200,7 @@ async fn moved_nodes_report_the_outage_and_find_each_other_through_one_seed() ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_staging_copy_of_a_stopped_node_stays_out_of_the_live_cluster() -> Result<()> {
     let mut live = Live::start().await?;
-    let copy = live.pause_and_copy("staging").await?;
+    let copy = live.pause_and_copy("staging")?;
     live.victim()?.kill()?;
     let staging_peer = std::net::TcpListener::bind(ANY_PORT)?;
     let seed = staging_peer.local_addr()?.to_string();
