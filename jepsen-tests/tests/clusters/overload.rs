@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::preload::{self, layout::Word};
 use jepsen_tests::process::run_plain;
@@ -248,7 +248,8 @@ impl Flood {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn popular_documents_stay_fast() -> Result<()> {
-    let mut cluster = Cluster::start(Options { shards: 1, routers: 2, ..Options::default() }).await?;
+    let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
+    let mut cluster = Cluster::start(Options { shards: 1, routers: 2, zones, ..Options::default() }).await?;
     cluster.http().put("/v1/users/hot", &json!({})).expect(201).await?;
     let mut cases = Cases::new();
     cases.run("a hot key is reported and stays linearizable", hot_key(&cluster)).await;
@@ -330,24 +331,39 @@ async fn one_refresher(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Returns the node that served the read.
+async fn stale_read(http: &Http) -> Result<u64> {
+    let read = http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+    Ok(read.need("borough-node")?.parse()?)
+}
+
 async fn paused_node(cluster: &mut Cluster) -> Result<()> {
     let (http, router) = (cluster.http(), cluster.router.addr.clone());
     let paused = leader(&http).await?;
     let breaker = format!("borough_router_node_breaker_open{{node=\"{paused}\"}}");
-    let hedges = || metric(&router, "borough_router_hedges_total{result=\"won\"}");
+    let node = cluster.status().await?.nodes.into_iter().find(|node| node.id == paused);
+    let zone = format!("zone={}", node.context("no leader")?.zone);
+    let near = Router::start_with(cluster.dir(), "near", &cluster.seeds(), &["--set", &zone]).await?;
+    let hedges = async |addr: &str, result: &str| {
+        metric(addr, &format!("borough_router_hedges_total{{result=\"{result}\"}}")).await
+    };
     // A router avoids a node that is busy or unconnected, and would then have no read to hedge.
-    until(HEAL_LIMIT, "a stale read from the leader", || async {
-        let read = http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
-        check_eq!(read.need("borough-node")?.parse::<u64>()?, paused);
-        Ok(())
-    })
-    .await?;
-    let before = hedges().await?;
-    cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
-    for _ in 0..60 {
-        http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+    for http in [&near.http, &http] {
+        until(HEAL_LIMIT, "a stale read from the leader", || async {
+            check_eq!(stale_read(http).await?, paused);
+            Ok(())
+        })
+        .await?;
     }
-    ensure!(hedges().await? > before, "no read was hedged");
+    let (won, sent) = (hedges(&near.addr, "won").await?, hedges(&router, "sent").await?);
+    cluster.node_mut(paused)?.signal(Signal::SIGSTOP)?;
+    ensure!(stale_read(&near.http).await? != paused, "the paused node answered");
+    ensure!(hedges(&near.addr, "won").await? > won, "no hedge answered for the paused node");
+    // Without a zone, the only call to the paused node may itself be a hedge, which loses.
+    for _ in 0..60 {
+        stale_read(&http).await?;
+    }
+    ensure!(hedges(&router, "sent").await? > sent, "no read was hedged");
     // More than the retry budget holds.
     let write =
         |n| http.post("/v1/users", &json!({"n": n})).header("borough-timeout-ms", "60000").expect(201);
@@ -355,7 +371,7 @@ async fn paused_node(cluster: &mut Cluster) -> Result<()> {
     for (open, signal) in [(1.0, Signal::SIGSTOP), (0.0, Signal::SIGCONT)] {
         cluster.node_mut(paused)?.signal(signal)?;
         until(HEAL_LIMIT, "the breaker", || async {
-            http.get("/v1/users/hot").header("cache-control", "max-stale=600").expect(200).await?;
+            stale_read(&http).await?;
             check_eq!(metric(&router, &breaker).await?, open);
             Ok(())
         })
