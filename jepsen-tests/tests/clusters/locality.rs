@@ -184,6 +184,28 @@ async fn a_session_finds_unique_values_in_its_zone_and_never_misses_one_it_has_r
     cluster.ends_are_explained()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stale_query_on_a_global_index_covers_what_its_session_read_before_a_split() -> Result<()> {
+    let mut cluster = Cluster::start(Options { nodes: 1, shards: 1, ..Options::default() }).await?;
+    let http = &cluster.http();
+    let index = json!({"fields": [{"field": "n", "type": "number"}], "scope": "global"});
+    let created = http.put("/admin/v1/collections/users/indexes/byNumber", &index).send().await?;
+    ensure!(created.status < 300, "{created}");
+    let read = until(HEAL_LIMIT, "the index", || http.get("/v1/users?n=1").expect(200)).await?;
+    reshard::run(http, 0, false).await?;
+    until(HEAL_LIMIT, "the router to know both halves", || async {
+        check_eq!(http.get("/v1/users:count").expect(200).await?.need(headers::SHARD)?.split(',').count(), 2);
+        Ok(())
+    })
+    .await?;
+    for (sent, shards) in [(&[STALE][..], 1), (&[STALE, (headers::SESSION, read.need(headers::SESSION)?)], 2)]
+    {
+        let found = http.get("/v1/users?n=1").headers(sent).expect(200).await?;
+        check_eq!(found.need(headers::SHARD)?.split(',').count(), shards, "{sent:?}");
+    }
+    cluster.ends_are_explained()
+}
+
 /// An unused email whose claim belongs to shard 0.
 async fn claimed_in_first_shard(http: &Http, prefix: &str) -> Result<String> {
     for email in (0..100).map(|number| format!("{prefix}{number}")) {
