@@ -7,11 +7,13 @@
 use crate::{ClusterMap, ShardId, wire};
 
 /// The newest format that this build supports.
-pub const CURRENT: u32 = V3;
+pub const CURRENT: u32 = V4;
 /// The format of release 0.2.
 pub const V2: u32 = 2;
 /// The format of release 0.3.
 pub const V3: u32 = 3;
+/// The format of release 0.4.
+pub const V4: u32 = 4;
 
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {

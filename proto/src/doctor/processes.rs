@@ -46,20 +46,40 @@ pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeSt
     data_format(report, found.data_format);
 }
 
+/// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
+const FORMAT_GAINS: [(u32, &[&str]); 2] = [
+    (
+        format::V3,
+        &[
+            "keeping idempotency keys for a guaranteed hour",
+            "refusing keys from before a collection was recreated",
+            "the fixes that keep subscriptions from losing events",
+            "backups of subscriptions",
+            "named consumers",
+        ],
+    ),
+    (
+        format::V4,
+        &[
+            "closing a deleted collection on every shard before its name is reused",
+            "the fixes that keep jobs from running early or after they were cancelled",
+            "index builds that refuse no write for its type",
+        ],
+    ),
+];
+
 /// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.
 fn data_format(report: &mut Report, found: Option<u32>) {
     report.check("data format");
     let state = match found {
-        Some(format::V3..) => return,
+        Some(format::CURRENT..) => return,
         Some(found) => format!("the cluster has data format {found}"),
         None => "the router is too old to report the data format".to_owned(),
     };
-    let problem = format!(
-        "{state}; these stay off until format {}: keeping idempotency keys for a guaranteed hour, refusing keys \
-         from before a collection was recreated, the fixes that keep \
-         subscriptions from losing events, backups of subscriptions, and named consumers",
-        format::V3
-    );
+    let missing = FORMAT_GAINS.iter().filter(|(format, _)| found < Some(*format));
+    let missing =
+        missing.map(|(format, gains)| format!("these stay off until format {format}: {}", gains.join(", ")));
+    let problem = format!("{state}; {}", Vec::from_iter(missing).join("; "));
     let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
     report.add(Warning, problem, fix);
 }

@@ -24,7 +24,7 @@ fn healthy() -> Value {
     json!({
         "status": status,
         "required": true,
-        "found": {"routerVersion": "", "dataFormat": 3, "routerTls": tls, "nodes": [node], "unreachable": []},
+        "found": {"routerVersion": "", "dataFormat": 4, "routerTls": tls, "nodes": [node], "unreachable": []},
         "expires": "2030-01-01T00:00:00Z",
     })
 }
@@ -126,6 +126,7 @@ fn each_fault_gives_exactly_its_finding() {
         ("/status/nodes/0/bytes", json!(10), "engines", Warning),
         ("/status/operations/0/startedMs", json!(0), "operations", Warning),
         ("/found/dataFormat", json!(2), "data format", Warning),
+        ("/found/dataFormat", json!(3), "data format", Warning),
         ("/found/dataFormat", json!(null), "data format", Warning),
         ("/found/unreachable", json!([2]), "connectivity", Warning),
         ("/found/nodes/0/diskFull", json!(true), "disks", Error),

@@ -30,13 +30,16 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(created_with == 1 || created_with == 2, "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(1..=3)), "{created_with}");
 
     // All nodes are old, including the meta leader.
-    borough(old, "cluster upgrade", 1, "is too old for this command").await?;
-    borough(new, "cluster upgrade", 1, "is too old for data format 3").await?;
-    borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
-    borough(new, "cluster set-replicas 3", 1, "is too old for data format 3").await?;
+    let lacks_format_3 = created_with != 3;
+    borough(new, "cluster upgrade", 1, "is too old for data format 4").await?;
+    if lacks_format_3 {
+        borough(old, "cluster upgrade", 1, "is too old for this command").await?;
+        borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
+        borough(new, "cluster set-replicas 3", 1, "is too old for data format 3").await?;
+    }
     for router in [old, new] {
         until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
     }
@@ -48,8 +51,10 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let operator = Operator::at(new.base());
     operator.follow(&operator.finds("versions are mixed").await?.fix, "cluster status", &[]).await?;
     refused_because(new, last, "too old").await?;
-    new.put(JOBS, &with_consumers()).expect(409).await?;
-    new.get(JOBS).expect(404).await?;
+    if lacks_format_3 {
+        new.put(JOBS, &with_consumers()).expect(409).await?;
+        new.get(JOBS).expect(404).await?;
+    }
 
     // A node that is down may be in the middle of a rollback, which is still possible.
     switch(&mut cluster, &load, last, None).await?;
@@ -72,9 +77,9 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
         .await?;
 
-    let raised = format!("from {created_with} to 3; nodes can no longer be rolled back");
+    let raised = format!("from {created_with} to 4; nodes can no longer be rolled back");
     until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
-    borough(new, "cluster upgrade", 0, "already 3").await?;
+    borough(new, "cluster upgrade", 0, "already 4").await?;
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
