@@ -43,6 +43,7 @@ pub mod replicas;
 pub mod secret;
 pub mod session;
 pub mod subscription;
+pub mod time;
 #[cfg(feature = "exchange")]
 pub mod tls;
 #[cfg(feature = "exchange")]

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use borough_proto::document::{self, DocumentError, KeyField};
-use borough_proto::http_api::parse_time;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::time::Time;
 
 use super::members::{Members, whole_number};
 use super::mongodb::{self, Wrappers};
@@ -144,17 +144,12 @@ fn checked(field: &str, key: String, bytes_max: usize) -> Result<String, String>
 fn expiry(members: &Members<'_>, field: &str) -> Result<Option<u64>, String> {
     let json = required(members, field, "--expires")?;
     let text: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    // Databases write "never" as infinity or as their last date.
-    if json == "null" || text == "infinity" || text.starts_with("9999-12-31") {
+    let time = Time::parse_or_unix(&text);
+    if json == "null" || text.starts_with("9999-12-31") || time.is_some_and(Time::is_never) {
         return Ok(None);
     }
-    // Both ranges span the years 1973 to 5138. Smaller numbers are more likely durations.
-    let time = match text.parse::<f64>() {
-        Ok(seconds @ 1e8..1e11) => Some((seconds * 1000.0).round() as u64),
-        Ok(millis @ 1e11..1e14) => Some(millis as u64),
-        Ok(_) | Err(_) => parse_time(&text),
-    };
-    time.map(Some).ok_or_else(|| {
+    // A guess at the time zone could delete a row hours early.
+    time.filter(|time| time.has_offset()).map(|time| Some(time.unix_ms())).ok_or_else(|| {
         format!(
             "field `{field}` is {}; expected a time with a time zone (2030-01-31T12:00:00Z), Unix seconds or milliseconds, or null",
             excerpt(json)

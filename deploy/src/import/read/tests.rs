@@ -326,15 +326,23 @@ fn mongodb_wrappers_become_plain_values() {
 #[test]
 fn expiry_times_must_be_unambiguous() {
     let table = |time: &str| format!("id,e\n1,{time}");
-    for time in ["2100-01-01T00:00:00Z", "2100-01-01 02:00:00+02", "4102444800", "4102444800000", ""] {
-        let expected = (!time.is_empty()).then_some(4_102_444_800_000);
+    let times = [
+        "2100-01-01T00:00:00Z",
+        "2100-01-01 02:00:00+02",
+        "2100-01-01 00:00 UTC",
+        "4102444800",
+        "4102444800000",
+    ];
+    let never = ["", "infinity", "9999-12-31", "253402300799", "253402300799999"];
+    let times = times.map(|time| (time, Some(4_102_444_800_000)));
+    for (time, expected) in times.into_iter().chain(never.map(|time| (time, None))) {
         let body = &windows(table(time), "--expires e")[0].documents[0].item.body;
         assert!(
             matches!(body, Body::Timed { expires_ms, .. } if *expires_ms == expected),
             "{time}: {body:?}"
         );
     }
-    for time in ["2100-01-01 00:00:00", "01/02/2100", "3600"] {
+    for time in ["2100-01-01 00:00:00", "2100-01-01", "01/02/2100", "3600"] {
         assert!(rows(table(time), "--expires e").1[0].1.contains("time zone"), "{time}");
     }
     assert_eq!(windows(table("2001-01-01T00:00:00Z"), "--expires e")[0].settled[0].1, Status::Expired);
