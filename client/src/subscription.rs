@@ -146,6 +146,16 @@ impl Subscription {
         Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
     }
 
+    /// Gives back up to 1,000 events on which work never began. They are available at once, and this delivery counts
+    /// as no attempt. Returns a status for each. This raises the cluster to data format 4.
+    ///
+    /// # Errors
+    /// When the request as a whole fails or times out.
+    pub async fn release_unstarted(&self, ack_ids: &[String]) -> Result<Vec<LeaseStatus>> {
+        let body = json!({ "subscription": self.name, "ackIds": ack_ids, "lease": "0s", "unstarted": true });
+        Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
+    }
+
     async fn post<T: DeserializeOwned>(&self, method: &str, body: &Value, extra_time: Duration) -> Result<T> {
         let operation = format!("{method} on subscription {}", self.name);
         // `-` stands for the subscription's collection.

@@ -95,6 +95,7 @@ def backlog(cluster: Cluster, queue: str) -> bool:
 def test_jobs_can_be_pulled_by_hand(db: borough.Client, queue: str) -> None:
     jobs = db.subscription(queue)
     db.collection(queue).put(("a", "1"), {"n": 1})
+    assert jobs.release(until(lambda: jobs.pull(wait=5, lease=600)), unstarted=True) == [True]
     [job] = until(lambda: jobs.pull(wait=5, lease=600))
     assert (job.key, job.attempt, job.document["n"]) == (("a", "1"), 1, 1)
     assert jobs.extend_lease([job], 900) == jobs.release([job], delay=0.01) == [True]

@@ -80,9 +80,18 @@ export class Subscription<T> {
     return this.#leases("extendLease", ackIds, { lease: duration(leaseMs) }, options);
   }
 
-  /** Gives events back, as a failed attempt. `delayMs` replaces the subscription's `retryDelay`. */
-  async release(ackIds: readonly string[], options: CallOptions & { delayMs?: number } = {}) {
-    const members = { lease: "0s", delay: duration(options.delayMs) };
+  /**
+   * Gives events back, as a failed attempt. `delayMs` replaces the subscription's `retryDelay`.
+   *
+   * With `unstarted`, work on them never began: they use up no attempt, and wait only for `delayMs`.
+   */
+  async release(
+    ackIds: readonly string[],
+    options: CallOptions & { delayMs?: number; unstarted?: boolean } = {},
+  ) {
+    const { delayMs, unstarted } = options;
+    // Older routers refuse the member, even if it is false.
+    const members = { lease: "0s", delay: duration(delayMs), unstarted: unstarted ? true : undefined };
     return this.#leases("extendLease", ackIds, members, options);
   }
 

@@ -57,6 +57,7 @@ test("leases are released, extended and acknowledged", async () => {
     for (;;) for (const delivery of await work.pull({ waitMs: 1000, leaseMs: 600_000 })) return delivery;
   };
   await jobs.put("manual", { n: 1 });
+  assert.deepEqual(await work.release([(await pull()).ackId], { unstarted: true }), ["ok"]);
   const first = await pull();
   assert.deepEqual(await work.release([first.ackId], { delayMs: 1 }), ["ok"]);
   const second = await pull();

@@ -77,10 +77,19 @@ class Subscription(Generic[T]):
         return self._change_leases("extendLease", jobs, timeout, lease=duration_text(lease))
 
     def release(
-        self, jobs: Iterable[Job[T]], *, delay: Duration | None = None, timeout: Duration | None = None
+        self,
+        jobs: Iterable[Job[T]],
+        *,
+        delay: Duration | None = None,
+        unstarted: bool = False,
+        timeout: Duration | None = None,
     ) -> list[bool]:
-        """Gives up to 1,000 jobs back, as a failed attempt. `delay` replaces the subscription's `retryDelay`."""
-        return self._change_leases("extendLease", jobs, timeout, lease="0s", delay=duration_text(delay))
+        """Gives up to 1,000 jobs back, as a failed attempt. `delay` replaces the subscription's `retryDelay`.
+
+        With `unstarted`, work on them never began: they use up no attempt, and wait only for `delay`.
+        """
+        pause = duration_text(delay)
+        return self._change_leases("extendLease", jobs, timeout, lease="0s", delay=pause, unstarted=unstarted)
 
     def _change_leases(
         self,
