@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::clock;
 use crate::node::Node;
-use crate::state::subscriptions::{self as state, Entry, Queue, Selection};
+use crate::state::subscriptions::{self as state, Entry, LockedJobs, Queue, Selection};
 use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
 use crate::transactions::{Host, Leader, scan};
@@ -24,9 +24,12 @@ use crate::transactions::{Host, Leader, scan};
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The router has raised the format, but this node may not know yet.
-fn check_format(map: &ClusterMap) -> Result<(), Fault> {
-    if format::of(map) < format::V3 {
-        return Err(Fault::new(FaultCode::NotFresh, "this node has not heard of data format 3 yet"));
+fn check_format(map: &ClusterMap, needed: u32) -> Result<(), Fault> {
+    if format::of(map) < needed {
+        return Err(Fault::new(
+            FaultCode::NotFresh,
+            format!("this node has not heard of data format {needed} yet"),
+        ));
     }
     Ok(())
 }
@@ -75,13 +78,15 @@ impl Subscription<'_> {
                     && update.extend_ms.is_none_or(allowed)
                     && update.delay_ms.is_none_or(allowed) =>
             {
-                if update.delay_ms.is_some() {
-                    check_format(&map)?;
+                if update.unstarted {
+                    check_format(&map, format::V4)?;
+                } else if update.delay_ms.is_some() {
+                    check_format(&map, format::V3)?;
                 }
                 reply.outcome = Some(self.propose(Task::Update(update), call.session).await?);
             }
             Some(Call::Redrive(page)) => {
-                check_format(&map)?;
+                check_format(&map, format::V3)?;
                 reply.redrive = Some(Box::pin(self.redrive(&map, info, page)).await?);
             }
             Some(_) | None => {
@@ -200,7 +205,13 @@ impl Subscription<'_> {
             return Ok((queue, Selection::default()));
         }
         let pull = wire::Pull { max, bytes_max: u64::MAX, lease_ms: 0 };
-        self.read(move |space| state::peek(space, &queue, &pull, now_ms).map(|found| (queue, found))).await
+        let locks = &self.leader.machine().locks;
+        let locked =
+            if locks.in_use() { LockedJobs::new(&locks.table(), &queue) } else { LockedJobs::default() };
+        self.read(move |space| {
+            state::peek_unlocked(space, &queue, &pull, now_ms, &locked).map(|found| (queue, found))
+        })
+        .await
     }
 
     async fn move_dead_letters(

@@ -62,6 +62,8 @@ kinds! {
     QUOTA_FULL "quota_full" "quotas";
     QUOTA_NEAR "quota_near" "quotas";
 
+    JOB_TIMES_UNREADABLE "job_times_unreadable" "jobs";
+
     KEYS_REFUSED "keys_refused" "retries";
     KEYS_EVICTED "keys_evicted" "retries";
 

@@ -86,7 +86,7 @@ pub struct CreateSubscriptionArgs {
     /// Remove the list of consumers, so that every token that may read the collection can pull
     #[arg(long, conflicts_with = "consumers")]
     pub any_consumer: bool,
-    /// Delay each document's event until the RFC 3339 time in this field. Without it, the field stays as it is
+    /// Delay each document's event until the time in this field: RFC 3339 or Unix time. Without it, the field stays as it is
     ///
     /// A later write replaces the job, and a delete cancels it. Implies --when-full refuse, and raises the cluster to
     /// data format 3.

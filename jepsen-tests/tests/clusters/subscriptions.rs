@@ -43,6 +43,8 @@ async fn contract() -> Result<()> {
     cases.run("dead letters", delivery::dead_letters(http)).await;
     cases.run("indexed dead letters", delivery::indexed_dead_letters(http)).await;
     cases.run("delayed jobs", Box::pin(jobs::delayed(&cluster))).await;
+    cases.run("times that are none", Box::pin(jobs::unreadable_times(http))).await;
+    cases.run("unstarted jobs", Box::pin(jobs::unstarted(http, client))).await;
     cases.run("a worker delays a retry", jobs::worker(http, client)).await;
     cases.run("redriving", Box::pin(jobs::redrive(http))).await;
     cases.run("a full backlog drops", limits::drops(&cluster)).await;

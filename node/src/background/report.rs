@@ -1,7 +1,7 @@
 //! Reports load, disk space and replica state to the meta leader.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::control::reports::take_report;
 use crate::node::Node;
 use crate::raft::Group;
 use crate::shard::ShardMachine;
-use crate::{quotas, state};
+use crate::{clock, quotas, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
@@ -146,6 +146,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .is_some_and(|shard| map.shards().iter().any(|info| info.id == shard.get()));
         wire::ReplicaReport {
             sizes: machine.filter(|_| tells_sizes).map(|machine| quotas::sizes(machine, &limited)),
+            unreadable_times: machine.map(|machine| unreadable_times(machine)).unwrap_or_default(),
             scrub_index,
             scrub_hash,
             shard: group.group.shard().map_or(0, |shard| shard.get()),
@@ -237,6 +238,12 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
     let open =
         indexes.all().filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
     open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect()
+}
+
+fn unreadable_times(machine: &ShardMachine) -> BTreeMap<u64, u64> {
+    let (queues, now_ms) = (machine.queues.borrow(), clock::now_ms());
+    let counts = queues.all().map(|queue| (queue.info.id, queue.unreadable_times(now_ms)));
+    counts.filter(|&(_, count)| count > 0).collect()
 }
 
 fn rates(

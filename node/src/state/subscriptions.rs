@@ -9,6 +9,7 @@
 
 mod backlog;
 pub mod backup;
+mod delivery;
 mod expiry;
 mod inherit;
 mod jobs;
@@ -28,6 +29,8 @@ use bytes::Bytes;
 use prost::Message;
 
 pub(crate) use backlog::queued_bytes;
+pub(crate) use delivery::LockedJobs;
+pub(crate) use select::peek_unlocked;
 pub use select::{Selection, peek};
 
 use super::apply::subtract;
@@ -108,6 +111,11 @@ pub struct Queue {
     /// Entries that are the job of a document.
     #[prost(uint64, tag = "362")]
     queued_jobs: u64,
+    /// Jobs that were due at once because their field held no time, and when the last one was written. Format 4.
+    #[prost(uint64, tag = "460")]
+    unreadable_times: u64,
+    #[prost(uint64, tag = "461")]
+    unreadable_at_ms: u64,
 }
 
 impl Queue {
@@ -214,6 +222,11 @@ impl Entry {
 
     fn undelivered(self) -> Self {
         Self { lease: 0, until_ms: 0, attempts: 0, retry_ms: None, ..self }
+    }
+
+    /// As if its last delivery had not happened.
+    fn without_attempt(self) -> Self {
+        Self { attempts: self.attempts.saturating_sub(1), ..self }
     }
 
     pub fn last_lease(&self) -> wire::Lease {

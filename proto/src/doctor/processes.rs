@@ -62,7 +62,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
         format::V4,
         &[
             "closing a deleted collection on every shard before its name is reused",
-            "the fixes that keep jobs from running early or after they were cancelled",
+            "the fixes that keep jobs from running early, out of order or after they were cancelled",
             "index builds that refuse no write for its type",
         ],
     ),

@@ -32,10 +32,10 @@ pub struct SubscriptionOptions {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub consumers: Option<Option<Vec<String>>>,
-    /// The field, such as `runAt`, with the RFC 3339 time before which a document's event is not delivered. A later
-    /// write replaces that job, and a delete or an expiry cancels it. Removals are then not delivered, and `whenFull` is
-    /// always `refuse`. Absent (`None`) keeps the field, and `null` (`Some(None)`) removes it. Setting it raises the
-    /// cluster to data format 3.
+    /// The field, such as `runAt`, with the time before which a document's event is not delivered: RFC 3339 or, from
+    /// data format 4, a common variant or Unix time. A later write replaces that job, and a delete or an expiry cancels
+    /// it. Removals are then not delivered, and `whenFull` is always `refuse`. Absent (`None`) keeps the field, and
+    /// `null` (`Some(None)`) removes it. Setting it raises the cluster to data format 3.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub not_before: Option<Option<String>>,
@@ -219,11 +219,15 @@ pub struct ExtendLeaseRequest {
     pub subscription: String,
     /// At most 1,000.
     pub ack_ids: Vec<String>,
-    /// The leases end this long from now. `0s` gives the events back.
+    /// The leases end this long from now. `0s` gives the events back, as a failed attempt unless they are `unstarted`.
     pub lease: String,
     /// With a `lease` of `0s`: the pause before the next attempt, in place of the subscription's `retryDelay`. At most
     /// 12 hours. Using it raises the cluster to data format 3.
     pub delay: Option<String>,
+    /// With a `lease` of `0s`: work on the events never began. This delivery then counts as no attempt, and they are
+    /// available at once unless there is a `delay`. Using it raises the cluster to data format 4.
+    #[serde(default)]
+    pub unstarted: bool,
 }
 
 /// The response of `:acknowledge` and `:extendLease`, in request order.

@@ -1,25 +1,34 @@
 //! When a document's delayed job is due, and which document a job belongs to.
 //!
-//! Apply uses both, so their results may never change (I5). That is why no library decides what counts as a time.
+//! Apply uses both, so their results may never change (I5).
 
-use jiff::civil::{Date, date};
+use std::borrow::Cow;
+
 use sha2::{Digest as _, Sha256};
 
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::index::path::{Found, find};
 use crate::index::row::Source;
+use crate::time::Time;
 use crate::wire::ChangeRecord;
 
-/// The time in the field at `path`, in Unix milliseconds. `None` if it is missing or no RFC 3339 time.
-pub fn due_ms(document: Source<'_>, path: &str) -> Option<u64> {
+/// The string at `path`, or the JSON of another value. `None` if it is missing or null.
+pub fn field_text<'a>(document: Source<'a>, path: &str) -> Option<Cow<'a, str>> {
     match (path, document.sort) {
-        ("id", _) if document.flags & DOCUMENT_ADD_ID != 0 => parse(document.id),
-        ("sort", Some(sort)) if document.flags & DOCUMENT_ADD_SORT != 0 => parse(sort),
+        ("id", _) if document.flags & DOCUMENT_ADD_ID != 0 => Some(document.id.into()),
+        ("sort", Some(sort)) if document.flags & DOCUMENT_ADD_SORT != 0 => Some(sort.into()),
         _ => match find(document.body, path) {
-            Found::Value(json) => parse(&serde_json::from_str::<String>(json).ok()?),
+            Found::Value(json) => Some(serde_json::from_str::<String>(json).map_or(json.into(), Cow::Owned)),
             Found::Nothing | Found::NoObject => None,
         },
     }
+}
+
+/// The time in the field at `path` as data format 3 reads it, in Unix milliseconds. `None` if it is missing or no
+/// RFC 3339 time.
+pub fn due_ms(document: Source<'_>, path: &str) -> Option<u64> {
+    let text = field_text(document, path).filter(|text| has_rfc_3339_shape(text))?;
+    Time::parse(&text).map(Time::unix_ms_ceil)
 }
 
 /// With the hash of its id, this identifies the record's document. A writer cannot choose a key to match another's.
@@ -32,40 +41,21 @@ pub fn digest(record: &ChangeRecord) -> u64 {
     digest.iter().take(8).fold(0, |number, &byte| (number << 8) | u64::from(byte))
 }
 
-/// Reads `date-time` of RFC 3339, section 5.6. It rounds up, so that no job is early.
-fn parse(text: &str) -> Option<u64> {
-    let (start, rest) = text.as_bytes().split_first_chunk::<19>()?;
-    let [_, _, _, _, b'-', _, _, b'-', _, _, b'T' | b't' | b' ', _, _, b':', _, _, b':', _, _] = start else {
-        return None;
+/// Whether `text` has the parts of `date-time` in RFC 3339, section 5.6, and no others.
+fn has_rfc_3339_shape(text: &str) -> bool {
+    let Some((start, rest)) = text.as_bytes().split_first_chunk::<19>() else { return false };
+    let is_fraction = |fraction: &[u8]| match fraction {
+        [b'.', digits @ ..] => digits.iter().all(u8::is_ascii_digit),
+        other => other.is_empty(),
     };
-    let pair = |at: usize, max: i64| number(start.get(at..at + 2)?, max);
-    let year = number(start.get(..4)?, 9999)?.try_into().ok()?;
-    let day = Date::new(year, pair(5, 12)?.try_into().ok()?, pair(8, 31)?.try_into().ok()?).ok()?;
-    let (fraction, zone) = match rest.strip_prefix(b".") {
-        Some(rest) => {
-            rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit()).filter(|&end| end > 0)?)
+    matches!(start, [b'0'..=b'9', _, _, _, b'-', _, _, b'-', _, _, _, _, _, b':', _, _, b':', _, _])
+        && match *rest {
+            [ref fraction @ .., b'Z' | b'z'] => is_fraction(fraction),
+            [ref fraction @ .., b'+' | b'-', h, hh, b':', _, b'0'..=b'9'] => {
+                is_fraction(fraction) && [h, hh] <= *b"23"
+            }
+            _ => false,
         }
-        None => rest.split_at(0),
-    };
-    let offset_minutes = match *zone {
-        [b'Z' | b'z'] => 0,
-        [sign @ (b'+' | b'-'), h, hh, b':', m, mm] => {
-            (number(&[h, hh], 23)? * 60 + number(&[m, mm], 59)?) * if sign == b'-' { -1 } else { 1 }
-        }
-        _ => return None,
-    };
-    let minutes = pair(11, 23)? * 60 + pair(14, 59)? - offset_minutes;
-    // 60 is a leap second.
-    let seconds = day.duration_since(date(1970, 1, 1)).as_secs() + minutes * 60 + pair(17, 60)?;
-    let millis = number(&[0_usize, 1, 2].map(|at| fraction.get(at).copied().unwrap_or(b'0')), 999)?;
-    let has_more = fraction.iter().skip(3).any(|&digit| digit != b'0');
-    Some(u64::try_from(seconds * 1000 + millis + i64::from(has_more)).unwrap_or(0))
-}
-
-fn number(digits: &[u8], max: i64) -> Option<i64> {
-    let push =
-        |number: i64, digit: &u8| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0'));
-    digits.iter().try_fold(0, push).filter(|&number| number <= max)
 }
 
 #[cfg(test)]
@@ -99,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is() {
+    fn nothing_else_is_at_format_3() {
         for text in [
             "",
             "2026-12-24",
@@ -108,6 +98,12 @@ mod tests {
             "2026-12-24T18:00:00.Z",
             "2026-12-24T18:00:00+0100",
             "2026-12-24T18:00:00Z ",
+            "2026-12-24T18:00:00 Z",
+            "2026-12-24T18:00:00,5Z",
+            "2026-12-24T18:00:00+24:00",
+            "2026-12-24T18:00:00+01:60",
+            "2026-12-24T18:00:61Z",
+            "2026/12/24T18:00:00Z",
             "2026-02-29T18:00:00Z",
             "2026-12-24T24:00:00Z",
             "2026-12-24T18:00:é0Z",

@@ -103,16 +103,20 @@ async fn every_call_needs_its_right() {
             assert_eq!(world.writes(), before, "{what}");
         }
     }
-    only_a_writer_raises_the_format_with_a_delay(&world).await;
+    only_a_writer_raises_the_format_with_a_lease_option(&world).await;
 }
 
-async fn only_a_writer_raises_the_format_with_a_delay(world: &World) {
+async fn only_a_writer_raises_the_format_with_a_lease_option(world: &World) {
     let delay = r#"{"subscription":"work","ackIds":[],"lease":"0s","delay":"1s"}"#;
+    let unstarted = r#"{"subscription":"work","ackIds":[],"lease":"0s","unstarted":true}"#;
     // The fake node is too old for a rise, so trying one gets `outdated-node`.
-    for (format, name, problem) in [
-        (2, "reader", Some("urn:borough:problem:forbidden")),
-        (2, "both", Some("urn:borough:problem:outdated-node")),
-        (3, "reader", None),
+    for (body, format, name, problem) in [
+        (delay, 2, "reader", Some("urn:borough:problem:forbidden")),
+        (delay, 2, "both", Some("urn:borough:problem:outdated-node")),
+        (delay, 3, "reader", None),
+        (unstarted, 3, "reader", Some("urn:borough:problem:forbidden")),
+        (unstarted, 3, "both", Some("urn:borough:problem:outdated-node")),
+        (unstarted, 4, "reader", None),
     ] {
         world.node.map.send_modify(|map| {
             map.epoch += 1;
@@ -122,7 +126,7 @@ async fn only_a_writer_raises_the_format_with_a_delay(world: &World) {
         });
         let epoch = world.node.map.borrow().epoch;
         world.see_epoch(epoch).await;
-        let reply = world.call(name, "POST", "/v1/users:extendLease", delay).await;
+        let reply = world.call(name, "POST", "/v1/users:extendLease", body).await;
         assert_eq!(reply.json()["type"].as_str(), problem, "{name} at format {format}: {reply:?}");
     }
 }

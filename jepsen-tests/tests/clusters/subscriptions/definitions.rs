@@ -72,6 +72,7 @@ pub async fn bad_input(http: &Http) -> Result<()> {
         ),
         (http.post("/admin/v1/subscriptions/strict:redrive", &json!({})), 409, "deadLetters"),
         (queue.call("extendLease", json!({"ackIds": [], "lease": "1s", "delay": "1s"})), 400, "0s"),
+        (queue.call("extendLease", json!({"ackIds": [], "lease": "1s", "unstarted": true})), 400, "0s"),
         (queue.call("extendLease", json!({"ackIds": [], "lease": "0s", "delay": "13h"})), 400, "43200s"),
         (define("max_attempts", json!(3)), 400, "max_attempts"),
         (http.put("/admin/v1/subscriptions/a%20b", &json!({"collection": "strict"})), 400, "letters"),

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 
 use super::limits::{large, metric};
 use super::{Queue, each, numbers};
+use crate::slow::remedies::Operator;
 use crate::transfer::borough;
 
 const NEVER: &str = "2999-01-01T00:00:00Z";
@@ -77,6 +78,39 @@ pub async fn delayed(cluster: &Cluster) -> Result<()> {
     for path in [&crowded.path, &queue.path] {
         http.delete(path).expect(204).await?;
     }
+    Ok(())
+}
+
+pub async fn unreadable_times(http: &Http) -> Result<()> {
+    let queue = Queue::new(http, "vague", json!({"notBefore": "n"})).await?;
+    let times =
+        [json!("soon"), json!(60), json!(null), json!("2999-01-01 09:00+01"), json!(32_472_144_000_000_u64)];
+    for (id, time) in times.into_iter().enumerate() {
+        queue.add(&id.to_string(), time).await?;
+    }
+    check_eq!(queue.acknowledge(&queue.take(3).await?).await?, [200; 3]);
+    let operator = Operator::at(http.base());
+    let found = operator.finds("2 jobs of subscription vague").await?;
+    operator.follow(&found.fix, "subscription seek", &[]).await?;
+    operator.passes("jobs").await?;
+    check_eq!(queue.backlog("waiting").await?, 2);
+    http.delete(&queue.path).expect(204).await.map(drop)
+}
+
+pub async fn unstarted(http: &Http, client: &Client) -> Result<()> {
+    let options = json!({"deadLetters": "spared-dead", "maxAttempts": 1, "retryDelay": "1h"});
+    let queue = Queue::new(http, "spared", options).await?;
+    queue.add("a", 1).await?;
+    let ack_id = queue.take(1).await?[0]["ackId"].as_str().context("ackId")?.to_owned();
+    ensure!(client.subscription("spared").release_unstarted(&[ack_id]).await?[0].is_ok());
+    let again = queue.take(1).await?;
+    check_eq!(each(&again, "/attempt"), [json!(1)]);
+    queue.extend(&again, "0s").await?;
+    queue.wait_at_most("events", 0).await?;
+    check_eq!(
+        http.get("/v1/spared-dead").expect(200).await?.json()?["items"].as_array().map(Vec::len),
+        Some(1)
+    );
     Ok(())
 }
 

@@ -22,6 +22,8 @@ mod damage;
 
 mod disks;
 
+mod jobs;
+
 mod nodes;
 
 mod quotas;
@@ -38,6 +40,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     damage::conditions,
 
     disks::conditions,
+
+    jobs::conditions,
 
     nodes::conditions,
 

@@ -109,6 +109,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if info.revision <= queue.info.revision {
             return;
         }
+        if info.resume_revision > queue.info.resume_revision || info.not_before != queue.info.not_before {
+            queue.unreadable_times = 0;
+        }
         if info.resume_revision > queue.info.resume_revision {
             queue.missing = 0;
         }

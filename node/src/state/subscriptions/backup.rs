@@ -5,6 +5,7 @@
 
 use std::ops::{Bound, RangeInclusive};
 
+use borough_proto::format;
 use borough_proto::limits::{COLLECTION_SUBSCRIPTIONS_MAX, DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::subscription::event_number;
 use borough_proto::wire::{self, BacklogChange, ChangeKind, ChangeRecord, QueuedEvent};
@@ -140,7 +141,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let queue = self.queues.get(subscription).filter(|queue| queue.info.restoring && !queue.removed);
             let Some(mut queue) = queue.map(|queue| Queue::clone(queue)) else { continue };
             let collection = queue.info.collection;
-            let record = change.record.clone().map(|record| ChangeRecord { collection, ..record });
+            let record = change.record.clone().map(|record| {
+                // Older replicas would drop the field (I5).
+                let scheduled_ms = record.scheduled_ms.filter(|_| self.header.format >= format::V4);
+                ChangeRecord { collection, scheduled_ms, ..record }
+            });
             if change.due_ms != 0 {
                 let key = waiting_key(subscription, change.due_ms, change.hash, event);
                 self.install_waiting(&mut queue, key, record)?;

@@ -74,6 +74,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 if source.hashes.is_some_and(|own| hashes.contains(own.first)) {
                     queue.missing += from.missing;
+                    queue.unreadable_times += from.unreadable_times;
+                    queue.unreadable_at_ms = queue.unreadable_at_ms.max(from.unreadable_at_ms);
                 }
                 queue.used_ms = queue.used_ms.max(from.used_ms);
                 queue.removed |= from.removed;

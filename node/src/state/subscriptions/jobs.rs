@@ -1,4 +1,4 @@
-//! Delayed jobs. A document has at most one, which its later changes replace or cancel. All of this is format 3.
+//! Delayed jobs. A document has at most one, which its later changes replace or cancel. It needs format 3.
 //!
 //! A job waits as a copy of its change record, in the order of due times and outside the queue's entries. So nothing
 //! reads it until it is due. It then becomes an entry at a new position, at the end of the queue, where it is like any
@@ -9,8 +9,11 @@
 
 use std::ops::Bound;
 
+use borough_proto::format;
 use borough_proto::index::row::Source;
+use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::subscription::{event_number, job};
+use borough_proto::time::Time;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
@@ -26,6 +29,10 @@ pub(super) const STEP_BYTES: u64 = 4 << 20;
 const LOOK_AHEAD_MS: u64 = 10_000;
 /// An upper estimate of a waiting job's key and link.
 const WAITING_BYTES: u64 = 112;
+/// A step can grow to this size to take the overdue jobs of one request together. A record has up to two images.
+const OVERDUE_STEP_BYTES: u64 = STEP_BYTES + 2 * BATCH_BYTES_MAX as u64;
+/// Unreadable times are forgotten once there has been none for this long.
+const UNREADABLE_RETENTION_MS: u64 = 24 * 3600 * 1000;
 
 pub(super) fn waiting_key(subscription: u64, due_ms: u64, hash: u64, event: u64) -> Bytes {
     [&key(WAITING, subscription, due_ms, hash)[..], &event.to_be_bytes()].concat().into()
@@ -41,8 +48,12 @@ fn link_key(queue: &Queue, record: &ChangeRecord) -> Bytes {
     key(JOB, queue.info.id, job::digest(record), record.id_hash())
 }
 
-fn document_key(record: &ChangeRecord) -> Bytes {
+pub(super) fn document_key(record: &ChangeRecord) -> Bytes {
     keys::document_key(record.collection, &record.id, record.sort.as_deref())
+}
+
+pub(super) fn source<'a>(record: &'a ChangeRecord, body: &'a Bytes) -> Source<'a> {
+    Source { id: &record.id, sort: record.sort.as_deref(), flags: record.flags, body }
 }
 
 fn waiting_bytes(record: &ChangeRecord) -> u64 {
@@ -59,7 +70,7 @@ impl Job {
     fn was_delivered(&self) -> bool {
         match self {
             Self::Waiting(_, record) => record.attempts > 0,
-            Self::Queued(entry) => entry.lease != 0,
+            Self::Queued(entry) => entry.attempts > 0,
         }
     }
 }
@@ -79,6 +90,12 @@ impl Queue {
     /// Whether a release at `now_ms` may find a job.
     pub fn has_due_jobs(&self, now_ms: u64) -> bool {
         self.next_release_ms().is_some_and(|due_ms| due_ms <= now_ms)
+    }
+
+    /// How many recent jobs were due at once because their field held no time.
+    pub(crate) fn unreadable_times(&self, now_ms: u64) -> u64 {
+        let is_recent = now_ms.saturating_sub(self.unreadable_at_ms) < UNREADABLE_RETENTION_MS;
+        if is_recent { self.unreadable_times } else { 0 }
     }
 
     /// Whether `entry` can leave the queue until its next attempt. Other events stay, to keep their id's order.
@@ -140,21 +157,32 @@ impl<V: View + ?Sized> Apply<'_, V> {
             // The collection records no images. If this entry has changed the document again, that replaces the job.
             None => self.stored(&document_key(record))?.map(|stored| stored.body),
         };
-        let due_ms = queue.info.not_before.as_deref().zip(body).and_then(|(path, body)| {
-            let ChangeRecord { id, sort, flags, .. } = record;
-            job::due_ms(Source { id, sort: sort.as_deref(), flags: *flags, body: &body }, path)
-        });
+        let due_ms = body.and_then(|body| self.read_time(queue, source(record, &body)));
         let mut record = ChangeRecord { queued: Vec::new(), ..record.clone() };
         if record.images.is_some() {
             record.limit_images(record.images());
         }
-        self.wait_until(queue, record, due_ms.unwrap_or(0));
+        self.wait_until(queue, record, due_ms.unwrap_or(self.header.time_ms));
         Ok(())
     }
 
+    /// Rounds up, so that no job is early. A missing time is meant as "now", but any other value is counted as a mistake.
+    fn read_time(&self, queue: &mut Queue, document: Source<'_>) -> Option<u64> {
+        let (path, now_ms) = (queue.info.not_before.as_deref()?, self.header.time_ms);
+        if self.header.format < format::V4 {
+            return job::due_ms(document, path);
+        }
+        let time = Time::parse_or_unix(&job::field_text(document, path)?);
+        if time.is_none() {
+            (queue.unreadable_times, queue.unreadable_at_ms) = (queue.unreadable_times(now_ms) + 1, now_ms);
+        }
+        time.map(Time::unix_ms_ceil)
+    }
+
     fn wait_until(&mut self, queue: &mut Queue, record: ChangeRecord, due_ms: u64) {
+        let scheduled_ms = (self.header.format >= format::V4).then_some(due_ms);
         // Never in the past, where a release would have to read the tombstones of earlier jobs.
-        let record = ChangeRecord { due_ms: due_ms.max(self.header.time_ms).max(1), ..record };
+        let record = ChangeRecord { due_ms: due_ms.max(self.header.time_ms).max(1), scheduled_ms, ..record };
         let (hash, event) = (record.id_hash(), event_number(&record, record.kind()));
         let key = waiting_key(queue.info.id, record.due_ms, hash, event);
         self.add_waiting(queue, key.clone(), &record);
@@ -210,7 +238,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         if queue.has_due_jobs(now_ms) {
-            for (key, record) in self.next_waiting(&mut queue, now_ms)? {
+            let mut jobs = self.next_waiting(&mut queue, now_ms)?;
+            // Overdue jobs wait under the time of their write.
+            jobs.sort_by_key(|(_, record)| record.scheduled_ms.unwrap_or(record.due_ms));
+            for (key, record) in jobs {
                 self.remove_waiting(&mut queue, key, &record)?;
                 if !self.has_expired(&record)? {
                     let kind = record.kind();
@@ -277,19 +308,28 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<Vec<(Bytes, ChangeRecord)>, StoreError> {
         let (id, horizon_ms) = (queue.info.id, until_ms.saturating_add(LOOK_AHEAD_MS));
         let from = Bound::Included(key(WAITING, id, queue.due_from_ms, 0));
-        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        let (mut jobs, mut bytes, mut overdue_at_ms) = (Vec::new(), 0, None);
         queue.due_from_ms = horizon_ms;
         for stored in
             self.overlay.scan((from, Bound::Included(waiting_key(id, horizon_ms, u64::MAX, u64::MAX))))
         {
             let (key, value) = stored?;
             let due_ms = parse_key(&key).map_or(0, |(_, _, due_ms, _)| due_ms);
-            if due_ms > until_ms || jobs.len() == WINDOW || bytes >= STEP_BYTES {
+            let (jobs_max, bytes_max) = if overdue_at_ms == Some(due_ms) {
+                (2 * WINDOW, OVERDUE_STEP_BYTES)
+            } else {
+                (WINDOW, STEP_BYTES)
+            };
+            if due_ms > until_ms || jobs.len() >= jobs_max || bytes >= bytes_max {
                 queue.due_from_ms = due_ms;
                 break;
             }
             bytes += bytes_u64(value.len());
-            jobs.push((key, changes::decode(value)?));
+            let record: ChangeRecord = changes::decode(value)?;
+            if record.scheduled_ms.is_some_and(|scheduled_ms| scheduled_ms < due_ms) {
+                overdue_at_ms = Some(due_ms);
+            }
+            jobs.push((key, record));
         }
         Ok(jobs)
     }

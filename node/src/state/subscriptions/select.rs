@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
-use super::{Entry, Queue, WINDOW, oldest_listed_ms};
+use super::{Entry, LockedJobs, Queue, WINDOW, oldest_listed_ms};
 use crate::fault::defect::{self, Defect};
 use crate::state::View;
 use crate::store::StoreError;
 
 /// Dead letters in one log entry.
 const DEAD_LETTERS_MAX: usize = 100;
+/// When to look at a locked job again. An abort does not change the queue, so it wakes no waiting pull.
+const LOCKED_RETRY_MS: u64 = 50;
 
 /// What a pull finds.
 #[derive(Debug, Default)]
@@ -30,7 +32,7 @@ pub struct Selection {
     pub(super) first: u64,
 }
 
-/// What `pull` would find at `now_ms`.
+/// What `pull` would find at `now_ms` if no document were locked or expired.
 ///
 /// # Errors
 /// [`StoreError`] of the engine.
@@ -40,7 +42,18 @@ pub fn peek<V: View + ?Sized>(
     pull: &wire::Pull,
     now_ms: u64,
 ) -> Result<Selection, StoreError> {
-    let found = select(queue, pull, now_ms, |limit| {
+    peek_unlocked(view, queue, pull, now_ms, &LockedJobs::default())
+}
+
+/// The same without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
+pub(crate) fn peek_unlocked<V: View + ?Sized>(
+    view: &V,
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+    locked: &LockedJobs,
+) -> Result<Selection, StoreError> {
+    let found = select(queue, pull, now_ms, locked, |limit| {
         view.scan(queue.range(), false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
     })?;
     let oldest_ms = found.oldest_ms.into_iter().chain(oldest_listed_ms(view, queue)?).min();
@@ -52,21 +65,28 @@ pub(super) fn select(
     queue: &Queue,
     pull: &wire::Pull,
     now_ms: u64,
+    locked: &LockedJobs,
     oldest: impl Fn(usize) -> Result<Vec<Entry>, StoreError>,
 ) -> Result<Selection, StoreError> {
     let limit = (queue.delivered as usize).saturating_add(pull.max as usize).clamp(1, WINDOW);
     let entries = oldest(limit)?;
-    let selection = select_among(&entries, queue, pull, now_ms);
+    let selection = select_among(&entries, queue, pull, now_ms, locked);
     let has_all_leases = entries.iter().filter(|entry| entry.lease != 0).count() as u64 >= queue.delivered;
     if entries.len() < limit || limit == WINDOW || (has_all_leases && selection.fills(pull)) {
         return Ok(selection);
     }
-    Ok(select_among(&oldest(WINDOW)?, queue, pull, now_ms))
+    Ok(select_among(&oldest(WINDOW)?, queue, pull, now_ms, locked))
 }
 
 /// An id is delivered only while none of its events is leased. Only its oldest event can fail an attempt, because
 /// workers do not get to the others.
-fn select_among(entries: &[Entry], queue: &Queue, pull: &wire::Pull, now_ms: u64) -> Selection {
+fn select_among(
+    entries: &[Entry],
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+    locked: &LockedJobs,
+) -> Selection {
     let Some(oldest) = entries.first() else { return Selection::default() };
     let mut selection =
         Selection { first: oldest.event, oldest_ms: Some(oldest.stamp_ms), ..Selection::default() };
@@ -91,7 +111,10 @@ fn select_among(entries: &[Entry], queue: &Queue, pull: &wire::Pull, now_ms: u64
         let has_failed = started.insert(entry.hash) && entry.attempts > 0;
         let backoff = || entry.until_ms.saturating_add(retry_delay_ms(queue, entry.attempts));
         let due_ms = entry.retry_ms.unwrap_or_else(backoff);
-        if has_failed && (1..=entry.attempts).contains(&queue.info.max_attempts) {
+        if locked.contains(entry) {
+            blocked.insert(entry.hash);
+            selection.retry_at(now_ms.saturating_add(LOCKED_RETRY_MS));
+        } else if has_failed && (1..=entry.attempts).contains(&queue.info.max_attempts) {
             blocked.insert(entry.hash);
             if selection.exhausted.len() < DEAD_LETTERS_MAX && exhausted_bytes < u64::from(PAGE_BYTES_MAX / 2)
             {

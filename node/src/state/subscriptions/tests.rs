@@ -145,8 +145,12 @@ impl World {
         let held =
             self.pending.iter().position(|pending| pending.lease == lease && pending.until_ms > self.now_ms);
         assert_eq!(
-            self.run(Task::Update(wire::UpdateLeases { leases: vec![lease], extend_ms, delay_ms: None }))
-                .accepted,
+            self.run(Task::Update(wire::UpdateLeases {
+                leases: vec![lease],
+                extend_ms,
+                ..Default::default()
+            }))
+            .accepted,
             [held.is_some()]
         );
         match (held, extend_ms) {

@@ -38,32 +38,37 @@ pub(super) async fn extend(
 ) -> Result<Response, Refusal> {
     let lease_ms = duration_ms("lease", &request.lease, LEASE_MAX)?;
     let delay_ms = request.delay.map(|delay| duration_ms("delay", &delay, LEASE_MAX)).transpose()?;
-    if delay_ms.is_some() && lease_ms > 0 {
-        return Err(invalid("delay", "gives the events back, so it needs \"lease\": \"0s\""));
+    let unstarted = request.unstarted;
+    // The newest option that the request uses, and its data format.
+    let option =
+        if unstarted { Some(("unstarted", format::V4)) } else { delay_ms.map(|_| ("delay", format::V3)) };
+    if let Some((field, _)) = option.filter(|_| lease_ms > 0) {
+        return Err(invalid(field, "gives the events back, so it needs \"lease\": \"0s\""));
     }
     let info = find_for_worker(call, collection, &request.subscription).await?;
-    if delay_ms.is_some() {
-        Box::pin(allow_delay(call)).await.map_err(|refusal| refusal.field("delay"))?;
+    if let Some((field, needed)) = option {
+        Box::pin(allow_option(call, field, needed)).await.map_err(|refusal| refusal.field(field))?;
     }
-    let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms };
+    let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms, unstarted };
     update(call, &info, &request.ack_ids, change).await
 }
 
-/// A delay needs format 3. The rise ends rollback, so the right to read is not enough to cause it.
-async fn allow_delay(call: &Call<'_>) -> Result<(), Refusal> {
+/// Older nodes would ignore the option, so the format must rise first. That ends rollback, so the right to read
+/// is not enough to cause it.
+async fn allow_option(call: &Call<'_>, field: &str, needed: u32) -> Result<(), Refusal> {
     let may = |right: Right| call.caller.may(right, None, Ids::InBody);
     let Err(denied) = may(Right::Admin).or_else(|_| may(Right::Write)) else {
-        return raise_format(call, format::V3).await.map(drop);
+        return raise_format(call, needed).await.map(drop);
     };
-    if format::of(&*call.map().await?) < format::V3 {
+    if format::of(&*call.map().await?) < needed {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
-    if format::of(&*call.map().await?) >= format::V3 {
+    if format::of(&*call.map().await?) >= needed {
         return Ok(());
     }
-    Err(call.app.deny(call.head, call.caller, denied).reworded(
-        "\"delay\" needs data format 3, which a token that only reads cannot turn on; run `borough cluster upgrade`",
-    ))
+    Err(call.app.deny(call.head, call.caller, denied).reworded(&format!(
+        "{field:?} needs data format {needed}, which a token that only reads cannot turn on; run `borough cluster upgrade`"
+    )))
 }
 
 /// Makes `change`, which has no leases yet, to those of `ack_ids`.

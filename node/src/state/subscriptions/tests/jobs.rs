@@ -3,7 +3,8 @@
 use borough_proto::http_api::format_time;
 
 use super::*;
-use crate::state::tests::merge;
+use crate::state::tests::{check, merge};
+use crate::state::txn::step_unit;
 
 fn job(id: &str, due_ms: u64) -> wire::Op {
     put(id, &format!(r#"{{"runAt":"{}"}}"#, format_time(due_ms)))
@@ -11,7 +12,11 @@ fn job(id: &str, due_ms: u64) -> wire::Op {
 
 impl World {
     fn with_jobs(kinds: &[wire::ChangeKind]) -> Self {
-        let mut world = Self { format: format::V3, ..Self::new() };
+        Self::with_jobs_at(format::V4, kinds)
+    }
+
+    fn with_jobs_at(format: u32, kinds: &[wire::ChangeKind]) -> Self {
+        let mut world = Self { format, ..Self::new() };
         world.redefine(|info| {
             info.not_before = Some("runAt".to_owned());
             info.kinds = kinds.iter().map(|&kind| kind.into()).collect();
@@ -50,8 +55,51 @@ impl World {
 
     /// Acknowledges the leases, or gives them back with a delay.
     fn end(&mut self, leases: &[wire::Lease], delay_ms: Option<u64>) -> Vec<bool> {
-        let update = wire::UpdateLeases { leases: leases.to_vec(), extend_ms: delay_ms.map(|_| 0), delay_ms };
+        let update = wire::UpdateLeases {
+            leases: leases.to_vec(),
+            extend_ms: delay_ms.map(|_| 0),
+            delay_ms,
+            unstarted: false,
+        };
         self.run(Task::Update(update)).accepted
+    }
+
+    fn give_back_unstarted(&mut self, leases: &[wire::Lease], delay_ms: Option<u64>) -> Vec<bool> {
+        let update =
+            wire::UpdateLeases { leases: leases.to_vec(), extend_ms: Some(0), delay_ms, unstarted: true };
+        self.run(Task::Update(update)).accepted
+    }
+
+    /// Prepares a transaction, and returns its log index.
+    fn prepare(&mut self, ops: Vec<wire::Op>) -> u64 {
+        self.apply(command(0, vec![wire::Unit { ops, ..step_unit(TXN, wire::step::Kind::Prepare(0)) }]));
+        self.shard.index
+    }
+
+    fn resolve(&mut self, entry: u64, commit: bool) {
+        self.apply(command(
+            0,
+            vec![step_unit(TXN, wire::step::Kind::Resolve(wire::Resolve { commit, entry }))],
+        ));
+    }
+
+    /// Fails every attempt of the jobs that are due. Returns their last leases.
+    fn exhaust(&mut self) -> Vec<wire::Lease> {
+        (0..MAX_ATTEMPTS).map(|_| self.take_at(self.now_ms + 100)).fold(Vec::new(), |_, last| last)
+    }
+
+    /// Returns how many dead letters were stored.
+    fn store_dead_letters(&mut self, leases: &[wire::Lease]) -> usize {
+        let item = |&lease: &wire::Lease| wire::dead_letters::Item {
+            lease: Some(lease),
+            id: "letter".to_owned(),
+            sort: lease.event.to_string(),
+            document: "{}".into(),
+            omit_key: false,
+        };
+        let letters =
+            wire::DeadLetters { collection: DEAD, ttl_ms: None, items: leases.iter().map(item).collect() };
+        self.run(Task::DeadLetters(letters)).accepted.iter().filter(|&&stored| stored).count()
     }
 
     fn stored(&self, kind: u8) -> Vec<(Bytes, Bytes)> {
@@ -83,6 +131,9 @@ impl World {
             44..70 => {
                 let leases = self.take_at(self.now_ms + u64::from(n % 8));
                 self.granted.extend(leases);
+            }
+            70..74 if self.format >= format::V4 => {
+                self.give_back_unstarted(&recent, (n > 128).then_some(5));
             }
             70..78 => drop(self.end(&recent, None)),
             78..88 => drop(self.end(&recent, Some(u64::from(n % 16)))),
@@ -120,6 +171,7 @@ const CREATED: &[wire::ChangeKind] = &[wire::ChangeKind::Created];
 const WRITES: &[wire::ChangeKind] =
     &[wire::ChangeKind::Created, wire::ChangeKind::Replaced, wire::ChangeKind::Merged];
 const NONE: [&str; 0] = [];
+const TXN: wire::Txn = wire::Txn { nonce: 1, expires_ms: u64::MAX };
 
 #[test]
 fn a_job_waits_without_ageing_and_keeps_its_event() {
@@ -255,6 +307,151 @@ fn many_or_large_jobs_move_in_bounded_steps() {
     }
 }
 
+#[test]
+fn a_job_waits_for_the_transaction_that_writes_its_document() {
+    for commit in [true, false] {
+        let mut world = World::with_jobs(WRITES);
+        world.set(job("retried", 1));
+        assert_eq!(world.take_at(1).len(), 1);
+        [job("deleted", 2), job("postponed", 3), job("checked", 4)].into_iter().for_each(|op| world.set(op));
+        let entry = world.prepare(vec![
+            delete("retried"),
+            delete("deleted"),
+            job("postponed", 500),
+            check("checked"),
+        ]);
+        assert_eq!(world.work_at(100), ["checked"]);
+        let locked =
+            LockedJobs::new(&crate::state::txn::Table::load(&world.shard.view).unwrap(), &world.queue());
+        let found = peek_unlocked(&world.shard.view, &world.queue(), &pull(10), 100, &locked).unwrap();
+        assert!(found.ready.is_empty() && found.retry_at_ms.is_some(), "{found:?}");
+        world.resolve(entry, commit);
+        if commit {
+            assert_eq!(world.work_at(499), NONE);
+            assert_eq!(world.work_at(500), ["postponed"]);
+        } else {
+            assert_eq!(world.work_at(100), ["retried", "deleted", "postponed"]);
+        }
+    }
+}
+
+#[test]
+fn the_job_of_an_expired_document_is_not_delivered_before_the_sweep() {
+    for (format, expected) in [(format::V3, 4), (format::V4, 1)] {
+        let mut world = World::with_jobs_at(format, CREATED);
+        [ttl(job("retried", 1), 50), ttl(job("renewed", 1), 50), job("shortened", 1)]
+            .into_iter()
+            .for_each(|op| world.set(op));
+        assert_eq!(world.take_at(1).len(), 3);
+        [ttl(job("renewed", 1), 500), ttl(job("shortened", 1), 50), ttl(job("queued", 1), 50)]
+            .into_iter()
+            .for_each(|op| world.set(op));
+        world.run(Task::Release(wire::ReleaseJobs::default()));
+        let done = world.work_at(51);
+        assert!(done.len() == expected && done.contains(&"renewed".to_owned()), "{done:?}");
+        assert_eq!(world.queue().bytes, 0);
+    }
+}
+
+#[test]
+fn a_cancelled_job_becomes_no_dead_letter() {
+    let mut world = World::with_jobs(WRITES);
+    [job("failed", 1), job("deleted", 1), ttl(job("expired", 1), 400)]
+        .into_iter()
+        .for_each(|op| world.set(op));
+    let leases = world.exhaust();
+    world.now_ms = 500;
+    let entry = world.prepare(vec![delete("deleted")]);
+    assert_eq!((leases.len(), world.store_dead_letters(&leases), world.queue().events), (3, 1, 1));
+    world.resolve(entry, true);
+    assert_eq!(world.queue().bytes, 0);
+}
+
+#[test]
+fn overdue_jobs_of_one_request_are_queued_in_the_order_of_their_times() {
+    // The large ones exceed a step.
+    for padding in [0, 1_000_000] {
+        let mut world = World::with_jobs(WRITES);
+        world.now_ms = 1000;
+        let text = "x".repeat(padding);
+        let ops = [5, 2, 7, 1, 6, 3, 4].map(|n: u64| {
+            put(&n.to_string(), &format!(r#"{{"runAt":"{}","text":"{text}"}}"#, format_time(n)))
+        });
+        world.apply(command(0, vec![unit(ops.into())]));
+        assert_eq!(world.work_at(1000), ["1", "2", "3", "4", "5", "6", "7"]);
+    }
+}
+
+#[test]
+fn other_spellings_wait_even_if_they_were_queued_at_format_3() {
+    const DUE_MS: u64 = 1_930_118_400_000;
+    for format in [format::V3, format::V4] {
+        let mut world = World::with_jobs_at(format, WRITES);
+        for (id, time) in [("a", "1930118400000"), ("b", r#""2031-03-01 09:00+01""#), ("c", r#""soon""#)] {
+            world.set(put(id, &format!(r#"{{"runAt":{time}}}"#)));
+        }
+        world.run(Task::Release(wire::ReleaseJobs::default()));
+        assert_eq!(world.queue().events, if format == format::V3 { 3 } else { 1 });
+        world.format = format::V4;
+        assert_eq!(world.work_at(2), ["c"]);
+        assert_eq!(world.work_at(DUE_MS - 1), NONE);
+        assert_eq!(world.take_at(DUE_MS).iter().map(|lease| lease.attempt).collect::<Vec<_>>(), [1, 1]);
+    }
+}
+
+#[test]
+fn a_restore_below_format_4_stores_what_older_replicas_store() {
+    let mut world = World::with_jobs(WRITES);
+    world.set(job("a", 50));
+    let cursor = Bytes::from_static(backup::FIRST_CURSOR);
+    let change = backup::page(&world.shard.view, &(0..=u64::MAX), cursor, usize::MAX).unwrap().0.remove(0);
+    for (format, expected) in [(format::V3, None), (format::V4, Some(50))] {
+        let mut target = World { format, ..World::restoring() };
+        target.install(vec![wire::CopyRecord {
+            backlog: Some(Box::new(change.clone())),
+            ..Default::default()
+        }]);
+        let record: wire::ChangeRecord = changes::decode(target.stored(WAITING).remove(0).1).unwrap();
+        assert_eq!(record.scheduled_ms, expected);
+    }
+}
+
+#[test]
+fn values_that_are_no_times_are_counted_for_a_day() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut world = World::with_jobs(WRITES);
+    for (id, time) in [("a", r#""soon""#), ("b", "60"), ("c", "null"), ("d", "1e8")] {
+        world.set(put(id, &format!(r#"{{"runAt":{time}}}"#)));
+    }
+    assert_eq!(world.work_at(1).len(), 3);
+    assert_eq!([DAY_MS, DAY_MS + 1].map(|now_ms| world.queue().unreadable_times(now_ms)), [2, 0]);
+    world.now_ms = DAY_MS + 1;
+    world.set(put("a", r#"{"runAt":true}"#));
+    assert_eq!(world.queue().unreadable_times(world.now_ms), 1);
+    world.redefine(|info| info.not_before = Some("at".to_owned()));
+    assert_eq!(world.queue().unreadable_times(world.now_ms), 0);
+}
+
+#[test]
+fn an_unstarted_event_keeps_its_attempts_and_skips_the_retry_delay() {
+    for mut world in [World::with_jobs(WRITES), World { format: format::V4, ..World::new() }] {
+        world.seek_to(0);
+        world.set(job("a", 1));
+        for attempt in 1..=MAX_ATTEMPTS {
+            let now_ms = u64::from(attempt) * 100;
+            for delay_ms in [None, Some(5)] {
+                let leases = world.take_at(now_ms);
+                assert_eq!(leases.iter().map(|lease| lease.attempt).collect::<Vec<_>>(), [attempt]);
+                assert_eq!(world.give_back_unstarted(&[leases[0]; 2], delay_ms), [true, false]);
+            }
+            assert_eq!(world.take_at(now_ms + 4), []);
+            // This lease runs out.
+            assert_eq!(world.take_at(now_ms + 5)[0].attempt, attempt);
+        }
+        assert_eq!(peek(&world.shard.view, &world.queue(), &pull(1), 1000).unwrap().exhausted.len(), 1);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
@@ -263,8 +460,9 @@ proptest! {
         steps in prop::array::uniform2(prop::collection::vec((0..100_u8, any::<u8>()), 0..80)),
         kinds in prop::sample::select(&[CREATED, WRITES][..]),
         batch in 1..30_usize,
+        format in format::V3..=format::V4,
     ) {
-        let ([before, during], mut world) = (steps, World::with_jobs(kinds));
+        let ([before, during], mut world) = (steps, World::with_jobs_at(format, kinds));
         before.into_iter().for_each(|(kind, n)| world.random_step(kind, n));
         let (start, mut during) = (world.start_backup(), during.into_iter());
         let (mut copied, mut cursor) = (Vec::new(), Some(Bytes::from_static(backup::FIRST_CURSOR)));
@@ -278,7 +476,7 @@ proptest! {
         during.for_each(|(kind, n)| world.random_step(kind, n));
         copied.extend(world.backlog_changes(start, world.position()));
 
-        let mut target = World::restoring();
+        let mut target = World { format, ..World::restoring() };
         for change in copied {
             target.install(vec![wire::CopyRecord { backlog: Some(Box::new(change)), ..Default::default() }]);
         }
