@@ -473,6 +473,8 @@ impl Groups {
             }
         });
         group.shutdown().await;
+        let state = Arc::clone(&group.state);
+        let _ = crate::blocking::spawn(move || state.stop_applying()).await;
         self.receiver.forget(replica);
         self.growth.lock().remove(&replica);
     }

@@ -9,7 +9,7 @@ mod witness;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -114,6 +114,8 @@ pub struct ReplicaState {
     /// The last index of the batch being applied. Never below the applied index.
     applying: AtomicU64,
     applies: Arc<Adaptive>,
+    /// Set by [`Self::stop_applying`].
+    stopped: AtomicBool,
     /// Held while a batch is applied, so that a scan starts at an exact position.
     position: Mutex<Position>,
     /// The voters of the applied membership and of any later ones in the log. Readable without waiting for a
@@ -204,6 +206,7 @@ impl ReplicaState {
             overlay_bytes_max,
             applying: AtomicU64::new(applied),
             applies: Adaptive::new(SLOW_BATCH, 1),
+            stopped: AtomicBool::new(false),
             voters: ArcSwap::from_pointee(position.voters()),
             position: Mutex::new(position),
             owed: Mutex::default(),
@@ -355,6 +358,13 @@ impl ReplicaState {
         self.engine.drop_space(SpaceId { replica: self.id, generation })
     }
 
+    /// Waits for the batch that is being applied, and discards later ones. Raft's worker outlives its shutdown, and
+    /// would otherwise fail on a space that was dropped meanwhile.
+    pub(super) fn stop_applying(&self) {
+        let _position = self.position.lock();
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+
     async fn apply(self: &Arc<Self>, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         if items.is_empty() {
             return Ok(());
@@ -367,6 +377,9 @@ impl ReplicaState {
         let Some((last, _)) = items.last() else { return Ok(()) };
         let (ends_with_marker, last) = (Scrub::is_marker(last), last.log_id);
         let mut position = self.position.lock();
+        if self.stopped.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.invariants.check(|at| items.iter().for_each(|(entry, _)| at.apply(entry.log_id.index)));
         let mut membership_after = None;
         let mut commands = Vec::with_capacity(items.len());
@@ -622,5 +635,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let meta = self.0.flushed.lock().clone();
         Ok(meta.map(|meta| Snapshot { meta, snapshot: SnapshotData::Local }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::{Entry, log_id};
+    use crate::shard::tests::Alone;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_arrives_after_the_removal_is_no_error() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let state = Arc::clone(&alone.shard.group.state);
+        alone.node.groups.remove(state.id).await.unwrap();
+        let entry = Entry { log_id: log_id(9, state.applied() + 1), payload: EntryPayload::Blank };
+        state.apply(vec![(entry, None)]).await.unwrap();
+        alone.end().await;
     }
 }
