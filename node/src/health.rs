@@ -22,6 +22,9 @@ pub fn warnings(node: &Node) -> Vec<String> {
             warnings.push(format!("replicas {what}: {count}"));
         }
     }
+    if node.dir.keeper().lacks_files() {
+        warnings.push("files are lost and not restored yet, so do not stop this node".to_owned());
+    }
     let unreachable = node.unreachable.lock();
     warnings.extend(
         unreachable.iter().map(|(peer, addr)| format!("node {} is unreachable at {addr}", peer.get())),

@@ -3,14 +3,21 @@
 //! A directory belongs to one node id of one cluster for ever; anything else is refused with a
 //! sentence that says what to do.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use borough_proto::{NodeId, wire};
 use serde::{Deserialize, Serialize};
 
-pub(crate) const LOCK: &str = "LOCK";
+use crate::keeper::Keeper;
+pub(crate) use crate::keeper::LOCK;
+
+/// The new node must join first: the old one cannot be removed while no other can take its replicas.
+pub(crate) const REPLACE_NODE: &str = "replace the node: if `borough doctor` shows that every shard has a quorum \
+    without it, start it with an empty directory, and once it has joined under a new id, run \
+    `borough cluster remove ID` with its old id. Keep the old directory until then";
 pub(crate) const LOG_DIR: &str = "log";
 pub(crate) const ENGINE_DIR: &str = "engine";
 const IDENTITY: &str = "identity.json";
@@ -62,9 +69,19 @@ pub struct DataDirError {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: Lock,
     /// Random, made once: a join that is resent gets the same node id.
     pub incarnation: String,
+}
+
+/// Unlocks the directory when it is dropped, although the log and the engine may still share its keeper.
+#[derive(Debug)]
+struct Lock(Arc<Keeper>);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.0.release();
+    }
 }
 
 impl DataDir {
@@ -75,18 +92,10 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let fail = |detail: String| DataDirError { path: path.to_owned(), detail };
         fs::create_dir_all(path).map_err(|error| fail(format!("create it: {error}")))?;
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK));
-        let lock = lock.map_err(|error| fail(format!("open its lock file: {error}")))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => {
-                return Err(fail(
-                    "in use by another process; stop that process or choose another --data-dir".to_owned(),
-                ));
-            }
-            Err(fs::TryLockError::Error(error)) => return Err(fail(format!("lock it: {error}"))),
-        }
-        let mut dir = Self { path: path.to_owned(), _lock: lock, incarnation: String::new() };
+        let lock = Lock(Arc::new(Keeper::lock(path).map_err(fail)?));
+        lock.0.keep(&path.join(INCARNATION));
+        lock.0.keep(&path.join(IDENTITY));
+        let mut dir = Self { path: path.to_owned(), lock, incarnation: String::new() };
         dir.incarnation = match fs::read_to_string(path.join(INCARNATION)) {
             Ok(text) => text.trim().to_owned(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -101,6 +110,10 @@ impl DataDir {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(crate) fn keeper(&self) -> &Arc<Keeper> {
+        &self.lock.0
     }
 
     /// The identity it was given, if it ever joined.
@@ -140,7 +153,7 @@ impl DataDir {
 
     /// Takes back what [`Self::keep_runtime`] said: the node has ended gracefully.
     pub fn forget_runtime(&self) {
-        if let Err(error) = fs::remove_file(self.path.join(RUNTIME)) {
+        if let Err(error) = self.keeper().remove(&self.path.join(RUNTIME)) {
             tracing::debug!(%error, "failed to remove runtime.json");
         }
     }
@@ -150,6 +163,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError`] when it cannot be read.
     pub fn read(&self, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
+        self.keeper().keep(&self.path.join(name));
         match fs::read(self.path.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -167,7 +181,7 @@ impl DataDir {
             let mut file = File::create(&new)?;
             file.write_all(bytes)?;
             file.sync_all()?;
-            fs::rename(&new, self.path.join(name))?;
+            self.keeper().replace(&new, &self.path.join(name))?;
             // Sync the directory too, or a crash loses the new name (I3).
             File::open(&self.path)?.sync_all()
         };

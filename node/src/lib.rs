@@ -21,6 +21,7 @@ pub mod fuzzing;
 pub mod health;
 mod idempotency;
 pub mod identity;
+mod keeper;
 pub mod lifecycle;
 pub mod map;
 pub mod node;

@@ -13,7 +13,7 @@ use borough_proto::{ClusterMap, ReplicaId, format};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{DataDir, DataDirError};
+use crate::identity::{DataDir, DataDirError, REPLACE_NODE};
 
 /// File in the data directory.
 const FILE: &str = "replicas.json";
@@ -69,8 +69,7 @@ impl Registry {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| DataDirError {
                 path: dir.path().to_owned(),
                 detail: format!(
-                    "{FILE} is damaged ({error}), so this node's replicas are unknown. Remove \
-                     this node from the cluster and start it with an empty directory"
+                    "{FILE} is damaged ({error}), so this node's replicas are unknown; {REPLACE_NODE}"
                 ),
             })?,
         };

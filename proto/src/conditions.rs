@@ -46,6 +46,7 @@ kinds! {
     REPLICA_DAMAGED "replica_damaged" "integrity";
     REPAIR_BLOCKED "repair_blocked" "integrity";
     REPLICAS_DIFFER "replicas_differ" "integrity";
+    FILES_LOST "files_lost" "integrity";
 
     LOW_REDUNDANCY "low_redundancy" "redundancy";
     SHARED_ZONE "shared_zone" "zones";

@@ -84,6 +84,31 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub round_trips: Vec<RoundTrip>,
+    /// Present while files of its data directory are lost, and for an hour after it has restored them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = LostFiles, required = false))]
+    pub lost_files: Option<LostFiles>,
+}
+
+impl NodeDiagnostics {
+    /// Whether it has lost files and not restored them yet. It then rejects writes, as on a full disk.
+    pub fn lacks_files(&self) -> bool {
+        self.lost_files.as_ref().is_some_and(|lost| !lost.restored)
+    }
+}
+
+/// Files that were deleted or replaced under a running node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LostFiles {
+    /// The path of one of them.
+    pub file: String,
+    /// Whether the node has written them again, from its open descriptors.
+    pub restored: bool,
+    /// Why its last attempt to do so failed; otherwise `null`.
+    pub error: Option<String>,
 }
 
 /// The measured round trip from a node to one of its peers.

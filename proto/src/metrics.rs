@@ -79,7 +79,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_replicas" [] "Replicas held, including the meta group";
     Node Gauge "borough_replicas_behind" [] "Replicas that are catching up or being rebuilt";
     Node Gauge "borough_replicas_damaged" [] "Damaged replicas that are not replaced yet";
-    Node Counter "borough_damage_found_total" [] "Replicas found damaged";
+    Node Counter "borough_damage_found_total" [] "Replicas found damaged, and losses of files";
     Node Counter "borough_scrub_bytes_total" [] "Bytes that the scrub has read";
     Node Gauge "borough_scrub_age_seconds" [] "Time since the last scrub ended";
     Node Gauge "borough_replicas_leaderless" [] "Shard replicas that have had no leader for longer than an election takes";

@@ -100,6 +100,9 @@ pub async fn reclaim(node: Arc<Node>) {
     let rounds = async {
         loop {
             ticks.tick().await;
+            if node.dir.keeper().lacks_files() {
+                continue;
+            }
             let groups = Arc::clone(&node.groups);
             if let Ok(Err(error)) = crate::blocking::spawn(move || groups.reclaim()).await {
                 tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
@@ -123,6 +126,10 @@ pub async fn compact(node: Arc<Node>) {
             () = async {
                 // More often than the other checks, so that fast writers take little of the reserve.
                 check_disk(&node);
+                // A flush into a deleted file must not allow a purge (I2).
+                if node.dir.keeper().lacks_files() {
+                    return;
+                }
                 let has_room = || {
                     check_disk(&node);
                     node.disk_level() < DiskLevel::Low
@@ -145,6 +152,11 @@ fn stored_bytes(shard: &Shard) -> u64 {
 }
 
 pub(super) fn check_disk(node: &Node) {
+    // Writes would depend on the lost files. As on a full disk, other nodes take over and reads continue.
+    let lacks_files = node.dir.keeper().lacks_files();
+    if lacks_files {
+        node.disk_full.store(true, Ordering::Relaxed);
+    }
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
     let reserve = &node.groups.reserve;
@@ -156,11 +168,11 @@ pub(super) fn check_disk(node: &Node) {
     }
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
     let full = free < reserve.bytes();
-    if node.disk_full.swap(full, Ordering::Relaxed) != full {
+    if !lacks_files && node.disk_full.swap(full, Ordering::Relaxed) != full {
         if full {
             tracing::error!(free, "disk is full: writes are refused; reads and deletions are served");
         } else {
-            tracing::info!(free, "disk has free space again: accepting writes");
+            tracing::info!(free, "accepting writes again");
         }
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod events;
 pub mod housekeeping;
 pub mod indexes;
 pub mod join;
+pub(crate) mod lost_files;
 pub mod map_sync;
 pub mod peer_watch;
 pub(crate) mod pings;

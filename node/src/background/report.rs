@@ -118,6 +118,10 @@ async fn send_to(
 }
 
 fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
+    // A node that has just restored its files must not report a full disk.
+    if node.disk_full.load(Ordering::Relaxed) {
+        check_disk(node);
+    }
     let now = Instant::now();
     let seconds = counted.at.map(|at| now.duration_since(at).as_secs_f64());
     // Rates over a moment would be noise, so an early report repeats the last ones.
@@ -211,6 +215,7 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.reclaim_blocked =
         report.disk_full && node.groups.reserve.is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
+    report.lost_files = node.dir.keeper().report();
     report.round_trips = slowest_links(node);
     report
 }

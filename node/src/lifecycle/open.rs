@@ -21,7 +21,7 @@ use crate::config::{Config, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{runs, seeds};
-use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR};
+use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
 use crate::map::{self, MapCell};
 use crate::node::{Node, damage};
 use crate::placement::catalog_machine::CatalogMachine;
@@ -69,6 +69,7 @@ pub(crate) async fn build(
     let registry = Registry::open(&dir)?;
     let mut options = Options::from(&config.log);
     options.driver = environment.log;
+    options.keeper = Some(Arc::clone(dir.keeper()));
     options.on_fatal = environment.on_fatal.unwrap_or(options.on_fatal);
     let wal = recover_log(&dir, options, &registry, &stored).await?;
     let engine = match environment.engine {
@@ -164,7 +165,7 @@ fn restore_or_replace(registry: &Registry, map: &ClusterMap) -> String {
     let otherwise = if has_only_copy(registry, map) {
         "restore a backup into a new cluster. This node has the only copy of some data, so keep its directory"
     } else {
-        "remove this node from the cluster and start it with an empty directory"
+        REPLACE_NODE
     };
     format!("Put it back as it was (not an older copy), or {otherwise}")
 }
@@ -276,6 +277,7 @@ async fn recover_engine(
         }
         opened => opened,
     };
+    dir.keeper().keep(&path.join(crate::store::MARKER));
     Ok(opened.map_err(|error| dir.error(format!("engine: {error}")))?)
 }
 

@@ -48,7 +48,7 @@ pub(super) fn install_metrics() {
     // A counter that first appears with its first event hides that event from `rate()`.
     for name in [
         "borough_elections_total",
-        crate::node::damage::FOUND,
+        crate::keeper::FOUND,
         "borough_cache_warmed_total",
         "borough_subscription_dead_letters_total",
         "borough_swept_documents_total",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use borough_proto::wire;
 use tokio::time::Instant;
 
-use crate::background::report;
+use crate::background::{lost_files, report};
 use crate::fencing::probe;
 use crate::node::Node;
 
@@ -60,20 +60,22 @@ async fn transfer_all(node: &Arc<Node>) {
 /// Ends every task and makes the data durable.
 pub(super) async fn stop(node: &Arc<Node>) {
     node.stop.cancel();
+    node.dir.keeper().stop_retrying();
     node.groups.shutdown().await;
     node.tasks.close();
     if tokio::time::timeout(DRAIN_MAX, node.tasks.wait()).await.is_err() {
         tracing::warn!("timed out waiting for tasks to stop");
     }
     let groups = node.groups.all();
-    let wal = node.wal.clone();
+    let stopped = Arc::clone(node);
     let flushing = crate::blocking::spawn(move || {
+        lost_files::restore_all(&stopped);
         for group in groups {
             if let Err(error) = crate::store::Space::flush(&group.state.space().space) {
                 tracing::warn!(group = %group.group, %error, "failed to flush the storage engine; the next start replays the log");
             }
         }
-        wal.close();
+        stopped.wal.close();
     });
     if let Err(error) = flushing.await {
         tracing::warn!(%error, "the final flush failed");

@@ -9,12 +9,11 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::identity::{DataDir, DataDirError};
+use crate::keeper::FOUND;
 use crate::raft::{Group, OpenError};
 use crate::registry::{Damaged, Registry, Standing};
 use crate::store::Space as _;
 
-/// Counts the damaged replicas that this process has found.
-pub(crate) const FOUND: &str = "borough_damage_found_total";
 /// What to do if no other replica can replace a damaged one.
 pub(crate) const RECOVER: &str = "Keep every data directory. Stop the nodes, run `borough recover --data-dir DIR... \
                                   --to BACKUP`, and restore that or an earlier backup into a new cluster";

@@ -31,6 +31,7 @@ use self::layers::{Budget, Layers, weight};
 use self::merged::Merged;
 use super::slots::Slots;
 use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range};
+use crate::keeper::Keeper;
 
 /// An engine whose spaces are buffered.
 #[derive(Debug)]
@@ -110,6 +111,10 @@ impl Engine for BufferedEngine {
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
         self.inner.damaged()
+    }
+
+    fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
+        self.inner.restore_files(keeper)
     }
 
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::files::{failed, sync_dir, sync_file_if_any};
 use super::{SpaceId, StoreError};
+use crate::keeper::is_gone;
 
 #[derive(Debug)]
 pub(super) struct Checkpoint {
@@ -78,7 +79,12 @@ impl Checkpoint {
     fn sync_blobs(&mut self) -> Result<(), StoreError> {
         let mut present = HashSet::new();
         let mut any_new = false;
-        for entry in fs::read_dir(&self.blobs).map_err(failed("list", &self.blobs))? {
+        let entries = match fs::read_dir(&self.blobs) {
+            // The database is about to be restored from its open file, which an error would close for good.
+            Err(e) if is_gone(&e) => return Ok(()),
+            entries => entries.map_err(failed("list", &self.blobs))?,
+        };
+        for entry in entries {
             let entry = match entry {
                 Ok(entry) => entry,
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,

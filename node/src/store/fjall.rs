@@ -13,6 +13,7 @@ mod manifest;
 mod mend;
 mod reclaim;
 mod replace;
+mod restore;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use super::damage::{catch_panic, is_damage};
 use super::files::{allocated_bytes, create_dir, empty_trash, remove_dir};
 use super::slots::Slots;
 use super::{Engine, Space, SpaceId, StoreError, unsynced};
+use crate::keeper::{Keeper, Part};
 
 const PREFIX_BYTES: usize = 16;
 
@@ -69,6 +71,7 @@ impl FjallEngine {
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         create_dir(parent)?;
         empty_trash(parent)?;
+        restore::use_complete_copy(parent)?;
         let dir = parent.join(DATABASE);
         let store = if dir.exists() { Some(Arc::new(Store::open(&dir, cache_bytes)?)) } else { None };
         if let Some(store) = &store {
@@ -199,6 +202,18 @@ impl Engine for FjallEngine {
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
         self.store.try_read().and_then(|store| Some(store.as_ref()?.damaged())).unwrap_or_default()
+    }
+
+    fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
+        let store = self.store.read();
+        if let Some(store) = &*store {
+            store.keeper.get_or_init(|| Arc::clone(keeper));
+            if !store.lost_files().is_empty() {
+                let _replacing = store.replacing.lock();
+                return store.restore(keeper);
+            }
+        }
+        keeper.restore(Part::Engine, &[], || Ok(()))
     }
 
     fn takes_long_batches(&self) -> bool {

@@ -31,10 +31,12 @@ use std::sync::Arc;
 use borough_proto::ReplicaId;
 use bytes::Bytes;
 
+use crate::keeper::Keeper;
+
 pub use self::buffer::BufferedEngine;
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
-pub(crate) use self::open::kind_in;
+pub(crate) use self::open::{MARKER, kind_in};
 pub use self::open::{is_new, open_engine};
 pub use self::sled::SledEngine;
 pub(crate) use self::sled::open_damaged as open_damaged_sled;
@@ -191,6 +193,13 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
         Vec::new()
+    }
+
+    /// Restores any of its files that were deleted or replaced, and returns whether all are in place. Blocks. Call it
+    /// about once a second.
+    #[doc(hidden)]
+    fn restore_files(&self, _keeper: &Arc<Keeper>) -> bool {
+        true
     }
 
     /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep

@@ -9,7 +9,7 @@ use super::files::{create_dir, failed, sync_dir};
 use super::{Engine, FjallEngine, SledEngine, StoreError, unsynced};
 use crate::config::EngineKind;
 
-const MARKER: &str = "ENGINE";
+pub(crate) const MARKER: &str = "ENGINE";
 const MARKER_NEW: &str = "ENGINE.new";
 
 /// Opens the engine in `dir`, creating both if needed. `cache_bytes` limits the page cache of all spaces

@@ -18,6 +18,7 @@ mod eviction;
 #[cfg(target_os = "linux")]
 mod fsync;
 mod parts;
+mod restore;
 mod rewrite;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,7 @@ use super::files::{
 use super::slots::Slots;
 use super::value::{self, CHUNKED, Manifest, WHOLE};
 use super::{Batch, Engine, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
+use crate::keeper::{FixedFiles, Keeper};
 
 /// The largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
 const CHUNK_BYTES: usize = 6 << 10;
@@ -72,6 +74,8 @@ pub struct SledEngine {
     spaces_expected: usize,
     shares: Mutex<HashMap<ReplicaId, f64>>,
     slots: Slots<SledSpace>,
+    /// Spaces that have lost files and cannot be copied, with the reason.
+    unreadable: Mutex<HashMap<SpaceId, String>>,
 }
 
 impl SledEngine {
@@ -85,7 +89,14 @@ impl SledEngine {
         empty_trash(dir)?;
         rewrite::recover(dir)?;
         let (shares, slots) = (Mutex::default(), Slots::default());
-        Ok(Self { dir: dir.to_owned(), cache_bytes, spaces_expected, shares, slots })
+        Ok(Self {
+            dir: dir.to_owned(),
+            cache_bytes,
+            spaces_expected,
+            shares,
+            slots,
+            unreadable: Mutex::default(),
+        })
     }
 
     fn cache_bytes_of(&self, replica: ReplicaId) -> u64 {
@@ -118,6 +129,7 @@ impl Engine for SledEngine {
         if let Some(space) = slot.take() {
             space.close();
         }
+        self.unreadable.lock().remove(&id);
         remove_dir(&self.dir, &id.to_string())
     }
 
@@ -131,6 +143,18 @@ impl Engine for SledEngine {
         let open: Vec<_> = spaces.filter_map(|id| self.slots.enter(id).open()).collect();
         let open: Vec<_> = open.iter().map(Arc::downgrade).collect();
         Box::new(open.into_iter().flat_map(verify::segments))
+    }
+
+    fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
+        let error = |id: SpaceId, detail: &str| StoreError::Damaged {
+            space: id.to_string(),
+            detail: detail.to_owned(),
+        };
+        self.unreadable.lock().iter().map(|(&id, detail)| (id, error(id, detail))).collect()
+    }
+
+    fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
+        self.restore(keeper)
     }
 
     fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
@@ -176,6 +200,7 @@ struct SledSpace {
     /// Write-locked while a large batch is applied in parts. The value is true if that failed partway.
     in_parts: RwLock<bool>,
     checkpoint: Mutex<Checkpoint>,
+    files: Mutex<FixedFiles>,
     rewrite: rewrite::Rewrite,
 }
 
@@ -230,6 +255,7 @@ impl SledSpace {
         sync_dir(&dir)?;
         Ok(Self {
             id,
+            files: Mutex::new(restore::files_in(&dir)),
             dir,
             open: RwLock::new(Some(Open { db, eviction })),
             damaged: AtomicBool::new(false),

@@ -27,6 +27,11 @@ impl<S> Default for Slots<S> {
 }
 
 impl<S> Slots<S> {
+    /// The open spaces, without waiting for any slot.
+    pub(super) fn all(&self) -> Vec<Arc<S>> {
+        self.inner.lock().open.values().cloned().collect()
+    }
+
     /// Takes exclusive access to the slot of `id`, waiting if another thread has it.
     pub(super) fn enter(&self, id: SpaceId) -> Slot<'_, S> {
         let mut inner = self.inner.lock();

@@ -2,6 +2,7 @@
 
 mod buffer;
 pub(super) mod damage;
+mod lost_files;
 mod point_in_time;
 mod removal;
 

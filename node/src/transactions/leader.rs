@@ -85,7 +85,9 @@ impl Leader {
     fn admit(&self, command: &wire::Command) -> Result<(), Fault> {
         let level = self.node.disk_level_of(self.shard.group.group);
         if level != wire::DiskLevel::Free && level > reserve::allowed_until(command) {
-            let fault = Fault::new(FaultCode::DiskFull, reserve::refusal(level));
+            let lacks_files = self.node.dir.keeper().lacks_files();
+            let why = if lacks_files { reserve::LACKS_FILES } else { reserve::refusal(level) };
+            let fault = Fault::new(FaultCode::DiskFull, why);
             // No other node can accept the write until leadership moves.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }

@@ -38,6 +38,10 @@ fn adds_data(unit: &wire::Unit) -> bool {
             .any(|op| !matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_))))
 }
 
+/// A node that has lost files acts as if its disk were full.
+pub(super) const LACKS_FILES: &str =
+    "the node has lost files, and accepts no writes until it has restored them; run `borough doctor`";
+
 /// What the caller is told.
 pub(super) fn refusal(level: DiskLevel) -> &'static str {
     match level {

@@ -99,6 +99,17 @@ impl Ledger {
         self.entries.get(&sequence).map(|entry| &entry.segment)
     }
 
+    /// Oldest first.
+    pub fn segments(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
+        self.entries.values().map(|entry| &entry.segment)
+    }
+
+    /// Takes a copy of a segment in place of the original.
+    pub fn replace(&mut self, copy: Arc<Segment>) {
+        let entry = self.entry(copy.sequence);
+        entry.segment = copy;
+    }
+
     /// Replicas with live records in the segment.
     pub fn replicas_in(&self, sequence: u64) -> Vec<ReplicaId> {
         self.entries.get(&sequence).map(|entry| entry.live.keys().copied().collect()).unwrap_or_default()

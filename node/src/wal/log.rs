@@ -23,6 +23,7 @@ use super::watchdog::{self, FlushClock};
 use super::writer::{Turn, Writer};
 use super::{ReplicaId, WalError};
 use crate::config::LogConfig;
+use crate::keeper::Keeper;
 
 const PAGE_BYTES: u32 = 4096;
 
@@ -58,6 +59,8 @@ pub struct Options {
     /// submissions fail with [`WalError::Failed`].
     pub on_fatal: OnFatal,
     pub driver: Driver,
+    /// Without one, lost segments are not restored.
+    pub(crate) keeper: Option<Arc<Keeper>>,
     pub(super) sync: SyncFile,
     /// Salt of a new log; random when `None`.
     pub(super) salt: Option<u64>,
@@ -71,6 +74,7 @@ impl From<&LogConfig> for Options {
             flush_deadline: config.flush_deadline,
             on_fatal: Arc::new(|_| std::process::abort()),
             driver: Driver::Threads,
+            keeper: None,
             sync: Arc::new(std::fs::File::sync_data),
             salt: None,
         }
@@ -125,6 +129,8 @@ pub(super) struct Shared {
     pub segments: RwLock<HashMap<u64, Arc<Segment>>>,
     pub counters: Counters,
     pub clock: Arc<FlushClock>,
+    /// Tells the writer to check all segments.
+    pub has_lost_segments: AtomicBool,
     failed: AtomicBool,
 }
 
@@ -259,6 +265,7 @@ impl Wal {
             segments: RwLock::new(HashMap::new()),
             counters: Counters::default(),
             clock: Arc::new(FlushClock::new()),
+            has_lost_segments: AtomicBool::new(false),
             failed: AtomicBool::new(false),
         });
         if let Driver::Task(pause) = shared.options.driver.clone() {
@@ -348,6 +355,11 @@ impl Wal {
             segments: get(&counters.segments),
             disk_bytes: get(&counters.disk_bytes),
         }
+    }
+
+    /// Has the writer restore any segments that were deleted or replaced. Blocks, but does not wait for that.
+    pub(crate) fn restore_files(&self) {
+        self.inner.shared.look_for_lost_segments();
     }
 
     /// Writes and flushes what is queued, then stops the threads. Blocks. Later submissions are refused.

@@ -45,6 +45,7 @@ mod queue;
 mod record;
 mod recover;
 mod replay;
+mod restore;
 mod segment;
 mod spare;
 mod watchdog;

@@ -201,6 +201,8 @@ fn make_spares(
                 Ok(spare) => break spare,
                 Err(error) => {
                     tracing::warn!(%error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
+                    // If the directory was deleted, the writer needs this file before it can restore the others.
+                    let _ = std::fs::create_dir(dir);
                     if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {
                         return;
                     }

@@ -3,6 +3,7 @@
 mod damage;
 mod failure;
 mod format;
+mod lost_files;
 mod model;
 mod order;
 mod power_loss;

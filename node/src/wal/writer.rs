@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::clean::{Cleaner, Plan};
 use super::frame::{self, BATCH_HEADER, Kind};
@@ -29,6 +29,9 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// The idle time after which the last batch is sealed.
 const SEAL_AFTER: Duration = Duration::from_millis(2);
+
+/// How often, at most, the writer checks that its segment still has its name. It spares a busy log a call per batch.
+const CHECK_NAME_EVERY: Duration = Duration::from_millis(5);
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
@@ -58,6 +61,8 @@ pub(super) struct Writer {
     recent_bytes: u64,
     /// Whether the last group has been removed.
     no_groups: bool,
+    /// When the active segment was last seen under its name.
+    name_checked: Option<Instant>,
 }
 
 /// How a turn of the writer ended.
@@ -118,6 +123,7 @@ impl Writer {
             recent: VecDeque::new(),
             recent_bytes: 0,
             no_groups: false,
+            name_checked: None,
         };
         writer.adopt_active();
         writer.free_segments();
@@ -217,11 +223,36 @@ impl Writer {
         );
         self.encode(&plan, oldest);
         self.write_batch()?;
+        self.restore_lost_segments()?;
         self.apply(plan);
         self.evict();
         self.oldest_durable = oldest;
         self.free_segments();
         self.cleaner.choose(&self.ledger, self.shared.options.segment_bytes);
+        Ok(())
+    }
+
+    /// Waits until no segment is lost, so that nothing is acknowledged from a deleted file (I1).
+    fn restore_lost_segments(&mut self) -> Result<(), WalError> {
+        let Some(keeper) = &self.shared.options.keeper else { return Ok(()) };
+        let is_told = self.shared.has_lost_segments.load(Ordering::Relaxed);
+        if !is_told && self.name_checked.is_some_and(|at| at.elapsed() < CHECK_NAME_EVERY) {
+            return Ok(());
+        }
+        if is_told || self.active.is_lost() {
+            self.shared.has_lost_segments.store(false, Ordering::Relaxed);
+            let restored = keeper.insist(|| {
+                let restored = self.shared.restore_segments(keeper, &mut self.ledger);
+                if let Some(active) = self.ledger.segment(self.active.sequence) {
+                    self.active = Arc::clone(active);
+                }
+                restored
+            });
+            if !restored {
+                return Err(WalError::Closed);
+            }
+        }
+        self.name_checked = Some(Instant::now());
         Ok(())
     }
 
@@ -318,6 +349,7 @@ impl Writer {
             self.shared.groups.lock().values().map(|group| group.view.lock().durable.bytes).sum::<u64>(),
             "live bytes of the segments and of the replicas"
         );
+        self.restore_lost_segments()?;
         self.spares.segment_filled(self.end, self.batches);
         // Every batch of the old segment is durable already, up to `end`.
         let header = SegmentHeader {
@@ -334,6 +366,7 @@ impl Writer {
     }
 
     fn adopt_active(&mut self) {
+        self.name_checked = None;
         self.batches = 0;
         self.sealed = false;
         self.ledger.insert(Arc::clone(&self.active));
@@ -468,7 +501,7 @@ impl Shared {
         if defect::has(Defect::AnswerBeforeSync) {
             return Ok(());
         }
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         let synced = (self.options.sync)(&segment.file);
         metrics::histogram!("borough_log_flush_duration_seconds").record(started.elapsed());
         synced.map_err(WalError::io("flush log segment", &segment.path))
@@ -568,7 +601,7 @@ fn begin_segment(
         // Sync the directory too, or a crash loses the segment and the acknowledged writes in it (I3).
         .and_then(|()| sync_dir(&shared.dir));
     shared.clock.end();
-    result?;
+    result.or_else(|error| if shared.can_restore_after(&error) { Ok(()) } else { Err(error) })?;
     shared.count(|counters| &counters.bytes_written, buffer.len() as u64);
     Ok((Arc::new(segment), buffer.len() as u64))
 }

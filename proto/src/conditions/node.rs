@@ -1,4 +1,4 @@
-//! The conditions that follow from what one node reports about itself: its engine, disk, links and idempotency keys.
+//! The conditions that follow from what one node reports about itself: its files, engine, disk, links and idempotency keys.
 
 use super::{Condition, Kind, text};
 use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics};
@@ -9,7 +9,30 @@ const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join
 /// `held_bytes` is the size of the documents in the node's replicas.
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
-    [engine(node, held_bytes), disk(node), link(node), keys].into_iter().flatten().collect()
+    [files(node), engine(node, held_bytes), disk(node), link(node), keys].into_iter().flatten().collect()
+}
+
+fn files(node: &NodeDiagnostics) -> Option<Condition> {
+    let (lost, subject) = (node.lost_files.as_ref()?, format!("node {}", node.id));
+    let what = format!("the data directory of {subject} was damaged: {} was deleted or replaced", lost.file);
+    Some(match &lost.error {
+        _ if lost.restored => Kind::FILES_LOST.warning(
+            subject,
+            format!("{what}. The node has restored all lost files from its open descriptors"),
+            "find what deletes files there, such as a log clean-up job, and stop it: a stopped node cannot restore them",
+        ),
+        None => Kind::FILES_LOST.error(
+            subject,
+            format!("{what}. The node accepts no writes until it has restored the lost files"),
+            "do not stop the node, which holds their content open",
+        ),
+        Some(error) => Kind::FILES_LOST.error(
+            subject,
+            format!("{what}. The node accepts no writes, and cannot restore the lost files: {error}"),
+            "do not stop the node, which holds their content open; remove the cause, and it restores them by itself. \
+             If other nodes are affected too, first save the data with `borough export --all --stale`, which writes to standard output",
+        ),
+    })
 }
 
 fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
@@ -26,7 +49,7 @@ fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
 
 fn disk(node: &NodeDiagnostics) -> Option<Condition> {
     let subject = format!("node {}", node.id);
-    if node.disk_full {
+    if node.disk_full && !node.lacks_files() {
         let mut message = format!("the disk of {subject} is full, so it rejects writes");
         if node.reclaim_blocked {
             message += "; it has too little room to free the space of deleted data";

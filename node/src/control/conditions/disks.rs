@@ -2,7 +2,7 @@
 
 use borough_proto::conditions::{Condition, Kind};
 use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::wire::{self, DiskLevel};
+use borough_proto::wire::DiskLevel;
 
 use super::Facts;
 use crate::placement::disks::full_groups;
@@ -15,12 +15,14 @@ const ADD_ROOM: &str = "grow the volumes, or add a node with `borough node --joi
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let full = full_groups(facts.map, facts.observed);
     let shards = full.iter().filter(|(group, _)| group.shard().is_some()).count();
-    let is_stuck = |report: &wire::NodeReport| {
-        report.disk_full
-            && serde_json::from_str::<NodeDiagnostics>(&report.diagnostics)
-                .is_ok_and(|node| node.reclaim_blocked)
-    };
-    let ways_out = if facts.reports().any(is_stuck) { ADD_ROOM } else { WAYS_OUT };
+    let refusing = facts.reports().filter(|report| report.disk_full);
+    let refusing: Vec<NodeDiagnostics> =
+        refusing.map(|report| serde_json::from_str(&report.diagnostics).unwrap_or_default()).collect();
+    // Such nodes only act as if they were full, and `files_lost` has their remedy.
+    if !refusing.is_empty() && refusing.iter().all(NodeDiagnostics::lacks_files) {
+        return Vec::new();
+    }
+    let ways_out = if refusing.iter().any(|node| node.reclaim_blocked) { ADD_ROOM } else { WAYS_OUT };
     let (rest, remedy) = match full.iter().map(|(_, level)| *level).max() {
         None | Some(DiskLevel::Free) => return Vec::new(),
         Some(DiskLevel::Full) => ("reads, deletions and backups still work", ways_out),

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
 
@@ -41,12 +42,19 @@ impl DiskSpace {
         for report in reports {
             let (node, free, full) = (NodeId(report.node), report.disk_free_bytes, self.is_full(report));
             if free < needed || full {
+                // Such a node only acts as if it were full, so its free space says nothing about its limit.
+                let lacks_files = serde_json::from_str::<NodeDiagnostics>(&report.diagnostics)
+                    .is_ok_and(|node| node.lacks_files());
                 let shortage = self.shortages.entry(node).or_insert_with(|| {
-                    tracing::warn!(%node, free, needed, "node has too little disk space for more replicas");
+                    if !lacks_files {
+                        tracing::warn!(%node, free, needed, "node has too little disk space for more replicas");
+                    }
                     Shortage::default()
                 });
                 if full {
                     shortage.full_since.get_or_insert(now);
+                }
+                if full && !lacks_files {
                     shortage.free_bytes_when_full = shortage.free_bytes_when_full.max(free);
                 }
             } else if let Some(shortage) = self.shortages.get_mut(&node) {
@@ -78,5 +86,27 @@ impl DiskSpace {
     /// space.
     pub(super) fn full_since(&self, node: NodeId) -> Option<Instant> {
         self.shortages.get(&node)?.full_since
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::diagnostics::LostFiles;
+
+    use super::*;
+
+    #[test]
+    fn a_node_has_room_again_once_it_has_restored_its_files() {
+        let mut diagnostics = NodeDiagnostics::default();
+        diagnostics.lost_files = Some(LostFiles::default());
+        let diagnostics = serde_json::to_string(&diagnostics).unwrap();
+        let restored = wire::NodeReport { node: 1, disk_free_bytes: 1001, ..Default::default() };
+        let lacking =
+            wire::NodeReport { disk_full: true, disk_free_bytes: 1000, diagnostics, ..restored.clone() };
+        let mut space = DiskSpace::default();
+        for (report, has_room) in [(lacking, false), (restored, true)] {
+            space.update(Instant::now(), &[&report]);
+            assert_eq!(space.has_room(NodeId(1)), has_room);
+        }
     }
 }

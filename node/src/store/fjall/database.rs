@@ -1,8 +1,8 @@
 //! Opens the database, runs calls on it, and keeps its registry of spaces.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::{fmt, fs, io};
 
 use arc_swap::ArcSwap;
@@ -11,8 +11,10 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use parking_lot::{Mutex, RwLock};
 
 use super::mend::{self, Gap};
+use super::restore::Files;
 use super::space::Cursors;
 use super::{Fault, KEYSPACES, PREFIX_BYTES, journal, manifest, parse_prefix, prefix, run};
+use crate::keeper::Keeper;
 use crate::store::files::{create_dir, failed, sync_dir};
 use crate::store::value::{self, WHOLE};
 use crate::store::{SpaceId, StoreError};
@@ -42,6 +44,8 @@ pub(super) struct Store {
     pub has_garbage: AtomicBool,
     /// A compaction has replaced tables that are not deleted yet.
     pub has_old_tables: AtomicBool,
+    /// Known from the first look for lost files on.
+    pub keeper: OnceLock<Arc<Keeper>>,
 }
 
 /// One opening of the database.
@@ -52,12 +56,18 @@ pub(super) struct Open {
     pub registry: Keyspace,
     pub database: Database,
     pub gaps: ArcSwap<Vec<(SpaceId, Gap)>>,
+    pub files: Files,
 }
 
 impl Open {
     pub fn new(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         // Without workers, no compaction can meet other damage and refuse the write.
         mend::register_gaps(dir, || Self::with_workers(dir, cache_bytes, 0))?;
+        Self::with_workers(dir, cache_bytes, WORKERS)
+    }
+
+    /// Opens a new database beside the one that the file of gaps belongs to.
+    pub fn without_gaps_file(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         Self::with_workers(dir, cache_bytes, WORKERS)
     }
 
@@ -68,6 +78,8 @@ impl Open {
             }
             let database = Database::builder(dir)
                 .cache_size(cache_bytes)
+                // Every table then stays open, so that a deleted one can be restored.
+                .max_cached_files(None)
                 .max_journaling_size(JOURNAL_BYTES_MAX)
                 .worker_threads_unchecked(workers)
                 .open()?;
@@ -79,9 +91,11 @@ impl Open {
             };
             let data = database.keyspace("data", options)?;
             let registry = database.keyspace("spaces", KeyspaceCreateOptions::default)?;
-            let open =
-                Self { cursors: Cursors::default(), data, registry, database, gaps: ArcSwap::default() };
+            let (files, gaps) = (Files::new(dir, [&data, &registry]), ArcSwap::default());
+            let open = Self { cursors: Cursors::default(), data, registry, database, gaps, files };
             open.load_gaps()?;
+            // The first look learns which files these are.
+            open.lost_files();
             Ok(open)
         };
         let opened = match run("open", &"any", dir, open) {
@@ -133,6 +147,7 @@ impl Store {
             replacing: Mutex::new(false),
             has_garbage: AtomicBool::new(true),
             has_old_tables: AtomicBool::new(false),
+            keeper: OnceLock::new(),
         })
     }
 

@@ -7,11 +7,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::KEYSPACES;
+use crate::keeper::is_gone;
 use crate::store::StoreError;
 use crate::store::files::{failed, sync_dir};
 
@@ -44,8 +45,6 @@ pub(super) fn replace(
             File::create(&path).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
         written.map_err(failed("write", &path)).and_then(|()| sync_dir(keyspace))
     };
-    let pointer =
-        |number: u64, list: &[u8]| [&number.to_le_bytes()[..], &xxh3_128(list).to_le_bytes(), &[0]].concat();
     let current = read(CURRENT)?;
     let number = current.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
     let mut list = read(&format!("v{number}"))?;
@@ -63,6 +62,27 @@ pub(super) fn replace(
     fs::rename(keyspace.join(NEXT), keyspace.join(CURRENT))
         .map_err(failed("rename", &keyspace.join(NEXT)))?;
     sync_dir(keyspace)
+}
+
+/// The content of `current` for this list.
+fn pointer(number: u64, list: &[u8]) -> Vec<u8> {
+    [&number.to_le_bytes()[..], &xxh3_128(list).to_le_bytes(), &[0]].concat()
+}
+
+/// The file that keeps an open keyspace from having an intact list of at least `version`, if there is one.
+pub(super) fn lost(keyspace: &Path, version: u64) -> Option<PathBuf> {
+    let path = keyspace.join(CURRENT);
+    let current = match fs::read(&path) {
+        Ok(current) => current,
+        Err(error) => return is_gone(&error).then_some(path),
+    };
+    let number = current.first_chunk().map(|number| u64::from_le_bytes(*number));
+    let Some(number) = number.filter(|&number| number >= version) else { return Some(path) };
+    let list = keyspace.join(format!("v{number}"));
+    let is_lost =
+        fs::read(&list).map_or_else(|error| is_gone(&error), |list| current != pointer(number, &list));
+    // fjall deletes a list once it has written a newer one.
+    (is_lost && fs::read(&path).is_ok_and(|again| again == current)).then_some(list)
 }
 
 /// Checks the table list of every keyspace in `dir`, and describes the first corruption found.

@@ -71,6 +71,9 @@ impl Store {
         if *has_failed || self.run_once("check", &"any", Open::check).is_ok() {
             return !*has_failed;
         }
+        if let Some(keeper) = self.keeper.get().filter(|_| !self.lost_files().is_empty()) {
+            return keeper.insist(|| self.restore(keeper));
+        }
         let mended = self.mend_first(Some(Instant::now() + SEARCH_TIMEOUT));
         if let Err(error) = &mended {
             tracing::error!(%error, "failed to replace a damaged table");

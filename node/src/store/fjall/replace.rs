@@ -88,6 +88,10 @@ impl Store {
             detail: detail.to_owned(),
         };
         let mut slot = self.wait_for_calls().ok_or_else(|| refused("a call did not end"))?;
+        let tables: Vec<_> = copies.iter().map(|copy| copy.old.id).collect();
+        if slot.as_ref().is_some_and(|open| open.lacks_more_than(&tables)) {
+            return Err(refused("the database has lost files, and would not open again"));
+        }
         let old = slot.take().ok_or_else(|| refused("the database is closed"))?;
         let (keyspace, had_failed) = (old.data.path().to_owned(), old.check().is_err());
         let newest = old.data.tree.get_highest_memtable_seqno();
@@ -107,7 +111,7 @@ impl Store {
         Ok(())
     }
 
-    fn wait_for_calls(&self) -> Option<RwLockWriteGuard<'_, Option<Open>>> {
+    pub fn wait_for_calls(&self) -> Option<RwLockWriteGuard<'_, Option<Open>>> {
         let started = Instant::now();
         while started.elapsed() < CALLS_TIMEOUT {
             let compacts =

@@ -76,6 +76,10 @@ pub(super) fn read((path, listed): (PathBuf, Listed)) -> impl Iterator<Item = Re
 /// Mends a table, and returns the space in which it was damaged. `None` if the table is no longer in use.
 fn mend(store: &Store, table: Listed) -> Option<SpaceId> {
     let _replacing = store.replacing.lock();
+    // A lost table is restored whole.
+    if store.keeper.get().is_some() && !store.lost_files().is_empty() {
+        return None;
+    }
     let in_use = |open: &&Open| listed(open).iter().any(|(_, listed)| *listed == table);
     let space = damaged_space(store.open.read().as_ref().filter(in_use)?, table.id)?;
     if let Err(error) = store.mend(table.id) {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::parts::{self, Op};
 use super::{CHECKPOINT, Open, SledEngine, SledSpace, data_bytes};
-use crate::store::files::{TRASH_PREFIX, failed, parse_space, remove_dir, sync_dir};
+use crate::store::files::{TRASH_PREFIX, create_dir, failed, parse_space, remove_dir, sync_dir};
 use crate::store::{Space as _, SpaceId, StoreError};
 
 const NEW_SUFFIX: &str = ".new";
@@ -38,9 +38,15 @@ pub(super) struct Rewrite {
     copy: Mutex<Option<Arc<SledSpace>>>,
     /// The size of the last copy in percent of its live bytes, so that a useless rewrite is not repeated.
     percent: AtomicU64,
+    running: Mutex<()>,
 }
 
 impl Rewrite {
+    /// The expected size of a copy with this many live bytes.
+    pub(super) fn bytes_needed(&self, live: u64) -> u64 {
+        EMPTY_BYTES + live * self.percent.load(Ordering::Relaxed).max(COPY_PERCENT_MIN) / 100
+    }
+
     /// Applies `ops` to the copy, if there is one. The caller holds the original's `applying` lock.
     pub(super) fn repeat(&self, ops: &[Op]) {
         let mut copy = self.copy.lock();
@@ -63,8 +69,7 @@ impl SledEngine {
         for &id in spaces {
             let Some(space) = self.slots.enter(id).open() else { continue };
             let (live, stored) = (space.live_bytes()?, data_bytes(&space.dir));
-            let percent = space.rewrite.percent.load(Ordering::Relaxed).max(COPY_PERCENT_MIN);
-            let needed = EMPTY_BYTES + live * percent / 100;
+            let needed = space.rewrite.bytes_needed(live);
             if stored > needed + needed / if urgent { 10 } else { 2 } {
                 due.push((needed, live, stored, space));
             }
@@ -88,12 +93,13 @@ impl SledEngine {
     }
 
     /// Returns false if it ran out of room.
-    fn rewrite(
+    pub(super) fn rewrite(
         &self,
         space: &SledSpace,
         urgent: bool,
         has_room: impl Fn() -> bool,
     ) -> Result<bool, StoreError> {
+        let _one_at_a_time = space.rewrite.running.lock();
         let (copy_name, old_name) =
             (format!("{TRASH_PREFIX}copy-{}", space.id), format!("{TRASH_PREFIX}old-{}", space.id));
         let attempt = || -> Result<bool, StoreError> {
@@ -110,10 +116,10 @@ impl SledEngine {
                 // This proves that the copy opens while the original is still in place. sled also reads a whole
                 // database at its first opening, which must not happen in the switch, where reads wait.
                 let _applying = space.applying.lock();
-                copy.flush()?;
-                copy.close();
+                copy.finish()?;
                 let reopened = SledSpace::open(space.id, copy.dir.clone(), cache_bytes)?;
                 *copy.checkpoint.lock() = reopened.checkpoint.into_inner();
+                *copy.files.lock() = reopened.files.into_inner();
                 *copy.open.write() = reopened.open.into_inner();
             }
             let deadline = Instant::now() + SCANS_TIMEOUT;
@@ -148,9 +154,10 @@ impl SledEngine {
         if space.rewrite.copy.lock().is_none() {
             return Err(space.engine_error("rewrite", "the copy missed a write".to_owned()));
         }
-        copy.flush()?;
+        // The original's directory may have been deleted.
+        create_dir(&space.dir)?;
         // sled finds some of its files by their path.
-        copy.close();
+        copy.finish()?;
         let new = self.dir.join(format!("{}{NEW_SUFFIX}", space.id));
         rename(&copy.dir, &new, &self.dir)?;
         // After a failure from here on the space stays closed, which stops the node. The next start recovers it.
@@ -159,6 +166,7 @@ impl SledEngine {
         rename(&new, &space.dir, &self.dir)?;
         let reopened = SledSpace::open(space.id, space.dir.clone(), self.cache_bytes_of(space.id.replica))?;
         (*open, *checkpoint) = (reopened.open.into_inner(), reopened.checkpoint.into_inner());
+        *space.files.lock() = reopened.files.into_inner();
         *space.rewrite.copy.lock() = None;
         Ok(true)
     }
@@ -184,7 +192,7 @@ impl SledSpace {
         })
     }
 
-    fn live_bytes(&self) -> Result<u64, StoreError> {
+    pub(super) fn live_bytes(&self) -> Result<u64, StoreError> {
         let (mut after, mut bytes) = (None, 0);
         loop {
             let mut page = self.page(after)?;
@@ -192,6 +200,16 @@ impl SledSpace {
             let Some((last, _)) = page.pop() else { return Ok(bytes) };
             after = Some(last);
         }
+    }
+
+    /// Makes a copy durable and closes it. Without its files it would reopen empty.
+    fn finish(&self) -> Result<(), StoreError> {
+        self.flush()?;
+        if !self.lost_files().is_empty() {
+            return Err(self.engine_error("rewrite", "the copy has lost files".to_owned()));
+        }
+        self.close();
+        Ok(())
     }
 
     /// Copies all keys. Returns false if it ran out of room.

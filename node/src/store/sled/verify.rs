@@ -105,6 +105,10 @@ impl Pass {
         let mut read = || -> std::io::Result<_> {
             // A rewrite renames the directory.
             let _in_place = space.open.read();
+            // The database is about to be restored, and its path may lead to any file.
+            if !space.files.lock().lost().is_empty() {
+                return Ok(None);
+            }
             let file = File::open(&path)?;
             let inode = file.metadata()?.ino();
             crate::disk::uncache(&file, offset, SEGMENT_BYTES);

@@ -1,0 +1,42 @@
+//! Looks for deleted and replaced files every second, and has them restored (I17). See `crate::keeper`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ticker;
+use crate::node::Node;
+use crate::store::Engine as _;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// An attempt that failed may have read all the data, so the next one waits this many times as long as it took.
+const PAUSE_TIMES: u32 = 4;
+
+pub(crate) async fn run(node: Arc<Node>) {
+    // Apart, because copying a database can take minutes.
+    futures::future::join(repeat(&node, restore_log_and_small_files), repeat(&node, restore_engine)).await;
+}
+
+/// The last chance, when the node stops. Blocks. Closing the log then waits for its files.
+pub(crate) fn restore_all(node: &Node) {
+    restore_log_and_small_files(node);
+    restore_engine(node);
+}
+
+async fn repeat(node: &Arc<Node>, restore: fn(&Node) -> bool) {
+    let mut ticks = ticker(CHECK_EVERY);
+    while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        let (node, started) = (Arc::clone(node), tokio::time::Instant::now());
+        if let Ok(false) = crate::blocking::spawn(move || restore(&node)).await {
+            ticks.reset_after(CHECK_EVERY + started.elapsed() * PAUSE_TIMES);
+        }
+    }
+}
+
+fn restore_log_and_small_files(node: &Node) -> bool {
+    node.wal.restore_files();
+    node.dir.keeper().restore_small_files()
+}
+
+fn restore_engine(node: &Node) -> bool {
+    node.engine.restore_files(node.dir.keeper())
+}
