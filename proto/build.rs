@@ -26,6 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Rare parts stay out of line, so that plain writes move few bytes.
         .boxed(".borough.v1.Command.install")
         .boxed(".borough.v1.Command.raise")
+        .boxed(".borough.v1.ClusterMap.promoted")
+        .boxed(".borough.v1.MapUpdate.promoted")
         .boxed(".borough.v1.CopyRecord.backlog")
         .boxed(".borough.v1.Command.reshard_task")
         .boxed(".borough.v1.Op.action.update")

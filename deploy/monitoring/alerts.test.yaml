@@ -163,6 +163,18 @@ tests:
       - expr: count(ALERTS{alertname="NoRecentBackup", severity="warning", alertstate="firing"})
         eval_time: 61m
         exp_samples: [{labels: '{}', value: 1}]
+  - name: StandbyBehind (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="standby_behind", instance="leader"}', values: '1x20 0x20'}
+      - {series: 'borough_cluster_conditions{kind="standby_behind", instance="follower"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: StandbyBehind, exp_alerts: []}
+      - {eval_time: 12m, alertname: StandbyBehind, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="StandbyBehind", severity="warning", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: BackupFailing (warning)
     interval: 30s
     input_series:

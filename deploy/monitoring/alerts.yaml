@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: The cluster has no backup, or its newest one is older than backup-age-max
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
+      - alert: StandbyBehind
+        expr: max(borough_cluster_conditions{kind="standby_behind"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The standby's lag is above standby-lag-max, or it holds no whole cut
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-standby-that-is-behind'
       - alert: BackupFailing
         expr: max(borough_cluster_conditions{kind="backup_failing"}) > 0
         for: 15m

@@ -57,6 +57,12 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
                 .with_context(|| format!("no such collection: {name}"))?,
         ],
     };
+    // A standby refuses to list documents, but it may have no collection to ask for.
+    if collections.is_empty()
+        && client.admin().describe_cluster().await.is_ok_and(|status| status.standby.is_some())
+    {
+        anyhow::bail!(borough_proto::standby::NO_COPY);
+    }
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;

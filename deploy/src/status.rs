@@ -37,7 +37,9 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         print(&render(&json, &args, window())?)?;
         if window().is_none() && !args.json {
             // Scripts parse the tables on stdout.
-            say_lines(&conditions(&parse(&json)?));
+            let status = parse(&json)?;
+            status.standby.iter().for_each(|standby| say(&standby.to_string()));
+            say_lines(&conditions(&status));
         }
         return Ok(());
     }
@@ -89,7 +91,10 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     }
     let status = parse(json)?;
     let Some(size) = window else { return Ok(full::render(&status.base)) };
-    let tables = compact::render(&status.base, args.shards, size.columns) + &last_backup(&status);
+    let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
+    let tables = role.unwrap_or_default()
+        + &compact::render(&status.base, args.shards, size.columns)
+        + &last_backup(&status);
     let conditions = conditions(&status);
     if conditions.is_empty() {
         return Ok(tables);

@@ -69,6 +69,10 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
     pub backup_age_max: Duration,
+    /// The lag above which a standby warns. Zero turns that off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub standby_lag_max: Duration,
     /// How often the node reads all its data to find damage; 0s turns that off.
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
@@ -228,6 +232,7 @@ impl Default for Config {
             cache_bytes: None,
             engine_cache_bytes: None,
             backup_age_max: Duration::from_secs(48 * 3600),
+            standby_lag_max: Duration::from_secs(60),
             scrub_period: Duration::from_secs(24 * 3600),
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),

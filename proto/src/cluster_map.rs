@@ -144,7 +144,7 @@ impl ClusterMap {
 
     /// The unfinished restore that a collection belongs to.
     pub fn restore_of(&self, collection: u32) -> Option<&wire::Restore> {
-        self.wire.restores.iter().find(|restore| restore.collections.contains(&collection))
+        self.wire.restores.iter().find(|restore| restore.closes(collection))
     }
 
     /// The restore that makes the cluster a standby, and its state.
@@ -233,6 +233,7 @@ impl ClusterMap {
             since: old.epoch(),
             backup_chains: self.wire.backup_chains.clone(),
             restores: self.wire.restores.clone(),
+            promoted: self.wire.promoted.clone(),
             epoch: self.epoch(),
             nodes,
             shards,
@@ -268,6 +269,7 @@ impl ClusterMap {
         let mut wire = self.wire.clone();
         wire.epoch = update.epoch;
         (wire.backup_chains, wire.restores) = (update.backup_chains, update.restores);
+        wire.promoted = update.promoted;
         wire.security = update.security.or(wire.security);
         wire.changes = update.changes.or(wire.changes);
         wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));

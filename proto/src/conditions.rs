@@ -71,6 +71,7 @@ kinds! {
     BACKUP_MISSING "backup_missing" "backups";
     BACKUP_STALE "backup_stale" "backups";
     BACKUP_FAILING "backup_failing" "backups";
+    STANDBY_BEHIND "standby_behind" "backups";
     PROMOTION_UNFINISHED "promotion_unfinished" "backups";
 }
 

@@ -137,6 +137,12 @@ impl Report {
         {
             latency.detail = processes::round_trips(&found.nodes, nodes);
         }
+        if let Some(standby) = status.and_then(|status| status.standby.as_ref())
+            && let Some(backups) =
+                report.findings.iter_mut().find(|found| found.check == Kind::STANDBY_BEHIND.check)
+        {
+            backups.detail = standby.to_string();
+        }
         if !has_quorum {
             // They saw only a minority of the cluster.
             report.findings.retain(|found| found.level != Level::Ok);

@@ -42,6 +42,7 @@ pub mod reload;
 pub mod replicas;
 pub mod secret;
 pub mod session;
+pub mod standby;
 pub mod subscription;
 pub mod time;
 #[cfg(feature = "exchange")]

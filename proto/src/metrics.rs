@@ -73,6 +73,8 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation";
     Node Gauge "borough_cluster_quota_used_ratio" [] "The largest share of its maxBytes that a collection uses; 0 without quotas";
     Node Gauge "borough_cluster_backup_age_seconds" [] "Age of the newest finished backup; 0 if there is none";
+    Node Gauge "borough_cluster_standby" [] "1 if the cluster is a standby";
+    Node Gauge "borough_cluster_standby_lag_seconds" [] "Age of a standby's last whole cut, or of the one that it loads first";
     Node Histogram "borough_cut_hold_duration_seconds" [] "Time for which a backup's cut held a shard's writes";
     Node Gauge "borough_meta_leader" [] "1 on the leader of the meta group, while it has a quorum";
     Node Gauge "borough_leaders" [] "Groups led, including the meta group";

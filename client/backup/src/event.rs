@@ -22,6 +22,8 @@ pub enum Event {
     Installed { cut: u64, time_ms: u64 },
     /// Something that the operator should know.
     Notice(String),
+    /// Something that may lose data.
+    Warning(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -24,7 +24,7 @@ pub use connection::{Connection, connect};
 pub use event::{CutSummary, Event, Observer, Phase};
 pub use plan::{Documents, Point, read_documents};
 pub use restore::{RestoreOptions, Restored, restore};
-pub use standby::{Standby, StandbyState, StandbyStatus};
+pub use standby::{Promoted, Standby, StandbyState, StandbyStatus};
 pub use storage::{Storage, StorageOptions};
 pub use verify::{Report, verify};
 pub use worker::{BackupOptions, Part, Worker};

@@ -4,6 +4,7 @@
 //! process can continue where another has stopped, or work beside it.
 
 mod mark;
+mod promote;
 mod rounds;
 
 use std::collections::HashMap;
@@ -13,19 +14,20 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
-use borough_proto::wire::{self, IndexState, StandbyRound};
+use borough_proto::wire::{self, StandbyRound};
 use borough_proto::{ClusterMap, format};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::format::{Cut, Damage, Subscription};
+use crate::format::{Cut, Damage};
 use crate::install::{Claims, Installer};
 use crate::plan::Plan;
 use crate::restore::wait_for_index;
 use crate::verify::check_files;
-use crate::{Chain, Event, Observer, Phase, Restored, Storage, age};
+use crate::{Chain, Event, Observer, Phase, Storage, age};
 use mark::Mark;
 pub(crate) use mark::followed_cut;
+pub use promote::Promoted;
 
 const MARK_EVERY: Duration = Duration::from_secs(600);
 const NO_STANDBY: &str =
@@ -35,7 +37,7 @@ const NO_STANDBY: &str =
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum StandbyState {
-    /// It is loading a full backup, and has no whole cut.
+    /// It is loading a full backup.
     Loading,
     Installing,
     Installed,
@@ -322,44 +324,6 @@ impl<'a> Standby<'a> {
         Ok(self.client.advance_standby(round.number, Installed).await?)
     }
 
-    /// Opens the collections at the newest cut in `storage` or, without one, at the cut that is installed.
-    pub async fn promote(&mut self, storage: Option<&Storage>) -> Result<Restored> {
-        let mut view = self.view().await?.context(NO_STANDBY)?;
-        self.was_standby = true;
-        while view.standby.phase() != Promoting {
-            if let Some(storage) = storage {
-                self.follow(storage).await?;
-                view = self.view().await?.context(NO_STANDBY)?;
-            } else {
-                let cut = view.round.cut;
-                ensure!(
-                    view.standby.phase() == Installed,
-                    "cut {cut} is only partly installed; finish it with --from"
-                );
-            }
-            self.client.advance_standby(view.round.number, Promoting).await?;
-            view = self.view().await?.context(NO_STANDBY)?;
-        }
-        let View { map, restore, standby, round } = view;
-        self.client.raise(restore.id, round.floor, round.time_ms).await?;
-        for index in standby.indexes.iter().filter(|index| index.state() == IndexState::Ready) {
-            wait_for_index(self.client, index.collection, &index.name).await?;
-        }
-        self.client.finish_restore(restore.id).await?;
-        if let Some(storage) = storage {
-            // The cluster serves already, so the promotion must not fail here.
-            drop(self.report_losses(storage, &round).await);
-            // Otherwise the mark expires.
-            drop(storage.delete(&mark::file(map.cluster_id())).await);
-        }
-        Ok(Restored {
-            cut: round.cut,
-            time_ms: round.time_ms,
-            collections: map.wire().collections.iter().map(|info| info.name.clone()).collect(),
-            subscriptions: map.wire().subscriptions.iter().map(|info| info.name.clone()).collect(),
-        })
-    }
-
     fn report_lacking(&mut self, cut: &Cut) {
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
@@ -368,18 +332,6 @@ impl<'a> Standby<'a> {
             )));
         }
         self.lacking.clone_from(&cut.restoring);
-    }
-
-    async fn report_losses(&mut self, storage: &Storage, round: &StandbyRound) -> Result<()> {
-        let (plan, _) = rounds::plan(storage, &rounds::chains(storage, round).await?, round).await?;
-        self.report_lacking(&plan.cut);
-        for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
-            if *missing > 0 {
-                let text = format!("subscription {name} had dropped {missing} events before the cut");
-                (self.observer)(Event::Notice(text));
-            }
-        }
-        Ok(())
     }
 }
 

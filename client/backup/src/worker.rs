@@ -81,6 +81,8 @@ impl<'a> Worker<'a> {
 
     /// Stores one cut. Parts other than the first only copy documents, and return `None`.
     pub async fn run(&mut self) -> Result<Option<CutSummary>> {
+        // Nodes of release 0.3 would not refuse.
+        ensure!(self.client.map().await?.standby().is_none(), borough_proto::standby::NO_COPY);
         if !self.options.part.is_first() {
             Box::pin(self.assist()).await?;
             (self.succeeded, self.options.full) = (true, false);

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::transport::rest::Outgoing;
 
 impl Admin {
-    /// [`Self::status`] with the newest backup and the conditions.
+    /// [`Self::status`] with the newest backup, a standby's lag and the conditions.
     ///
     /// # Errors
     /// When the request fails or times out, as it does without a meta leader.

@@ -49,6 +49,8 @@ impl Output {
             }
             Event::Cut(cut) => drop(self.result("cut", &cut, &describe(&cut))),
             Event::Notice(text) => self.notice(&text),
+            // On stderr also with --json, like the warnings of other commands.
+            Event::Warning(text) => self.bar.suspend(|| say(&format!("warning: {text}"))),
             _ => {}
         }
     }

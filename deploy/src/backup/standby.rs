@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use borough_backup::{Event, Standby, StandbyState, age};
+use anyhow::{Result, bail};
+use borough_backup::{Event, Standby, StandbyState, Storage, age};
 use borough_proto::http_api::format_time;
+use borough_proto::wire::standby::Phase;
 use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
@@ -27,22 +28,47 @@ pub async fn standby(command: StandbyCommand) -> Result<()> {
             Box::pin(run(&source, metrics_listen, &cluster)).await
         }
         StandbyCommand::Status { source, cluster } => Box::pin(status(&source, &cluster)).await,
-        StandbyCommand::Promote { from, installed: _, json, bucket, cluster } => {
-            let storage = from.map(|from| open(&from, &bucket, false)).transpose().map_err(|error| {
-                anyhow!("{error:#}\nhint: if the backup is lost, `borough standby promote --installed` needs no files")
-            })?;
-            let (connection, output) = (nodes::connect(&cluster).await?, Output::new(json)?);
-            let observer = |event| output.show(event);
-            let promoted =
-                Box::pin(Standby::new(&connection.client, &observer).promote(storage.as_ref())).await?;
-            let text = format!("promoted at cut {} of {}", promoted.cut, format_time(promoted.time_ms));
-            output.result("promoted", &promoted, &text)?;
-            output.notice(
-                "access tokens are not copied; create them here, and back this cluster up to a new location",
-            );
-            Ok(())
+        StandbyCommand::Promote { from, installed: _, force, json, bucket, cluster } => {
+            let storage = from.map(|from| open(&from, &bucket, false)).transpose();
+            Box::pin(promote(storage, force, &Output::new(json)?, &cluster)).await
         }
     }
+}
+
+async fn promote(
+    storage: Result<Option<Storage>>,
+    force: bool,
+    output: &Output,
+    cluster: &NodeAccess,
+) -> Result<()> {
+    let connection = nodes::connect(cluster).await?;
+    let map = connection.client.map().await?;
+    let needs_files = map.standby().is_some_and(|(_, standby)| standby.phase() != Phase::Promoting);
+    let storage = match storage {
+        Ok(storage) => storage,
+        Err(error) if needs_files && !force => {
+            bail!(
+                "{error:#}\nhint: if the backup is lost, `borough standby promote --installed` needs no files"
+            )
+        }
+        Err(error) => {
+            output.show(Event::Warning(format!("cannot read the backup: {error:#}")));
+            None
+        }
+    };
+    let observer = |event| output.show(event);
+    let promoted =
+        Box::pin(Standby::new(&connection.client, &observer).promote_with(storage.as_ref(), force)).await?;
+    let (cut, time) = (promoted.restored.cut, format_time(promoted.restored.time_ms));
+    let mut text =
+        format!("{}promoted at cut {cut} of {time}", if promoted.repeated { "already " } else { "" });
+    if !promoted.caveats.is_empty() {
+        text += &format!(", by force:\n  {}", promoted.caveats.join("\n  "));
+    }
+    output.result("promoted", &promoted, &text)?;
+    output
+        .notice("access tokens are not copied; create them here, and back this cluster up to a new location");
+    Ok(())
 }
 
 async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster: &NodeAccess) -> Result<()> {

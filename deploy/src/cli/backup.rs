@@ -166,15 +166,18 @@ pub enum StandbyCommand {
     /// Install the newest cut and start serving it
     ///
     /// Stop the primary first: nothing else keeps both clusters from accepting writes. Writes after the cut are lost.
-    /// This cannot be undone. If interrupted, run the same command again.
+    /// This cannot be undone. The command can be repeated, for example after an interruption.
     #[command(after_help = "Example:\n  borough standby promote --from s3://backups/production")]
     Promote {
         /// A directory, file:///PATH or s3://BUCKET/PREFIX
-        #[arg(long, value_name = "URL", required_unless_present = "installed")]
+        #[arg(long, value_name = "URL", required_unless_present_any = ["installed", "force"])]
         from: Option<String>,
         /// Promote the cut that is installed, if the backup is damaged or out of reach
         #[arg(long, conflicts_with = "from")]
         installed: bool,
+        /// Promote even if a cut is only partly installed or --from fails, and report what may be partial
+        #[arg(long)]
+        force: bool,
         /// Print JSON, one object per line
         #[arg(long)]
         json: bool,

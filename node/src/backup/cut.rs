@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 
-use super::{chain_lost, phases};
+use super::{chain_lost, phases, refuse_standby};
 use crate::clock::now_ms;
 use crate::fault::defect::{self, Defect};
 use crate::node::Node;
@@ -35,6 +35,7 @@ impl Cuts {
         // A leader can restart within its term.
         *counter = now_ms().max(*counter + 1);
         let before = current_map(node, &meta).await?;
+        refuse_standby(&before)?;
         if !before.backup_chains.contains_key(chain) {
             return Ok(chain_lost());
         }
@@ -50,6 +51,7 @@ impl Cuts {
             failed(reason)
         })?;
         let after = current_map(node, &meta).await?;
+        refuse_standby(&after)?;
         if !after.backup_chains.contains_key(chain) {
             return Ok(chain_lost());
         }
@@ -120,7 +122,7 @@ pub(crate) fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
         restores,
         ..
     } = map;
-    let is_open = |id: u32| !restores.iter().any(|restore| restore.collections.contains(&id));
+    let is_open = |id: u32| !restores.iter().any(|restore| restore.closes(id));
     collections.retain(|info| is_open(info.id));
     indexes.retain(|info| is_open(info.collection));
     subscriptions.retain(|info| is_open(info.collection));

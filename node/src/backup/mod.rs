@@ -8,8 +8,16 @@ pub mod target;
 #[cfg(test)]
 mod tests;
 
-use borough_proto::wire;
+use borough_proto::wire::{self, Fault, FaultCode};
 
 fn chain_lost() -> wire::BackupReply {
     wire::BackupReply { chain_lost: true, ..Default::default() }
+}
+
+/// A standby's collections are closed, so its backup would be empty. Workers of every release give up on this fault.
+pub(crate) fn refuse_standby(map: &wire::ClusterMap) -> Result<(), Fault> {
+    if map.restores.iter().any(|restore| restore.standby.is_some()) {
+        return Err(Fault::new(FaultCode::Invalid, borough_proto::standby::NO_COPY));
+    }
+    Ok(())
 }

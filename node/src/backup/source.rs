@@ -169,3 +169,17 @@ pub async fn progress(leader: &Leader, slice: wire::Install) -> Result<wire::Bac
         read(leader, move |storage| install::progress(&slice, |key| storage.space.get(key))).await?;
     Ok(wire::BackupReply { number, ..Default::default() })
 }
+
+/// How far this shard has built an index.
+///
+/// # Errors
+/// As [`page`].
+pub(crate) async fn index_progress(leader: &Leader, id: u32) -> Result<wire::BackupReply, Fault> {
+    let index = leader.machine().indexes.load().all().find(|index| index.info.id == id).cloned();
+    let Some((index, shard)) = index.zip(leader.map().shard(leader.id()).cloned()) else {
+        return Ok(wire::BackupReply::default());
+    };
+    let (progress, _) =
+        read(leader, move |storage| state::index::progress(&storage.space, &index, &shard)).await?;
+    Ok(wire::BackupReply { index_progress: Some(progress), ..Default::default() })
+}

@@ -14,7 +14,7 @@ pub mod operations;
 pub(crate) mod replicas;
 pub mod reshard;
 mod security;
-mod standby;
+pub(crate) mod standby;
 mod subscriptions;
 
 /// The collection that exists from the start.

@@ -10,6 +10,7 @@ mod mended;
 mod replica;
 pub mod report;
 mod shards;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -112,15 +113,19 @@ impl Survivors {
             "these directories hold no readable shard{}",
             report.damage.iter().map(|damage| format!("\n{}", damage.detail)).collect::<String>()
         );
-        let mut definitions = cut::definitions(map.wire().clone());
+        let mut opened = map.wire().clone();
+        let round = standby::open(&mut opened, &mut report);
+        let mut definitions = cut::definitions(opened);
         shards::add_unknown_collections(&map, &shards, &mut definitions, &mut report)?;
         transactions::resolve(&map, &definitions, &mut shards, &mut report, observer)?;
-        let time_ms = shards.iter().map(|shard| shard.header.time_ms).max().unwrap_or(0);
+        let newest_ms = shards.iter().map(|shard| shard.header.time_ms).max().unwrap_or(0);
+        let time_ms = round.as_ref().map_or(newest_ms, |round| round.time_ms);
         let mut reader = Reader {
             check: IndexCheck::new(&definitions, time_ms, replayer.new_space()?),
             definitions: &definitions,
             positions: Positions::default(),
             missing: BTreeMap::new(),
+            floor: round.as_ref().map_or(0, |round| round.floor),
             report: &mut report,
         };
         observer(Progress::Reading(shards.len()))?;
@@ -130,7 +135,8 @@ impl Survivors {
         }
         let Reader { check, positions, missing, .. } = reader;
         check.finish(&mut definitions, &mut report)?;
-        for info in map.wire().collections.iter().filter(|info| map.restore_of(info.id).is_some()) {
+        let is_left_out = |id| round.is_none() && map.restore_of(id).is_some();
+        for info in map.wire().collections.iter().filter(|info| is_left_out(info.id)) {
             report.notes.push(format!("collection {} is left out, because it was being restored", info.name));
         }
         let (positions, definitions) = (Some((&positions).into()), Some(definitions));
@@ -186,6 +192,8 @@ struct Reader<'a> {
     positions: Positions,
     /// As in [`wire::Cut`].
     missing: BTreeMap<u64, u64>,
+    /// The highest version that a standby's primary had given out.
+    floor: u64,
     report: &'a mut Report,
 }
 
@@ -194,6 +202,9 @@ impl Reader<'_> {
         let mut collections: Vec<_> = self.definitions.collections.iter().map(|info| info.id).collect();
         collections.sort_unstable();
         let (origin, mut documents) = (hash_id(&self.definitions.cluster_id), 0);
+        // A standby's subscriptions count as being restored.
+        let is_standby = self.report.standby.is_some();
+        let is_wanted = |info: &wire::SubscriptionInfo| is_standby || !info.restoring;
         for &range in &shard.parts {
             let selection = Selection {
                 collections: collections.clone(),
@@ -202,7 +213,7 @@ impl Reader<'_> {
                 bytes_max: PAGE_BYTES,
             };
             // The header that gives the position may be unreadable, so the records count too.
-            let mut position = shard.header.end_of(shard.next_index);
+            let mut position = shard.header.end_of(shard.next_index).max(self.floor);
             let mut cursor = Some(Bytes::new());
             while let Some(after) = cursor {
                 let records;
@@ -215,7 +226,8 @@ impl Reader<'_> {
             let mut cursor = Some(Bytes::from_static(backlogs::FIRST_CURSOR));
             while let Some(after) = cursor {
                 let events;
-                (events, cursor) = backlogs::page(&shard.view, &selection.hashes, after, PAGE_BYTES)?;
+                (events, cursor) =
+                    backlogs::page_of(&shard.view, &selection.hashes, after, PAGE_BYTES, is_wanted)?;
                 let records = events.iter().filter_map(|event| event.record.as_ref());
                 position = records.map(|record| record.position).fold(position, u64::max);
                 let copies = events.into_iter().map(|event| source::copy_of_backlog(event, origin));

@@ -20,6 +20,19 @@ pub struct Report {
     /// Logs and engines that could not be read to their end.
     pub damage: Vec<Damage>,
     pub notes: Vec<String>,
+    /// Set if the cluster was a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Standby>,
+}
+
+/// The cut that a standby held. Its primary's later writes are lost, however complete the shards are.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Standby {
+    pub cut: u64,
+    pub time: String,
+    /// How the data may differ from the primary's at that cut. Empty unless the standby was installing one.
+    pub caveats: Vec<String>,
 }
 
 /// Both ends are included.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Peer, Trust};
-use crate::backup::{chains, cut::Cuts, phases, source, target};
+use crate::backup::{chains, cut::Cuts, phases, refuse_standby, source, target};
 use crate::clock::now_ms;
 use crate::control::{events, meta_leader};
 use crate::node::Node;
@@ -74,6 +74,9 @@ impl BackupService {
         match call {
             None => Ok(done(())),
             Some(Call::Catalog(change)) => {
+                if matches!(change.action, Some(wire::backup_change::Action::StartChain(_))) {
+                    refuse_standby(self.node.map.get().wire())?;
+                }
                 self.propose(Change::Backup(wire::BackupChange { stamp_ms: now_ms(), ..change }), deadline)
                     .await
             }
@@ -94,6 +97,7 @@ impl BackupService {
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
             Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
+            Some(Call::IndexProgress(index)) => source::index_progress(&leader()?, index).await,
             Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
             Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
         }
@@ -155,6 +159,7 @@ fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
         {
             "promote"
         }
+        Some(wire::backup_change::Action::ForcePromotion(_)) => "promote",
         _ => return,
     };
     let peer = request.extensions().get::<Arc<Peer>>().map(|peer| peer.addr).or(request.remote_addr());

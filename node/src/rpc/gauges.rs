@@ -59,6 +59,11 @@ fn cluster(node: &Node) {
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
     let age_ms = backup.map_or(0, |backup| clock::now_ms().saturating_sub(backup.time_ms));
     gauge!("borough_cluster_backup_age_seconds").set(age_ms as f64 / 1e3);
+    gauge!("borough_cluster_standby").set(u8::from(details.standby.is_some()));
+    let lag = details.standby.map_or(0.0, |standby| {
+        standby.lag_seconds.unwrap_or(clock::now_ms().saturating_sub(standby.time_ms) as f64 / 1e3)
+    });
+    gauge!("borough_cluster_standby_lag_seconds").set(lag);
     for kind in ["rebalance", "drain", "repair", "split", "merge"] {
         let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
         let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);

@@ -64,6 +64,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
             "closing a deleted collection on every shard before its name is reused",
             "the fixes that keep jobs from running early, out of order or after they were cancelled",
             "index builds that refuse no write for its type",
+            "a standby that keeps its cut during a full load and remembers its promotion",
         ],
     ),
 ];

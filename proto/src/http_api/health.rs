@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::ClusterStatus;
-use crate::conditions::{self, Condition, Severity};
+use crate::conditions::{self, Condition, Severity, text};
+use crate::wire::{self, standby::Phase};
 
 /// The most events that a cluster keeps.
 pub const EVENTS_MAX: usize = 500;
@@ -17,6 +18,9 @@ pub struct ClusterDetails {
     /// The newest finished backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
+    /// Present while the cluster is a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyInfo>,
     /// Errors first. `None` from a cluster before release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conditions: Option<Vec<Condition>>,
@@ -41,9 +45,60 @@ pub struct LastBackup {
     pub time_ms: u64,
 }
 
-impl From<&crate::wire::LastBackup> for LastBackup {
-    fn from(last: &crate::wire::LastBackup) -> Self {
+impl From<&wire::LastBackup> for LastBackup {
+    fn from(last: &wire::LastBackup) -> Self {
         Self { chain: last.chain.clone(), cut: last.cut, time_ms: last.time_ms }
+    }
+}
+
+/// How far a standby has followed its primary.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct StandbyInfo {
+    /// `loading` (a full backup), `installing`, `installed` or `promoting`.
+    pub state: String,
+    /// The id of the cluster that it follows.
+    pub primary: String,
+    /// The cut that is installed or being installed.
+    pub cut: u64,
+    /// The time of that cut, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The age of the last cut that was installed completely. Absent while there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64, required = false))]
+    pub lag_seconds: Option<f64>,
+}
+
+impl StandbyInfo {
+    /// `None` unless the cluster with this map is a standby.
+    pub fn of(map: &wire::ClusterMap, now_ms: u64) -> Option<Self> {
+        let standby = map.restores.iter().find_map(|restore| restore.standby.as_ref())?;
+        let (round, installed_ms) = (standby.round.as_ref()?, standby.installed_time_ms);
+        let state = match standby.phase() {
+            Phase::Installing if round.full => "loading",
+            Phase::Installing => "installing",
+            Phase::Installed => "installed",
+            Phase::Promoting => "promoting",
+        };
+        Some(Self {
+            state: state.to_owned(),
+            primary: round.primary.clone(),
+            cut: round.cut,
+            time_ms: round.time_ms,
+            lag_seconds: (installed_ms > 0).then(|| now_ms.saturating_sub(installed_ms) as f64 / 1e3),
+        })
+    }
+}
+
+impl std::fmt::Display for StandbyInfo {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "standby of cluster {}; {} cut {}; ", self.primary, self.state, self.cut)?;
+        match self.lag_seconds {
+            Some(seconds) => write!(f, "lag {}", text::duration(seconds as u64)),
+            None => f.write_str("no whole cut yet"),
+        }
     }
 }
 

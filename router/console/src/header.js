@@ -20,6 +20,7 @@ export function showHealth() {
   // Nodes can be up and shards healthy while every write fails, so nothing is green beside a condition.
   const fine = level || source === "router" ? "" : "healthy";
   patch(byId("health"),
+    cluster.standby && badge("standby", "Standby"),
     level && h("a", { href: "#health" }, badge(level, plural(raised, level))),
     badge(up === nodes.length ? fine : "suspect", `${up} of ${plural(nodes.length, "node")} up`),
     badge(worst === "healthy" ? fine : worst, `${plural(count(worst), "shard")} ${words(worst)}`));

@@ -5,6 +5,7 @@ import { div, h, patch } from "./dom.js";
 import { duration, number, time } from "./format.js";
 import { live, polled, watch } from "./live.js";
 import { problem } from "./problems.js";
+import { standbyCard } from "./standby.js";
 import { badge, button, card, code, facts, heading, muted } from "./ui.js";
 
 const EVENTS_SHOWN = 25;
@@ -70,7 +71,7 @@ export function health(root, _params, signal) {
     patch(root,
       heading("Health", ["The cluster checks of ", code("borough doctor"), ", backups and recent events"]),
       card("Findings", null, loaded(report, ({ findings }) => findingList(findings))),
-      backups(live.cluster),
+      standbyCard(live.cluster) ?? backups(live.cluster),
       card("Events", muted(silent.length ? `No response from node ${silent.join(", ")}` : "newest first"),
         loaded(events, ({ items }) => [
           items.length ? h("ol", { class: "events" }, items.slice(0, shown).map(eventItem)) : div("empty", "No events yet."),

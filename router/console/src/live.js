@@ -71,7 +71,7 @@ async function fallBackToRouter() {
   const view = JSON.parse(await get("/admin/v1/cluster?source=router"));
   const nodes = withKnownFigures(view.nodes, live.cluster?.nodes);
   const shards = withKnownFigures(view.shards, live.cluster?.shards);
-  live.cluster = { ...view, ...live.cluster, nodes, shards, conditions: view.conditions };
+  live.cluster = { ...view, ...live.cluster, nodes, shards, conditions: view.conditions, standby: view.standby };
   live.source = "router";
 }
 

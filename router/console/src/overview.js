@@ -7,6 +7,7 @@ import { SAMPLES_MAX, live, members, polled, staleNotice, total, watch } from ".
 import { isOpen, operationTable } from "./operations.js";
 import { problem } from "./problems.js";
 import { shardMap } from "./shards.js";
+import { standbyCard } from "./standby.js";
 import { badge, card, code, heading, muted, table } from "./ui.js";
 
 const CONDITIONS_SHOWN = 3;
@@ -70,6 +71,7 @@ export function overview(root, _params, signal) {
     const columns = ["Node", "State", "Address", "Zone", "Shards led", "Data", "Disk free", "Cache hits", "Version"];
     patch(root, heading("Overview", cluster && summary(cluster)), staleNotice(), cluster && [
       conditions.length > 0 && conditionList(conditions),
+      standbyCard(cluster),
       div("charts", chart("Reads", "cluster", "reads"), chart("Writes", "cluster", "writes"),
         chart("Errors", "this router", "errors"), chart("p99", "this router", "p99", duration)),
       card("Nodes", muted("Cluster ", code(cluster.clusterId)), table("Nodes", columns, members(cluster).map(nodeRow))),

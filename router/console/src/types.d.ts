@@ -28,10 +28,12 @@ export interface Cluster {
   shards: Shard[];
   operations: Operation[];
   backup?: { chain: string; cut: number; timeMs: number };
+  standby?: Standby;
   /** Absent while the meta leader runs an older release. */
   conditions?: Condition[];
 }
 
+export interface Standby { state: string; primary: string; cut: number; timeMs: number; lagSeconds?: number }
 export interface Condition { kind: string; severity: string; subject: string; message: string; remedy: string }
 export interface Finding { check: string; level: string; problem?: string; fix?: string }
 export interface ClusterEvent { timeMs: number; kind: string; severity?: string; message: string }

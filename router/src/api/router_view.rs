@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use borough_proto::exchange::fence::Run;
-use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus};
+use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus, StandbyInfo};
 use borough_proto::wire::{NodeInfo, NodeState, ReplicaRole, ShardInfo};
 use borough_proto::{NodeId, ShardId, conditions, token};
 use tokio::time::Instant;
@@ -37,6 +37,7 @@ pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
         shards,
         operations: Vec::new(),
     };
+    view.standby = StandbyInfo::of(map.wire(), token::now_ms());
     view.conditions = Some(conditions::of_status(&view.base, map.meta(), token::now_ms()));
     Ok(view)
 }

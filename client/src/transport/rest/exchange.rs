@@ -12,6 +12,7 @@ use borough_proto::budget::Budget;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits;
+use borough_proto::problem::ProblemKind;
 use bytes::Bytes;
 use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
@@ -151,7 +152,10 @@ impl Rest {
                 Next::Elsewhere => pauses.next().unwrap_or(PAUSE_MAX),
                 Next::After(least) => pauses.next().unwrap_or(PAUSE_MAX).max(least),
             };
-            if pause >= until.saturating_duration_since(Instant::now()) {
+            // A restore or a standby outlasts most calls. A last attempt without enough time would hide that reason.
+            let is_closed = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::RESTORING);
+            let needed = if is_closed { pause * 2 } else { pause };
+            if needed >= until.saturating_duration_since(Instant::now()) {
                 return Err(error);
             }
             tracing::debug!(operation = %call.operation, attempts, ?pause, %error, "retrying");

@@ -25,7 +25,12 @@ pub fn describe(cut: &CutSummary, report: &Report, location: &str) -> String {
     let (partial, in_doubt): (Vec<_>, Vec<_>) = report.transactions.iter().partition(|found| found.partial);
     let missing = report.missing_ranges.iter().map(|range| format!("{} to {}", range.first, range.last));
     let damage = report.damage.iter().map(|damage| format!("{}: {}", damage.directory, damage.detail));
+    let standby = report.standby.iter().flat_map(|standby| {
+        let lost = format!("its primary's writes after cut {} of {} are lost", standby.cut, standby.time);
+        std::iter::once(lost).chain(standby.caveats.iter().cloned())
+    });
     let sections = [
+        section("This cluster was a standby", standby),
         section("Lost: the documents of these hash ranges, and their parts of all transactions", missing),
         section(
             "May be lost: later writes to these shards, which lack an intact quorum",
@@ -46,7 +51,8 @@ pub fn describe(cut: &CutSummary, report: &Report, location: &str) -> String {
         section("Notes", report.notes.iter()),
     ];
     text += &sections.concat();
-    if report.missing_ranges.is_empty() && report.shards.iter().all(|shard| shard.complete) {
+    let is_complete = report.missing_ranges.is_empty() && report.shards.iter().all(|shard| shard.complete);
+    if is_complete && report.standby.is_none() {
         text += "\nA quorum of every shard was read, so no acknowledged write is lost.\n";
     }
     text + &format!(

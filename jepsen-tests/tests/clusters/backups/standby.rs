@@ -1,5 +1,7 @@
 //! A warm standby follows its primary's backups, and equals it at one cut when it is promoted.
 
+mod forced;
+
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
@@ -29,7 +31,9 @@ struct Sites {
 
 impl Sites {
     async fn start() -> Result<Self> {
-        let standby = Cluster::start(Options { nodes: 1, replicas: 1, shards: 3, ..options() });
+        let mut options = Options { nodes: 1, replicas: 1, shards: 3, ..options() };
+        options.env.push(("BOROUGH_STANDBY_LAG_MAX".into(), "1s".into()));
+        let standby = Cluster::start(options);
         let (primary, standby) = tokio::try_join!(Box::pin(one_node()), Box::pin(standby))?;
         let from = Shell::new(&primary, "backups");
         Ok(Self { to: Shell::new(&standby, &from.backup), from, primary, standby })
@@ -131,6 +135,10 @@ async fn follows_definitions_and_unique_values_across_chains() -> Result<()> {
 
     to.says("standby promote --from @", "tokens are not copied").await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
+    for line in ["standby promote --from @", "standby promote --installed"] {
+        to.says(line, &format!("already promoted at cut {last} ")).await?;
+    }
+    from.fails("standby promote --installed --force", "not a standby").await?;
     check_eq!(state(new).await?, state(old).await?);
     check_eq!(to.export("members").await?, from.export("members").await?);
     to.ok("cluster check --indexes").await?;
@@ -231,7 +239,10 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     check_eq!(sites.status().await?["state"], "promoting");
     ensure!(!worker.stderr().contains("has been promoted"), "{}", worker.stderr());
     until(HEAL_LIMIT, "doctor to report it", || sites.to.fails("doctor", "standby promote")).await?;
-    sites.to.says("standby promote --from @", "promoted at cut 2").await?;
+    // The primary is still running.
+    sites.cut("").await?;
+    let printed = sites.to.says("standby promote --from @", "promoted at cut 2").await?;
+    ensure!(printed.contains("warning: the primary has gone on to cut 3"), "{printed}");
     until(HEAL_LIMIT, "doctor to pass", || sites.to.ok("doctor")).await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
@@ -279,6 +290,7 @@ async fn late_cuts_gaps_and_damage() -> Result<()> {
     from.ok("put timers a {} --ttl 2s").await?;
     sites.follow(&worker, "").await?;
     ensure!(worker.stderr().contains("is loaded in full"), "{}", worker.stderr());
+    ensure!(!to.ok("collection list").await?.contains("~previous"));
     ensure!(worker.terminate(HEAL_LIMIT).await?.success());
 
     until(HEAL_LIMIT, "the expiry", || old.get("/v1/timers/a").expect(404)).await?;
@@ -331,9 +343,32 @@ async fn a_standby_that_is_behind_gets_every_cut_before_the_damage() -> Result<(
     fs::remove_dir_all(&from.backup)?;
     to.says("standby status --from @", "installed cut 5 ").await?;
     to.fails("standby promote --from @", "--installed").await?;
-    to.says("standby promote --installed", "promoted at cut 5").await?;
+    Box::pin(role_and_lag_show_without_a_worker(&sites)).await?;
+    let printed = to.says("standby promote --installed", "promoted at cut 5").await?;
+    ensure!(printed.contains("warning: this cannot be undone"), "{printed}");
     check_eq!(to.ok("count users").await?.trim(), "4");
-    Ok(())
+    to.says("standby promote --from @", "already promoted at cut 5").await?;
+    check_eq!(sites.standby.nodes[0].metric("borough_cluster_standby").await?, Some(0.0));
+
+    // Now it can be backed up, and those backups are not the ones that it followed.
+    to.ok("backup run --to @").await?;
+    to.fails("standby promote --from @", "other backups").await.map(drop)
+}
+
+async fn role_and_lag_show_without_a_worker(Sites { standby, to, .. }: &Sites) -> Result<()> {
+    let report =
+        until(HEAL_LIMIT, "a warning", || to.says("doctor", "the standby's last whole cut is")).await?;
+    ensure!(report.contains("backups: standby of cluster "), "{report}");
+    to.says("cluster status", "installed cut 5; lag ").await?;
+    for path in ["/admin/v1/cluster", "/admin/v1/cluster?source=router"] {
+        let status = standby.http().get(path).expect(200).await?.json()?["standby"].take();
+        ensure!(status["cut"] == 5 && status["lagSeconds"].as_f64() > Some(1.0), "{status}");
+    }
+    check_eq!(standby.nodes[0].metric("borough_cluster_standby").await?, Some(1.0));
+    ensure!(standby.nodes[0].metric("borough_cluster_standby_lag_seconds").await? > Some(1.0));
+    let refusal = to.fails("get users 2", "belongs to a standby").await?;
+    ensure!(!refusal.contains("no response"), "{refusal}");
+    Shell::new(standby, "copy").fails("backup run --to @", "is a standby").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -349,6 +384,8 @@ async fn a_collection_that_the_primary_is_restoring_is_reported_as_missing() -> 
         sites.follow(&worker, "").await?;
     }
     check_eq!(worker.stderr().matches(NOTICE).count(), 1, "{}", worker.stderr());
+    // It has no collection that could refuse.
+    sites.to.fails("export --all", "is a standby").await?;
     sites.to.says("standby promote --from @", NOTICE).await?;
     sites.to.ok("restore --from @ --cut 1 --collection users").await?;
     sites.to.ok("get users 1").await.map(drop)

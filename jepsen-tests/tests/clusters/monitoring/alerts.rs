@@ -163,6 +163,8 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     cluster.http().create_collection("full", &json!({"maxBytes": 3})).await?;
     cluster.http().put("/v1/full/1", &json!({})).expect(201).await?;
     prometheus.expect(&["CollectionNearQuota"]).await?;
+    Box::pin(stalled_standby(&backups, &mut prometheus)).await?;
+    prometheus.scrape_nodes(&cluster)?;
     failing_backups(&mut cluster, &backups, &mut prometheus).await?;
     damaged_replica(&mut cluster, &mut prometheus).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
@@ -230,6 +232,19 @@ async fn back_up(cluster: &Cluster, to: &Path, succeeds: bool) -> Result<()> {
     let output = run_plain(&["backup", "run", "--one-off", "--router", router, "--to", &to]).await?;
     check_eq!(output.status.success(), succeeds, "{output:?}");
     Ok(())
+}
+
+/// No further cut arrives.
+async fn stalled_standby(backups: &Path, prometheus: &mut Prometheus) -> Result<()> {
+    let env = env(&[("BOROUGH_STANDBY_LAG_MAX", "1s")]);
+    let standby =
+        Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, env, ..Options::default() }).await?;
+    let args =
+        ["standby", "run", "--from", &backups.to_string_lossy(), "--router", standby.router.http.base()]
+            .map(str::to_owned);
+    let _worker = Process::start("standby", standby.dir(), &args, &[])?;
+    prometheus.scrape_nodes(&standby)?;
+    prometheus.expect(&["StandbyBehind"]).await
 }
 
 async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut Prometheus) -> Result<()> {

@@ -1,24 +1,17 @@
-//! Missing, stale and failing backups, and a standby's unfinished promotion. The first three are only warnings, because
-//! a cluster may be backed up by other means.
+//! Missing, stale and failing backups. They are only warnings, because a cluster may be backed up by other means.
 
 use borough_proto::conditions::{Condition, Kind, text};
-use borough_proto::wire::standby::Phase;
 
 use super::Facts;
 
 const BACK_UP: &str =
     "run `borough backup run --to LOCATION` regularly, or set backup-age-max to 0s if you need no backups";
 const RETRY: &str = "remove the cause, then run `borough backup run --to LOCATION`";
-const PROMOTE: &str = "if `borough standby promote` has stopped, run it again";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
-    let standby = facts.map.restores.iter().find_map(|restore| restore.standby.as_ref());
-    if standby.is_some_and(|standby| standby.phase() == Phase::Promoting) {
-        let message = "the standby's promotion has not finished, so it neither follows the primary nor serves documents";
-        return vec![Kind::PROMOTION_UNFINISHED.error("cluster", message, PROMOTE)];
-    }
-    // A backup of a standby would lack its collections.
-    if facts.config.backup_age_max.is_zero() || standby.is_some() {
+    let is_standby = facts.map.restores.iter().any(|restore| restore.standby.is_some());
+    // A standby cannot be backed up.
+    if facts.config.backup_age_max.is_zero() || is_standby {
         return Vec::new();
     }
     let last_ms = facts.catalog.last_backup.as_ref().map(|last| last.time_ms);

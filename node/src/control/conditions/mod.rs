@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use borough_proto::conditions::{self, Condition};
-use borough_proto::http_api::{ClusterDetails, ClusterStatus};
+use borough_proto::http_api::{ClusterDetails, ClusterStatus, StandbyInfo};
 use borough_proto::{NodeId, wire};
 
 use crate::clock::now_ms;
@@ -27,6 +27,8 @@ mod jobs;
 mod nodes;
 
 mod quotas;
+
+mod standby;
 
 mod zones;
 
@@ -50,6 +52,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     zones::conditions,
 
     backups::conditions,
+
+    standby::conditions,
 ];
 
 /// Everything that a rule may depend on.
@@ -83,6 +87,7 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     details.backup = catalog.last_backup.as_ref().map(Into::into);
     let mut raised = Vec::new();
     if let Some(map) = &catalog.map {
+        details.standby = StandbyInfo::of(map, now_ms);
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));
     }

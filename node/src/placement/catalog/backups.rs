@@ -32,6 +32,8 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
         Some(Action::FinishRestore(id)) => finish_restore(catalog, id),
         Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),
         Some(Action::AdvanceStandby(advance)) => standby::advance(catalog, &advance, stamp_ms),
+        Some(Action::ForcePromotion(round)) => standby::force_promotion(catalog, round),
+        Some(Action::BuildIndexes(_)) => standby::build_indexes(catalog, stamp_ms),
         None => Ok(()),
     };
     expire(catalog, stamp_ms);
@@ -133,6 +135,11 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64) -> Result<(), String> {
     let Some(restore) = map.restores.iter().find(|restore| restore.id == id) else { return Ok(()) };
     if remaining(restore, &map.collections) < restore.collections.len() {
         return Err("a collection was deleted during the restore; run it again".to_owned());
+    }
+    // Older replicas would drop it (I5).
+    if let Some(standby) = restore.standby.clone().filter(|_| map.format >= borough_proto::format::V4) {
+        map.promoted =
+            Some(Box::new(wire::Standby { collections: Vec::new(), indexes: Vec::new(), ..standby }));
     }
     map.restores.retain(|restore| restore.id != id);
     map.epoch += 1;

@@ -24,6 +24,14 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
             action: Some(wire::backup_change::Action::BeginRound(_)),
             ..
         })) => format::V3,
+        Some(Change::Backup(wire::BackupChange {
+            action:
+                Some(
+                    wire::backup_change::Action::ForcePromotion(_)
+                    | wire::backup_change::Action::BuildIndexes(_),
+                ),
+            ..
+        })) => format::V4,
         Some(Change::PutCollection(put)) if put.collection.as_ref().is_some_and(sets_quota) => format::V3,
         Some(Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }))
             if !index.is_plain() =>

@@ -2,9 +2,12 @@
 //!
 //! A change that is repeated or late does nothing, so several workers and a promotion can run at once.
 
+mod previous;
+
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use borough_proto::format;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::standby::Phase;
 use borough_proto::wire::{self, IndexInfo, IndexState, backup_change::Action};
@@ -78,11 +81,19 @@ pub(super) fn begin_round(
     });
     let mut standby = restore.standby.take().unwrap_or_default();
     if round.full {
-        standby = wire::Standby::default();
+        // Older replicas delete the collections (I5).
+        if map.format >= format::V4 && restore.previous.is_none() && standby.installed_time_ms > 0 {
+            previous::keep(map, &mut restore, standby);
+        }
+        let kept = restore.previous.as_ref().and_then(|previous| previous.standby.as_ref());
+        let installed_time_ms = kept.map_or(0, |kept| kept.installed_time_ms);
+        standby = wire::Standby { installed_time_ms, ..Default::default() };
     }
+    let hidden = previous::Hidden::take(map, &restore);
     (standby.phase, standby.round) = (Phase::Installing.into(), Some(round));
     define(&mut draft, &mut restore, &mut standby, begin, stamp_ms)?;
     let map = map_of(&mut draft)?;
+    hidden.put_back(map);
     map.restores.push(wire::Restore { standby: Some(standby), ..restore });
     map.epoch += 1;
     *catalog = draft;
@@ -180,12 +191,50 @@ pub(super) fn advance(catalog: &mut wire::Catalog, to: &wire::AdvanceStandby, st
     standby.set_phase(to.phase());
     standby.installed_time_ms = standby.round.as_ref().map_or(0, |round| round.time_ms);
     let map = map_of(&mut draft)?;
+    map.epoch += 1;
     if let Some(restore) = map.restores.first_mut() {
         restore.standby = Some(standby);
+        if let Some(previous) = restore.previous.take() {
+            previous::delete(map, &previous.collections);
+        }
     }
-    map.epoch += 1;
     *catalog = draft;
     Ok(())
+}
+
+pub(super) fn force_promotion(catalog: &mut wire::Catalog, round: u64) -> Refusable {
+    let map = map_of(catalog)?;
+    if state(map).is_some_and(|standby| round_number(standby) == round) {
+        abandon_round(map);
+    }
+    Ok(())
+}
+
+/// Begins the promotion of a standby that is inside a round, with the best that it holds. Any other is left as it is.
+pub(crate) fn abandon_round(map: &mut wire::ClusterMap) {
+    let is_installing = |restore: &mut wire::Restore| {
+        restore.standby.as_ref().is_some_and(|standby| standby.phase() == Phase::Installing)
+    };
+    let Some(mut restore) = map.restores.pop_if(is_installing) else { return };
+    map.epoch += 1;
+    let abandoned_cut = previous::fall_back(map, &mut restore).unwrap_or(0);
+    let standby = restore.standby.get_or_insert_default();
+    let partial = standby.phase() == Phase::Installing;
+    if partial {
+        // Only the documents' states at the cut have claims, and the others may share a unique value.
+        map.indexes.retain(|index| !index.has_claims());
+    }
+    standby.forced = Some(wire::ForcedPromotion { partial, abandoned_cut });
+    standby.set_phase(Phase::Promoting);
+    map.restores.push(restore);
+}
+
+/// A step of its own, because a worker can install records until the shards have ended the installation. A build
+/// that had passed them would not claim their values.
+pub(super) fn build_indexes(catalog: &mut wire::Catalog, stamp_ms: u64) -> Refusable {
+    let is_forced = |standby: &&wire::Standby| standby.forced.is_some();
+    let Some(standby) = state(map_of(catalog)?).filter(is_forced).cloned() else { return Ok(()) };
+    create_indexes(catalog, &standby, stamp_ms, |_| true)
 }
 
 #[cfg(test)]
@@ -242,5 +291,108 @@ mod tests {
             catalog.map.as_ref().unwrap().collections.iter().map(|info| info.id).collect::<Vec<_>>(),
             [3]
         );
+    }
+
+    /// A round whose cut has a collection with a unique index, a plain one and a subscription.
+    fn full_cut(number: u64, full: bool) -> Action {
+        let Action::BeginRound(mut begin) = round(number, full) else { unreachable!() };
+        let (cut, time_ms, floor) = (number, number * 1000, number * 10);
+        begin.round = Some(wire::StandbyRound { number, full, cut, time_ms, floor, ..Default::default() });
+        for name in ["unique", "plain"] {
+            begin.indexes.push(IndexInfo {
+                collection: 7,
+                name: name.into(),
+                fields: vec![wire::IndexField { path: name.into(), ..Default::default() }],
+                unique: name == "unique",
+                state: IndexState::Ready.into(),
+                ..Default::default()
+            });
+        }
+        let info = Some(wire::SubscriptionInfo { id: 9, name: "mail".into(), ..Default::default() });
+        begin.subscriptions.push(wire::RestoredSubscription {
+            info,
+            collection: "posts".into(),
+            ..Default::default()
+        });
+        begin.changes.insert(7, wire::Images::After.into());
+        Action::BeginRound(begin)
+    }
+
+    /// A standby that has installed its first cut, and its map at that moment.
+    fn loaded(format: u32) -> (wire::Catalog, wire::ClusterMap) {
+        let mut catalog = catalog();
+        catalog.map.as_mut().unwrap().format = format;
+        apply(&mut catalog, full_cut(1, true));
+        apply(&mut catalog, advance(1, Phase::Installed));
+        let map = catalog.map.clone().unwrap();
+        (catalog, map)
+    }
+
+    fn names(catalog: &wire::Catalog) -> Vec<&str> {
+        let map = catalog.map.as_ref().unwrap();
+        let collections = map.collections.iter().map(|info| &*info.name);
+        collections.chain(map.subscriptions.iter().map(|info| &*info.name)).collect()
+    }
+
+    #[test]
+    fn a_full_load_keeps_the_previous_cut_until_it_ends() {
+        let (catalog, first) = &mut loaded(format::V4);
+        for number in [2, 3] {
+            apply(catalog, full_cut(number, true));
+            assert_eq!(names(catalog), ["posts~previous", "posts", "mail~previous", "mail"]);
+            let map = catalog.map.as_ref().unwrap();
+            assert!(map.collections.iter().all(|info| map.restores[0].closes(info.id)));
+            assert!(map.subscriptions.iter().all(|info| info.restoring));
+            assert_eq!(
+                (&map.indexes[..2], state(map).unwrap().installed_time_ms),
+                (&first.indexes[..], 1000)
+            );
+        }
+
+        let mut forced = catalog.clone();
+        assert_eq!(apply(&mut forced, Action::ForcePromotion(2)), Some((3, Phase::Installing)));
+        assert_eq!(apply(&mut forced, Action::ForcePromotion(3)), Some((3, Phase::Promoting)));
+        apply(&mut forced, Action::FinishRestore(1));
+        assert_eq!(names(&forced), ["posts", "mail"]);
+        let map = forced.map.unwrap();
+        assert_eq!((&map.collections, &map.indexes), (&first.collections, &first.indexes));
+        assert_eq!(map.changes.unwrap().collections, first.changes.as_ref().unwrap().collections);
+        let promoted = map.promoted.unwrap();
+        assert_eq!(promoted.forced, Some(wire::ForcedPromotion { partial: false, abandoned_cut: 3 }));
+        assert_eq!(promoted.round.map(|round| (round.cut, round.floor)), Some((1, 30)));
+
+        apply(catalog, advance(3, Phase::Installed));
+        assert_eq!(names(catalog), ["posts", "mail"]);
+        assert_ne!(catalog.map.as_ref().unwrap().collections, first.collections);
+    }
+
+    #[test]
+    fn below_format_4_nothing_is_kept() {
+        let (catalog, _) = &mut loaded(format::V3);
+        apply(catalog, full_cut(2, true));
+        assert_eq!(names(catalog), ["posts", "mail"]);
+        for action in [advance(2, Phase::Installed), advance(2, Phase::Promoting), Action::FinishRestore(1)] {
+            apply(catalog, action);
+        }
+        assert_eq!(catalog.map.as_ref().map(|map| (map.format, map.promoted.is_some())), Some((3, false)));
+    }
+
+    #[test]
+    fn a_partial_cut_gets_new_claims_after_the_installation_has_ended() {
+        // The second case is a round that damage interrupted, followed by a full load.
+        for last in [2, 3] {
+            let (catalog, first) = &mut loaded(format::V4);
+            for number in 2..=last {
+                apply(catalog, full_cut(number, number == 3));
+            }
+            apply(catalog, Action::ForcePromotion(last));
+            assert_eq!(apply(catalog, advance(last, Phase::Installed)), Some((last, Phase::Promoting)));
+            let map = catalog.map.as_ref().unwrap();
+            assert!(state(map).unwrap().is_partial() && map.indexes.iter().all(|index| !index.unique));
+            apply(catalog, Action::BuildIndexes(true));
+            let indexes = &catalog.map.as_ref().unwrap().indexes;
+            let unique = indexes.iter().find(|index| index.unique).unwrap();
+            assert!(indexes.len() == 2 && unique.id >= first.next_collection, "{indexes:?}");
+        }
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     for info in subscriptions.iter_mut().filter(|info| info.dead_letters != 0 && !exists(info.dead_letters)) {
         (info.dead_letters, info.max_attempts, info.revision) = (0, 0, *epoch);
     }
-    let is_closed = |id: u32| restores.iter().any(|restore| restore.collections.contains(&id));
+    let is_closed = |id: u32| restores.iter().any(|restore| restore.closes(id));
     for info in subscriptions.iter_mut().filter(|info| info.restoring && !is_closed(info.collection)) {
         (info.restoring, info.revision) = (false, *epoch);
     }

@@ -55,6 +55,17 @@ pub fn page<V: View + ?Sized>(
     cursor: Bytes,
     bytes_max: usize,
 ) -> Result<(Vec<BacklogChange>, Option<Bytes>), StoreError> {
+    page_of(view, hashes, cursor, bytes_max, |info| !info.restoring)
+}
+
+/// A [`page`] of the subscriptions that are `wanted`.
+pub(crate) fn page_of<V: View + ?Sized>(
+    view: &V,
+    hashes: &RangeInclusive<u64>,
+    cursor: Bytes,
+    bytes_max: usize,
+    wanted: impl Fn(&wire::SubscriptionInfo) -> bool,
+) -> Result<(Vec<BacklogChange>, Option<Bytes>), StoreError> {
     let (queues, mut found, mut bytes) = (Queues::load(view)?, Vec::new(), 0);
     let rest = |prefix: &'static [u8]| {
         let from = Bound::Excluded(cursor.clone().max(Bytes::from_static(prefix)));
@@ -68,7 +79,7 @@ pub fn page<V: View + ?Sized>(
             removal(&key).filter(|change| hashes.contains(&change.hash))
             && let Some(&QueuedEvent { subscription, event }) = events.first()
             && let Some(queue) =
-                queues.get(subscription).filter(|queue| !queue.removed && !queue.info.restoring)
+                queues.get(subscription).filter(|queue| !queue.removed && wanted(&queue.info))
         {
             if due_ms != 0 {
                 found.push(BacklogChange { due_ms, ..added(events, changes::decode(value)?) });

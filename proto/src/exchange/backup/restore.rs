@@ -67,6 +67,35 @@ impl BackupClient {
         self.change("standby", Duration::ZERO, Action::AdvanceStandby(advance)).await.map(drop)
     }
 
+    /// Begins the promotion of a standby, if it is still installing this round.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn force_promotion(&self, round: u64) -> Result<(), BackupError> {
+        self.change("standby", Duration::ZERO, Action::ForcePromotion(round)).await.map(drop)
+    }
+
+    /// Creates the indexes that a forced promotion lacks. Call [`Self::raise`] first.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn build_standby_indexes(&self) -> Result<(), BackupError> {
+        self.change("standby", Duration::ZERO, Action::BuildIndexes(true)).await.map(drop)
+    }
+
+    /// How far each shard has built an index.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn index_progress(&self, index: u32) -> Result<Vec<wire::IndexProgress>, BackupError> {
+        let (map, mut all) = (self.map().await?, Vec::new());
+        for shard in map.shards() {
+            let reply = self.call(Some((shard.first, shard.last)), Call::IndexProgress(index)).await?;
+            all.push(reply.index_progress.unwrap_or_default());
+        }
+        Ok(all)
+    }
+
     /// The step of a slice at which to continue: all earlier ones are installed. 0 at first, and
     /// [`FILL_ENDED`](super::FILL_ENDED) once `raise` has begun.
     ///

@@ -5,6 +5,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { setUp, visit } from "../browser.js";
+import { Cluster } from "../cluster.js";
 
 const cluster = setUp({ nodes: 3, env: { BOROUGH_LIMITS__CUT_HOLD_MAX: "2s" } });
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -68,4 +69,18 @@ test("a node's own conditions show in its row", async (t) => {
   cluster.run("node", `--data-dir=${cluster.processes.nodes[0].dataDir}-limited`, "--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0",
     `--join=${cluster.processes.nodes[0].addr}`, "--set=limits.idempotency-bytes-max=65536");
   await user.seesRow(/Node 4 up keys evicted/);
+});
+
+test("a standby shows its role and lag, and is not told to take backups", async (t) => {
+  const [standby, dir] = [new Cluster(), mkdtempSync(`${tmpdir()}/borough-backups-`)];
+  t.after(() => standby.stop().then(() => rmSync(dir, { recursive: true })));
+  await standby.start({ shards: 1, env: { BOROUGH_STANDBY_LAG_MAX: "1s" } });
+  assert.equal(await backUp(dir), 0);
+  standby.run("standby", "run", `--router=${standby.url}`, `--from=${dir}`);
+  const user = await visit(t, standby);
+  await user.page.locator("#health").getByText("Standby").waitFor();
+  await user.sees("the standby's last whole cut is");
+  await user.press("Health", "link");
+  await user.sees("1, installed");
+  assert.equal(await user.page.getByText("No backup has finished").count(), 0);
 });

@@ -1,0 +1,244 @@
+//! Promotes a standby: at a whole cut if it can, and by force with whatever it holds.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_proto::wire::standby::Phase::{Installed, Promoting};
+use borough_proto::wire::{self, IndexState, StandbyRound};
+use borough_proto::{ClusterMap, format};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::{NO_STANDBY, Standby, View, mark, rounds};
+use crate::format::Subscription;
+use crate::restore::wait_for_index;
+use crate::{Event, Restored, Storage, age};
+
+/// How long a running worker gets to finish its round.
+const ROUND_WAIT_MAX: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// A primary whose cut is younger is probably alive. A continuous backup takes one every 10 seconds.
+const RECENT: Duration = Duration::from_secs(15);
+/// The documents that are named for one index.
+const NAMED_MAX: usize = 20;
+
+/// The result of a promotion.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Promoted {
+    #[serde(flatten)]
+    pub restored: Restored,
+    /// The cluster had been promoted before, and nothing was changed.
+    pub repeated: bool,
+    /// How the cluster may differ from its primary at the cut. Empty unless force was needed.
+    pub caveats: Vec<String>,
+}
+
+impl Standby<'_> {
+    /// Opens the collections at the newest cut in `storage` or, without one, at the cut that is installed.
+    pub async fn promote(&mut self, storage: Option<&Storage>) -> Result<Restored> {
+        Ok(self.promote_with(storage, false).await?.restored)
+    }
+
+    /// [`Self::promote`] with a report. With `force`, neither a failing `storage` nor an unfinished cut stops it.
+    pub async fn promote_with(&mut self, storage: Option<&Storage>, force: bool) -> Result<Promoted> {
+        self.was_standby = true;
+        let repeated = self.view().await?.is_none();
+        let standby = match Box::pin(self.begin_promotion(storage, force)).await? {
+            Some(view) => Box::pin(self.finish_promotion(view)).await?,
+            None => self.client.map().await?.wire().promoted.as_deref().cloned().with_context(|| {
+                format!("{NO_STANDBY}\nhint: check --router; only data format 4 records a promotion")
+            })?,
+        };
+        let (map, round) = (self.client.map().await?, standby.round.clone().unwrap_or_default());
+        if let Some(storage) = storage {
+            if repeated {
+                refuse_other_primary(storage, &round).await?;
+            }
+            // The cluster serves already, so the promotion must not fail here.
+            drop(self.report_losses(storage, &round).await);
+            // Otherwise the mark expires.
+            drop(storage.delete(&mark::file(map.cluster_id())).await);
+        }
+        let mut caveats = standby.caveats();
+        if standby.is_partial() {
+            for index in map.wire().indexes.iter().filter(|index| index.state() != IndexState::Ready) {
+                let violations = self.violations(index.id).await.ok().flatten();
+                caveats.push(unready(&map, index, violations));
+            }
+        }
+        let restored = Restored {
+            cut: round.cut,
+            time_ms: round.time_ms,
+            collections: map.wire().collections.iter().map(|info| info.name.clone()).collect(),
+            subscriptions: map.wire().subscriptions.iter().map(|info| info.name.clone()).collect(),
+        };
+        Ok(Promoted { restored, repeated, caveats })
+    }
+
+    fn warn(&self, text: impl Into<String>) {
+        (self.observer)(Event::Warning(text.into()));
+    }
+
+    /// Returns the standby once no round can follow, or `None` if the cluster is no standby.
+    async fn begin_promotion(&mut self, mut storage: Option<&Storage>, force: bool) -> Result<Option<View>> {
+        let (mut wait_until, mut warned) = (None, false);
+        loop {
+            if let Some(from) = storage {
+                match Box::pin(self.follow(from)).await {
+                    Err(error) if force => {
+                        self.warn(format!("cannot install the newest cut: {error:#}"));
+                        storage = None;
+                    }
+                    result => drop(result?),
+                }
+            }
+            let view = match self.view().await? {
+                Some(view) if view.standby.phase() != Promoting => view,
+                other => return Ok(other),
+            };
+            let is_whole = view.standby.phase() == Installed;
+            if !is_whole {
+                let deadline = *wait_until.get_or_insert_with(|| Instant::now() + ROUND_WAIT_MAX);
+                if storage.is_some() || Instant::now() < deadline {
+                    sleep(POLL_EVERY).await;
+                    continue;
+                }
+                check_force(&view, force)?;
+            }
+            if !std::mem::replace(&mut warned, true) {
+                self.warn_of_promotion(&view, is_whole);
+            }
+            if is_whole {
+                self.client.advance_standby(view.round.number, Promoting).await?;
+            } else {
+                self.client.force_promotion(view.round.number).await?;
+            }
+        }
+    }
+
+    fn warn_of_promotion(&self, View { map, round, .. }: &View, is_whole: bool) {
+        self.warn(
+            "this cannot be undone: the cluster stops following its primary and accepts writes, and it will never \
+             get the primary's later writes",
+        );
+        if !is_whole && format::of(map) < format::V4 {
+            self.warn("this raises the data format to 4, so the nodes cannot be rolled back");
+        }
+        let age = age(round.time_ms);
+        if age < RECENT {
+            self.warn(format!(
+                "the primary took cut {} only {:.1} s ago, so it may still be running; stop it, or both clusters \
+                 accept writes",
+                round.cut,
+                age.as_secs_f64()
+            ));
+        }
+    }
+
+    async fn finish_promotion(&self, View { restore, standby, round, .. }: View) -> Result<wire::Standby> {
+        self.client.raise(restore.id, round.floor, round.time_ms).await?;
+        if standby.forced.is_some() {
+            self.client.build_standby_indexes().await?;
+        }
+        let map = self.client.map().await?;
+        for index in standby.indexes.iter().filter(|index| index.state() == IndexState::Ready) {
+            let own = map.indexes_of(index.collection).find(|own| own.name == index.name);
+            let ready = wait_for_index(self.client, index.collection, &index.name);
+            match own.filter(|_| standby.is_partial()) {
+                // Nobody can repair the documents until their collection is open.
+                Some(own) => tokio::select! {
+                    result = ready => result?,
+                    result = self.wait_until_blocked(own.id) => result?,
+                },
+                None => ready.await?,
+            }
+        }
+        self.client.finish_restore(restore.id).await?;
+        Ok(standby)
+    }
+
+    async fn wait_until_blocked(&self, index: u32) -> Result<()> {
+        while self.violations(index).await?.is_none() {
+            sleep(POLL_EVERY * 5).await;
+        }
+        Ok(())
+    }
+
+    /// How many documents block an index, and the keys of some. `None` until all are read, or if none does.
+    async fn violations(&self, index: u32) -> Result<Option<(u64, Vec<String>)>> {
+        let shards = self.client.index_progress(index).await?;
+        let count: u64 = shards.iter().map(|shard| shard.violations).sum();
+        let is_blocked = count > 0 && shards.iter().all(|shard| shard.built);
+        let keys = shards.into_iter().flat_map(|shard| [shard.duplicates, shard.bad_values].concat());
+        Ok(is_blocked.then(|| (count, keys.take(NAMED_MAX).collect())))
+    }
+
+    async fn report_losses(&mut self, storage: &Storage, round: &StandbyRound) -> Result<()> {
+        let chains = rounds::chains(storage, round).await?;
+        if let Some(newest) =
+            chains.last().and_then(|chain| chain.last()).filter(|&newest| newest > round.cut)
+        {
+            self.warn(format!(
+                "the primary has gone on to cut {newest}, which this cluster lacks; if it is still running, stop it"
+            ));
+        }
+        let (plan, _) = rounds::plan(storage, &chains, round).await?;
+        self.report_lacking(&plan.cut);
+        for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
+            if *missing > 0 {
+                let text = format!("subscription {name} had dropped {missing} events before the cut");
+                (self.observer)(Event::Notice(text));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Fails unless a standby that is inside a round may be promoted.
+fn check_force(View { map, restore, round, .. }: &View, force: bool) -> Result<()> {
+    let cut = round.cut;
+    ensure!(
+        round.number > 1,
+        "cut {cut} is only partly installed, and the standby has no earlier one; finish it with --from\nhint: if the \
+         backup is lost, stop the nodes, and `borough recover` reads the documents that have arrived"
+    );
+    let result = if restore.previous.is_some() { "what it held before" } else { "the part that has arrived" };
+    ensure!(
+        force,
+        "cut {cut} is only partly installed; finish it with --from\nhint: if the backup is lost, --force promotes the \
+         standby with {result}, and reports what may be partial"
+    );
+    // An older meta leader would ignore the command.
+    format::check_nodes_for(map.wire(), format::V4).map_err(anyhow::Error::msg)
+}
+
+/// After a failback, an old promotion must not pass for the one that the caller means.
+async fn refuse_other_primary(storage: &Storage, round: &StandbyRound) -> Result<()> {
+    let chains = rounds::chains(storage, &StandbyRound::default()).await.unwrap_or_default();
+    let primary = chains.last().and_then(|chain| chain.head.as_ref().ok()).map(|head| &head.cluster);
+    ensure!(
+        primary.is_none_or(|primary| *primary == round.primary),
+        "this cluster is not a standby, and its promotion was from other backups than {storage}\nhint: check --router"
+    );
+    Ok(())
+}
+
+fn unready(map: &ClusterMap, index: &wire::IndexInfo, violations: Option<(u64, Vec<String>)>) -> String {
+    let collection = map.wire().collections.iter().find(|info| info.id == index.collection);
+    let (name, collection) = (&index.name, collection.map_or("", |info| &info.name));
+    let Some((count, keys)) = violations else {
+        return format!("index {name} of {collection} serves no queries until its build has finished");
+    };
+    let mut named: Vec<_> = keys.iter().map(|key| format!("{collection}/{key}")).collect();
+    named.extend(
+        Some(count.saturating_sub(keys.len() as u64))
+            .filter(|&more| more > 0)
+            .map(|more| format!("{more} more")),
+    );
+    format!(
+        "index {name} of {collection} serves no queries until you change or delete the documents that share a \
+         unique value with another, or have a wrong type: {}",
+        named.join(", ")
+    )
+}
