@@ -19,16 +19,28 @@ pub struct Decimal {
 impl Decimal {
     /// Parses a JSON number. `None` for other text, too many significant digits or an exponent beyond 16 bits.
     pub fn parse(text: &str) -> Option<Self> {
-        let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_digits(whole) || !is_digits(fraction) {
-            return None;
-        }
-        let digits = whole.bytes().chain(fraction.bytes()).map(|byte| byte - b'0').collect();
-        let exponent = exponent.parse::<i64>().ok()?.checked_add(i64::try_from(whole.len()).ok()?)?;
-        Self::normalized(negative, digits, exponent)
+        Self::parse_long(text).filter(|number| number.digits.len() <= NUMBER_DIGITS_MAX)
+    }
+
+    /// Like [`Self::parse`], with any number of digits.
+    pub fn parse_long(text: &str) -> Option<Self> {
+        let (negative, digits, point, exponent) = split(text)?;
+        Self::normalized(negative, digits, exponent.parse::<i64>().ok()?.checked_add(point)?)
+    }
+
+    /// Any JSON number, only for comparing it with results of [`Self::parse`].
+    pub(crate) fn parse_to_compare(text: &str) -> Option<Self> {
+        Self::parse_long(text).or_else(|| {
+            let (negative, digits, point, exponent) = split(text)?;
+            let exponent = exponent.parse::<f64>().ok()?;
+            let Some(first) = digits.iter().position(|&digit| digit != 0) else {
+                return Some(Self::default());
+            };
+            // The exponent does not fit. No other number starts with the digit 0 or 10, so these lie beyond them all.
+            let is_tiny = exponent + point as f64 - (first as f64) < 0.0;
+            let (digit, exponent) = if is_tiny { (0, i16::MIN) } else { (10, i16::MAX) };
+            Some(Self { negative, digits: vec![digit], exponent })
+        })
     }
 
     fn normalized(negative: bool, mut digits: Vec<u8>, exponent: i64) -> Option<Self> {
@@ -38,7 +50,7 @@ impl Decimal {
             digits.pop();
         }
         let exponent = i16::try_from(exponent.checked_sub(i64::try_from(first).ok()?)?).ok()?;
-        (digits.len() <= NUMBER_DIGITS_MAX).then_some(Self { negative, digits, exponent })
+        Some(Self { negative, digits, exponent })
     }
 
     /// The powers of ten that the number spans when it is written without an exponent.
@@ -90,6 +102,19 @@ impl Decimal {
         out.push(sign);
         out.extend(exponent.into_iter().chain(digits).chain([0]).map(|byte| byte ^ mask));
     }
+}
+
+/// A JSON number's sign, its digits, how many of them precede the point, and the text of its exponent.
+fn split(text: &str) -> Option<(bool, Vec<u8>, i64, &str)> {
+    let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_digits(whole) || !is_digits(fraction) {
+        return None;
+    }
+    let digits = whole.bytes().chain(fraction.bytes()).map(|byte| byte - b'0').collect();
+    Some((negative, digits, i64::try_from(whole.len()).ok()?, exponent))
 }
 
 impl Ord for Decimal {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::decimal::Decimal;
 use borough_proto::document::{DocumentError, flags, inspect, inspect_unbounded};
+use borough_proto::format::V4;
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
@@ -342,7 +343,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes any value, and appends its [`canonical`] form. No form is a prefix of another.
-    fn canonical(&mut self, depth: usize, out: &mut Vec<u8>) -> Result<(), MergeError> {
+    fn canonical(&mut self, depth: usize, format: u32, out: &mut Vec<u8>) -> Result<(), MergeError> {
         // UTF-8 never contains 0xff.
         let text = |out: &mut Vec<u8>, kind: u8, text: &str| {
             out.extend([kind].iter().chain(text.as_bytes()).chain(&[0xff]))
@@ -350,14 +351,14 @@ impl<'a> Cursor<'a> {
         match self.token() {
             Some(b'[') => {
                 out.push(b'[');
-                self.array(depth, |cursor| cursor.canonical(depth + 1, out))?;
+                self.array(depth, |cursor| cursor.canonical(depth + 1, format, out))?;
                 out.push(b']');
             }
             Some(b'{') => {
                 let mut members = BTreeMap::new();
                 self.object(depth, |cursor, name| {
                     let mut value = Vec::new();
-                    cursor.canonical(depth + 1, &mut value)?;
+                    cursor.canonical(depth + 1, format, &mut value)?;
                     members.insert(unescaped(name).ok_or_else(|| cursor.malformed())?, value);
                     Ok(())
                 })?;
@@ -371,7 +372,8 @@ impl<'a> Cursor<'a> {
             Some(b'"') => text(out, b'"', &unescaped(self.string()?).ok_or_else(|| self.malformed())?),
             _ => {
                 let raw = self.value()?;
-                match Decimal::parse(raw) {
+                let parse = if format >= V4 { Decimal::parse_long } else { Decimal::parse };
+                match parse(raw) {
                     Some(number) => number.encode(out),
                     None => text(out, b'=', raw),
                 }
@@ -429,9 +431,10 @@ pub(super) fn elements(array: &str) -> Result<Vec<&str>, MergeError> {
 }
 
 /// Bytes that are the same for equal JSON values, whatever their spelling and the order of their members.
-pub(super) fn canonical(value: &str) -> Result<Vec<u8>, MergeError> {
+/// Below data format 4, numbers of more than 40 digits must be spelled alike.
+pub(super) fn canonical(value: &str, format: u32) -> Result<Vec<u8>, MergeError> {
     let mut out = Vec::new();
-    Cursor::new(value).canonical(1, &mut out).map(|()| out)
+    Cursor::new(value).canonical(1, format, &mut out).map(|()| out)
 }
 
 /// Decodes the JSON string `raw`, which includes its quotes.

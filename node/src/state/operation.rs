@@ -43,7 +43,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let old = self.stored(&key)?;
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
-        if let Some(reply) = unmet(op, action, live) {
+        let format = self.header.format;
+        if let Some(reply) = unmet(op, action, live, format) {
             return Ok(reply);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
@@ -68,10 +69,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 add::document(live, add, op).map(|merged| patched(live, merged))
             }
             (Action::Update(update), Some(live)) => {
-                update::document(&live.body, update, op).map(|merged| patched(live, merged))
+                update::document(&live.body, update, op, format).map(|merged| patched(live, merged))
             }
             (Action::Update(update), None) => match &update.create {
-                Some(start) => update::document(&start.document, update, op).map(|merged| {
+                Some(start) => update::document(&start.document, update, op, format).map(|merged| {
                     let expires_ms =
                         update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
                     (
@@ -185,7 +186,7 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
 }
 
 /// The reply to an operation whose options or precondition stop it.
-fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>) -> Option<wire::OpReply> {
+fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>, format: u32) -> Option<wire::OpReply> {
     let creates = matches!(action, Action::Update(update) if update.create.is_some());
     let needs_document = !creates
         && matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_) | Action::Delete(_));
@@ -196,7 +197,7 @@ fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>) -> Option<wire::
     }
     op.precondition.as_ref().and_then(|precondition| refusal(precondition, live)).or_else(|| {
         let condition = op.options.as_ref()?.condition.as_ref()?;
-        let holds = live.map_or(creates, |live| update::holds(condition, op, live));
+        let holds = live.map_or(creates, |live| update::holds(condition, op, live, format));
         let version = live.map_or(0, |live| live.version);
         (!holds).then(|| wire::OpReply { version, ..status(OpStatus::ConditionFailed) })
     })

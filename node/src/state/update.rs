@@ -15,18 +15,23 @@ use super::record::Record;
 use super::{add, status};
 
 /// Whether the document of `op` matches `condition`.
-pub(super) fn holds(condition: &str, op: &wire::Op, live: &Record) -> bool {
+pub(super) fn holds(condition: &str, op: &wire::Op, live: &Record, format: u32) -> bool {
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: live.flags, body: &live.body };
-    Expression::parse(condition).is_ok_and(|expression| expression.matches_stored(document))
+    Expression::parse(condition).is_ok_and(|expression| expression.matches_in_format(document, format))
 }
 
 /// The document after `update`, or the refusal that names the field.
-pub(super) fn document(before: &[u8], update: &wire::Update, op: &wire::Op) -> Result<Merged, wire::OpReply> {
+pub(super) fn document(
+    before: &[u8],
+    update: &wire::Update,
+    op: &wire::Op,
+    format: u32,
+) -> Result<Merged, wire::OpReply> {
     let sums = update
         .add
         .iter()
         .map(|field| (&field.path, add::sum(before, field).map(|sum| Some(sum.to_string()))));
-    let arrays = update.arrays.iter().map(|change| (&change.path, array(before, change)));
+    let arrays = update.arrays.iter().map(|change| (&change.path, array(before, change, format)));
     let mut values = Vec::<(&str, String)>::new();
     for (field, (path, value)) in (0..).zip(sums.chain(arrays)) {
         let value = value.map_err(|why| wire::OpReply { field, ..status(why) })?;
@@ -38,37 +43,39 @@ pub(super) fn document(before: &[u8], update: &wire::Update, op: &wire::Op) -> R
 }
 
 /// The new text of an array. `None` if it is missing and stays so.
-fn array(document: &[u8], change: &wire::ArrayChange) -> Result<Option<String>, OpStatus> {
+fn array(document: &[u8], change: &wire::ArrayChange, format: u32) -> Result<Option<String>, OpStatus> {
     let elements = match find(document, &change.path) {
         Found::Nothing if change.append.is_empty() => return Ok(None),
         Found::Nothing => Vec::new(),
         Found::Value(text) if text.starts_with('[') => merge::elements(text)?,
         Found::Value(_) | Found::NoObject => return Err(OpStatus::NotAnArray),
     };
-    Ok(Some(format!("[{}]", changed(elements, change)?.join(","))))
+    Ok(Some(format!("[{}]", changed(elements, change, format)?.join(","))))
 }
 
 fn changed<'a>(
     mut elements: Vec<&'a str>,
     change: &'a wire::ArrayChange,
+    format: u32,
 ) -> Result<Vec<&'a str>, MergeError> {
     if change.remove.is_empty() && !change.distinct {
         elements.extend(change.append.iter().map(String::as_str));
         return Ok(elements);
     }
-    let set =
-        |values: &[String]| values.iter().map(|value| canonical(value)).collect::<Result<BTreeSet<_>, _>>();
+    let set = |values: &[String]| {
+        values.iter().map(|value| canonical(value, format)).collect::<Result<BTreeSet<_>, _>>()
+    };
     let (unwanted, mut missing) = (set(&change.remove)?, set(&change.append)?);
     let mut kept = Vec::with_capacity(elements.len());
     for element in elements {
-        let form = canonical(element)?;
+        let form = canonical(element, format)?;
         if !unwanted.contains(&form) {
             missing.remove(&form);
             kept.push(element);
         }
     }
     for value in &change.append {
-        if missing.remove(&canonical(value)?) || !change.distinct {
+        if missing.remove(&canonical(value, format)?) || !change.distinct {
             kept.push(value);
         }
     }

@@ -65,6 +65,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
             "the fixes that keep jobs from running early, out of order or after they were cancelled",
             "index builds that refuse no write for its type",
             "a standby that keeps its cut during a full load and remembers its promotion",
+            "exact comparison of numbers with more than 40 digits in `if`, `addToSet` and `remove`",
         ],
     ),
 ];

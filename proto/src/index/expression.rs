@@ -1,6 +1,6 @@
 //! Conditions on a document's fields: the `filter` of a query and the `if` of a write.
 //!
-//! Apply tests conditions from their text, so the meaning of one that parses must never change (I5).
+//! Apply tests conditions from their text, so the meaning of one that parses changes only with the data format (I5).
 //! Logic has two values, a missing field is null, and a comparison across types is false.
 
 use std::borrow::Cow;
@@ -11,6 +11,8 @@ use super::filter::{Operator, Parser};
 use super::path;
 use super::row::{self, Source};
 use super::value::Value;
+use crate::decimal::Decimal;
+use crate::format;
 use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
 
 /// A parsed condition.
@@ -64,9 +66,15 @@ impl Expression {
 
     /// Whether it holds for the document as callers see it, with the `id` and `sort` that a read adds.
     pub fn matches_stored(&self, document: Source<'_>) -> bool {
+        self.matches_in_format(document, format::CURRENT)
+    }
+
+    /// The same for a shard in this data format. Below 4, a number that no index could hold passes no test.
+    pub fn matches_in_format(&self, document: Source<'_>, format: u32) -> bool {
         let paths: Vec<_> = self.fields.iter().map(|field| field.path.as_str()).collect();
         let stored = self.fields.iter().zip(path::find_all(document.body, &paths));
-        let found: Vec<_> = stored.map(|(field, stored)| Found::new(field, document, stored)).collect();
+        let found: Vec<_> =
+            stored.map(|(field, stored)| Found::new(field, document, stored, format)).collect();
         self.root.holds(&found)
     }
 
@@ -95,14 +103,19 @@ struct Found<'a> {
     field: &'a Field,
     document: Source<'a>,
     stored: path::Found<'a>,
+    format: u32,
     value: OnceCell<Option<Value<'a>>>,
     /// Sorted.
     elements: OnceCell<Vec<Value<'a>>>,
 }
 
 impl<'a> Found<'a> {
-    fn new(field: &'a Field, document: Source<'a>, stored: path::Found<'a>) -> Self {
-        Self { field, document, stored, value: OnceCell::new(), elements: OnceCell::new() }
+    fn new(field: &'a Field, document: Source<'a>, stored: path::Found<'a>, format: u32) -> Self {
+        Self { field, document, stored, format, value: OnceCell::new(), elements: OnceCell::new() }
+    }
+
+    fn long_number(&self, json: &str) -> Option<Value<'a>> {
+        Decimal::parse_to_compare(json).filter(|_| self.format >= format::V4).map(Value::Number)
     }
 
     fn folded(&self, mut value: Value<'a>) -> Value<'a> {
@@ -113,16 +126,20 @@ impl<'a> Found<'a> {
     }
 
     fn value(&self) -> Option<&Value<'a>> {
-        let find =
-            || self.document.value_from(&self.field.path, || self.stored).map(|value| self.folded(value));
+        let find = || match (self.document.value_from(&self.field.path, || self.stored), self.stored) {
+            (Some(value), _) => Some(self.folded(value)),
+            (None, path::Found::Value(json)) => self.long_number(json),
+            (None, path::Found::Nothing | path::Found::NoObject) => None,
+        };
         self.value.get_or_init(find).as_ref()
     }
 
     fn elements(&self) -> &[Value<'a>] {
         self.elements.get_or_init(|| {
             let all = row::array_elements(self.stored).unwrap_or_default();
+            let decode = |json| Value::from_json(json).or_else(|| self.long_number(json));
             let mut values: Vec<_> =
-                all.into_iter().filter_map(Value::from_json).map(|value| self.folded(value)).collect();
+                all.into_iter().filter_map(decode).map(|value| self.folded(value)).collect();
             values.sort_unstable();
             values
         })
@@ -328,6 +345,24 @@ mod tests {
         }
         let folded = Expression::parse(r#"s IN ("Z", "xY") AND tags:"RUST" AND not != "Y""#).unwrap();
         assert!(folded.ignoring_case(&["s".to_owned(), "tags".to_owned()]).matches(DOCUMENT));
+    }
+
+    #[test]
+    fn stored_numbers_of_any_length_compare_exactly_from_format_4() {
+        for (number, text) in [
+            ("26.339999999999999857891452847979962825775146484375", "n > 20 AND n < 26.34 AND n != 26.34"),
+            ("-1.00000000000000000000000000000000000000000000000001", "n < -1 AND n > -1.0000001"),
+            ("1e-99999", "n > 0 AND n < 1e-32769"),
+            ("-1e-99999999999999999999", "n < 0 AND n > -1e-32769"),
+            ("1e99999", "n > 9e32766"),
+            ("0e99999999999999999999", "n IN (0)"),
+            ("[0e99999999999999999999]", "n:0"),
+        ] {
+            let (body, condition) = (format!(r#"{{"n":{number}}}"#), Expression::parse(text).unwrap());
+            let document = Source { id: "", sort: None, flags: 0, body: body.as_bytes() };
+            assert!(condition.matches_stored(document), "{number}: {text}");
+            assert!(!condition.matches_in_format(document, format::V3), "{number}: {text}");
+        }
     }
 
     #[test]

@@ -62,6 +62,21 @@ fn records_after(shard: &Shard, entry: u64) -> Vec<wire::ChangeRecord> {
 }
 
 #[test]
+fn long_numbers_compare_by_value_from_format_4() {
+    let long = "26.339999999999999857891452847979962825775146484375";
+    for format in [format::V3, format::V4] {
+        let mut shard = Shard::default();
+        shard.apply(wire::Command { format, ..Default::default() });
+        shard.op(0, put("a", &format!(r#"{{"price":{long},"all":[{long}]}}"#)));
+        let is_exact = format == format::V4;
+        assert_eq!(shard.op(0, update("a", r#"{"if":"price > 20"}"#)).succeeded(), is_exact);
+        assert_eq!(shard.op(0, update("a", r#"{"if":"NOT price > 20"}"#)).succeeded(), !is_exact);
+        shard.op(0, update("a", &format!(r#"{{"remove":{{"all":[{long}0]}}}}"#)));
+        assert_eq!(shard.read("a", 0).unwrap().contains("[]"), is_exact);
+    }
+}
+
+#[test]
 fn changes_apply_together_and_other_members_keep_their_bytes() {
     for (before, json, after) in [
         (
