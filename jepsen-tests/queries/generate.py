@@ -31,6 +31,7 @@ class Generator:
         fields = [field for index in collection.indexes for field in index.fields]
         # A field's index decides whether case matters, also in queries that do not use the index.
         self.folded = {field.path for field in fields if field.ignore_case}
+        self.arrays = {field.path for field in fields if field.array}
         found = {path for key in self.keys for path in paths_of(collection.shown(key))}
         self.paths = sorted(found | {"absent", "absent.too"})
         self.common = sorted({field.path for field in fields})
@@ -72,7 +73,11 @@ class Generator:
         if depth == 0 or self.chance(0.25):
             path = self.random.choice(self.common if self.chance(0.5) else self.paths)
             operator = self.random.choice([*RANGES, "=", "=", "!=", "!=", "IN", "IN", ":", ":"])
-            return self.comparison(Field(path), operator, self.document(), SCALARS)
+            comparison = self.comparison(Field(path), operator, self.document(), SCALARS)
+            # An indexed array can be compared only with null.
+            if path in self.arrays and operator != ":" and any(value is not None for value in comparison.values):
+                return self.comparison(Field(path), ":", self.document(), SCALARS)
+            return comparison
         if self.chance(0.25):
             return Not(self.filter(depth - 1))
         return Junction("AND" if self.chance(0.5) else "OR", (self.filter(depth - 1), self.filter(depth - 1)))

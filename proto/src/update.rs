@@ -7,11 +7,11 @@ use serde_json::value::RawValue;
 use crate::document::{flags, inspect};
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, UpdateRequest};
-use crate::index::{Expression, Invalid, path};
+use crate::index::{Expression, Invalid, arrays, path};
 use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_VALUES_MAX};
 use crate::problem::FullProblem;
 use crate::write::{raw_bytes, ttl};
-use crate::{add, wire};
+use crate::{ClusterMap, add, wire};
 
 /// Parses the `if` of a write.
 ///
@@ -19,6 +19,24 @@ use crate::{add, wire};
 /// 400 naming `if`.
 pub fn condition(text: &str) -> Result<Expression, FullProblem> {
     Expression::parse(text).map_err(|invalid| Invalid { field: "if".to_owned(), ..invalid }.into())
+}
+
+/// Parses an `if` on a document of `collection`, and refuses one that compares an indexed array with a single value.
+pub(crate) fn condition_in(map: &ClusterMap, collection: u32, text: &str) -> Result<Expression, FullProblem> {
+    let parsed = condition(text)?;
+    arrays::misuse(map, collection, &parsed)
+        .map_or(Ok(parsed), |detail| Err(Invalid::new("if", detail).into()))
+}
+
+/// Checks each operation's `if` against its collection's indexes.
+///
+/// # Errors
+/// 400 naming `if`.
+pub fn check_conditions(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem> {
+    ops.iter().try_for_each(|op| {
+        let text = op.options.as_ref().and_then(|options| options.condition.as_deref());
+        text.map_or(Ok(()), |text| condition_in(map, op.collection, text).map(drop))
+    })
 }
 
 /// The validated changes that a request describes, without its condition.

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use serde_json::value::RawValue;
 
 use super::value::Value;
-use super::{Invalid, path};
+use super::{BeyondRange, Invalid, path};
 use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::wire::FieldKind;
 
@@ -149,7 +149,9 @@ impl<'a> Parser<'a> {
 
     fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
         let field = self.field()?;
-        let operator = self.operator().ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
+        let operator = self
+            .operator()
+            .ok_or_else(|| self.expected("one of =, <, <=, > and >=").because(BeyondRange::Operator))?;
         Ok(Comparison { field, operator, operand: Operand::Literal(self.value(operator)?) })
     }
 

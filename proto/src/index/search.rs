@@ -6,6 +6,8 @@
 mod advice;
 mod fit;
 mod terms;
+#[cfg(test)]
+mod tests;
 mod url;
 
 use base64::Engine as _;
@@ -19,12 +21,12 @@ pub use self::url::UrlPlan;
 use self::fit::Fit;
 use self::terms::{Key, Terms};
 use super::filter::Criteria;
-use super::{Expression, Invalid, Projection, plan, row};
+use super::{Expression, Invalid, Projection, arrays, plan, row};
 use crate::ClusterMap;
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use crate::problem::FullProblem;
+use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, IndexState};
 
 /// A query that was checked, but not planned yet.
@@ -96,6 +98,11 @@ impl Search {
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
     ) -> Result<Selection, FullProblem> {
+        if let Some(detail) =
+            self.filter.as_ref().and_then(|filter| arrays::misuse(map, collection.id, filter))
+        {
+            return Err(FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail)));
+        }
         let terms = Terms::new(self.filter.as_ref(), &self.order);
         let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
         // Reading a whole index for its order is the last resort, where no index could do better.

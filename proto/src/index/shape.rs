@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::Invalid;
 use super::filter::{Criteria, Operand, Operator, within};
 use super::value::Value;
+use super::{BeyondRange, Invalid};
 use crate::ClusterMap;
 use crate::error::ProblemType;
 use crate::http_api::FieldType;
@@ -42,7 +42,8 @@ impl<'a> Shape<'a> {
         let sorting: Vec<_> = order.iter().filter(|key| !equal.contains(&&*key.field)).collect();
         let reverse = sorting.first().copied().or(order.first()).is_some_and(|key| key.descending);
         if sorting.iter().any(|key| key.descending != reverse) {
-            return Err(Invalid::new("orderBy", "all fields must have the same direction"));
+            return Err(Invalid::new("orderBy", "all fields must have the same direction")
+                .because(BeyondRange::MixedDirections));
         }
         if let [first, second, ..] = ranges.as_slice() {
             return Err(Invalid::new(

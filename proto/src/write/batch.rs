@@ -13,7 +13,7 @@ use crate::http_api::{
 use crate::idempotency::{CLAIM, Key, only_delete};
 use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, OpStatus};
-use crate::{ClusterMap, ShardId, add};
+use crate::{ClusterMap, ShardId, add, update};
 
 /// One write of a batch: an object with one member that says what is done.
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,6 +128,7 @@ impl<'a> Batch<'a> {
             let (kind, id, sort) = write.outline();
             let mut item = Item::new(id, sort, kind);
             let unit = write.into_unit(info, position, key.map(|(key, _)| key));
+            let unit = unit.and_then(|unit| update::check_conditions(map, &unit.ops).map(|()| unit));
             let unit = unit.map_err(|problem| problem.within(&format!("writes[{position}].{kind}")));
             match unit.and_then(|unit| Ok((shard_of(map, &item.id)?, unit))) {
                 Ok((shard, unit)) => {

@@ -172,7 +172,8 @@ fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
         }
     }
     (write.options.if_exists, write.options.returns) = (op.if_exists, op.returns);
-    Write { precondition, ttl_ms, ..write }.into_op(info)
+    let op = Write { precondition, ttl_ms, ..write }.into_op(info)?;
+    update::check_conditions(map, std::slice::from_ref(&op)).map(|()| op)
 }
 
 /// Tests the conditions of a transaction that only reads, on the `documents` that it has read.
@@ -186,7 +187,9 @@ pub fn test_reads(
 ) -> Result<(), Refused> {
     for (position, (op, document)) in ops.iter().zip(documents).enumerate() {
         let Some(text) = &op.condition else { continue };
-        let condition = update::condition(text).map_err(|problem| problem.within_op(position))?;
+        let collection = map.collection(&op.collection).map_or(0, |info| info.id);
+        let condition =
+            update::condition_in(map, collection, text).map_err(|problem| problem.within_op(position))?;
         let holds = document.as_ref().map_or(op.if_exists, |found| condition.matches_stored(found.into()));
         if !holds {
             let version = document.as_ref().map_or(0, |found| found.version);

@@ -7,6 +7,7 @@ use borough_proto::document::present;
 use borough_proto::http_api::UpdateRequest;
 use borough_proto::http_api::headers::{BODY, MERGE_PATCH};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::update::check_conditions;
 use borough_proto::wire::{self, CollectionInfo, op::Action};
 use borough_proto::write::create::{self, Create};
 use borough_proto::write::status::{Named, is_body_dropped};
@@ -82,6 +83,7 @@ pub async fn update(
     let mut write = Write::new(id.to_owned(), sort.map(str::to_owned), Change::Update(request, text))?;
     (write.precondition, write.ttl_ms) = (conditions.precondition(), query.ttl_ms);
     let unit = write.into_unit(info, call.key()?.as_ref())?;
+    check_conditions(&*call.map().await?, &unit.ops)?;
     run(call, unit, Named::new(&info.name, id, sort)).await
 }
 

@@ -22,7 +22,7 @@ use borough_proto::problem::FullProblem;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::write::create::{self, Create};
 use borough_proto::write::{self, status::Named};
-use borough_proto::{ClusterMap, ShardId, add, wire};
+use borough_proto::{ClusterMap, ShardId, add, update, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -184,6 +184,7 @@ impl Direct {
 
 impl Way<'_> {
     async fn write_document(&self, unit: wire::Unit, named: Named<'_>) -> Result<RawWritten> {
+        update::check_conditions(&self.map, &unit.ops).map_err(|problem| self.call.refused(problem))?;
         let added = unit.ops.first().map(add::fields).unwrap_or_default();
         let reply = self.write_one(unit).await?.ops.pop().unwrap_or_default();
         let mut named = named;

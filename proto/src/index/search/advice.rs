@@ -6,8 +6,8 @@ use super::fit::Fit;
 use super::terms::{Relation, Terms};
 use crate::ClusterMap;
 use crate::http_api::FieldType;
-use crate::index::Invalid;
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
+use crate::index::{Invalid, arrays};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, IndexField};
@@ -59,7 +59,7 @@ pub(super) fn ideal(
     wire::IndexInfo { fields, partition_scope, ..Default::default() }
 }
 
-/// Spells out the request that creates `ideal`, if that would serve the query.
+/// The problem for a query that no index serves, with the best advice for it.
 pub(super) fn no_index(
     map: &ClusterMap,
     collection: &wire::CollectionInfo,
@@ -67,13 +67,11 @@ pub(super) fn no_index(
     terms: &Terms<'_>,
     exact: bool,
 ) -> FullProblem {
-    let serves = Fit::new(ideal, terms)
-        .is_some_and(|fit| (fit.is_whole || !exact) && (fit.narrows || terms.allows_order_alone()));
-    let detail = if let Some(hint) = array_hint(map, collection, terms) {
+    let detail = if let Some(hint) = hint(map, collection, terms) {
         hint
-    } else if serves {
+    } else if let Some(creation) = creation(map, collection, ideal, terms, exact) {
         let scan = if exact || !terms.order.is_empty() { "" } else { ", or set \"scan\": true" };
-        format!("{}{scan}", creation(map, collection, ideal))
+        format!("{creation}{scan}")
     } else if exact {
         format!("no single index can serve all of it; use POST /v1/{}:query", collection.name)
     } else if let Some(key) = terms.order.first().filter(|_| Fit::new(ideal, terms).is_some()) {
@@ -91,21 +89,56 @@ pub(super) fn no_index(
     FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail))
 }
 
-/// For a query that treats an indexed array as a single value.
-pub(super) fn array_hint(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    terms: &Terms<'_>,
-) -> Option<String> {
-    let compared = terms.list.iter().filter(|term| term.relation != Relation::Has).map(|term| term.path);
-    let mut paths = compared.chain(terms.order.iter().map(|key| key.path.as_str()));
-    let path = paths.find(|path| indexed(map, collection, path).is_some_and(|field| field.array))?;
-    Some(format!(
-        "{path:?} is an array, which has no order and equals no value; to find an element, write {path}:VALUE"
-    ))
+/// For a query that probably means something else, so that an index for it would find nothing.
+pub(super) fn hint(map: &ClusterMap, collection: &wire::CollectionInfo, terms: &Terms<'_>) -> Option<String> {
+    let is_array = |path: &str| indexed(map, collection, path).map(|field| field.array);
+    let (elements, values): (Vec<_>, Vec<_>) =
+        terms.list.iter().partition(|term| term.relation == Relation::Has);
+    let mut order = terms.order.iter().map(|key| key.path.as_str());
+    let mut compared = values.iter().map(|term| term.path).chain(order.clone());
+    if let Some(path) = compared.find(|&path| is_array(path) == Some(true)) {
+        return Some(arrays::explain(path));
+    }
+    if let Some(path) = elements.iter().map(|term| term.path).find(|&path| is_array(path) == Some(false)) {
+        return Some(format!(
+            "{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE"
+        ));
+    }
+    order.find_map(|path| {
+        let meant = order_meant_by(path).filter(|_| is_array(path).is_none())?;
+        Some(format!(
+            "no index has a field named {path:?}; for a direction, write {meant:?}. \
+             If the field really has that name, create an index on it"
+        ))
+    })
 }
 
-fn creation(map: &ClusterMap, collection: &wire::CollectionInfo, ideal: &wire::IndexInfo) -> String {
+/// How `orderBy` spells what other APIs write as `-created`, `created:desc` or `created.desc`.
+fn order_meant_by(path: &str) -> Option<String> {
+    let signed = [('-', "desc"), ('+', "asc")]
+        .into_iter()
+        .find_map(|(sign, way)| Some((path.strip_prefix(sign)?, way)));
+    let (field, direction) = signed.or_else(|| {
+        let (field, suffix) = path.rsplit_once([':', '.', '|'])?;
+        match suffix.to_ascii_lowercase().as_str() {
+            "desc" | "descending" | "-1" => Some((field, "desc")),
+            "asc" | "ascending" => Some((field, "asc")),
+            _ => None,
+        }
+    })?;
+    (!field.is_empty()).then(|| format!("{field} {direction}"))
+}
+
+/// The request that creates `ideal`, if that would serve the query.
+pub(super) fn creation(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    ideal: &wire::IndexInfo,
+    terms: &Terms<'_>,
+    exact: bool,
+) -> Option<String> {
+    Fit::new(ideal, terms)
+        .filter(|fit| (fit.is_whole || !exact) && (fit.narrows || terms.allows_order_alone()))?;
     let paths: Vec<_> = ideal.fields.iter().map(|field| field.path.as_str()).collect();
     let fields = ideal.fields.iter().map(|field| {
         let array = if field.array { r#","array":true"# } else { "" };
@@ -120,10 +153,10 @@ fn creation(map: &ClusterMap, collection: &wire::CollectionInfo, ideal: &wire::I
     let scope = if ideal.partition_scope { r#","scope":"partition""# } else { "" };
     let caution =
         if paths.iter().all(|path| indexed(map, collection, path).is_some()) { "" } else { GUESSED_TYPES };
-    format!(
+    Some(format!(
         r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{scope}}}"#,
         paths.join(", "),
         collection.name,
         suggested_name(&paths)
-    )
+    ))
 }

@@ -8,8 +8,9 @@ use crate::http_api::QueryRequest;
 use crate::index::expression::Test;
 use crate::index::filter::{Criteria, Operator};
 use crate::index::plan::Plan;
+use crate::index::shape::Shape;
 use crate::index::value::Value;
-use crate::index::{Expression, Invalid};
+use crate::index::{BeyondRange, Expression, Invalid};
 use crate::limits::FILTER_BYTES_MAX;
 use crate::problem::{FullProblem, ProblemKind};
 use crate::{ClusterMap, wire};
@@ -33,11 +34,16 @@ impl UrlPlan {
         partition: Option<&str>,
         (filter, order_by, equal): (&str, &str, &[(String, String)]),
     ) -> Result<Self, FullProblem> {
-        let criteria = Criteria::parse(filter, order_by, equal).map_err(bad);
+        let criteria = Criteria::parse(filter, order_by, equal);
         let is_plain = criteria.is_ok();
-        let refusal = match criteria.and_then(|criteria| Plan::new(map, collection, partition, &criteria)) {
-            Ok(plan) => return Ok(Self::Range(Box::new(plan))),
-            Err(refusal) => refusal,
+        let (reason, refusal) = match criteria {
+            Ok(criteria) => match Plan::new(map, collection, partition, &criteria) {
+                Ok(plan) => return Ok(Self::Range(Box::new(plan))),
+                Err(refusal) => {
+                    (Shape::of(&criteria).err().and_then(|invalid| invalid.beyond_range), refusal)
+                }
+            },
+            Err(invalid) => (invalid.beyond_range, bad(invalid)),
         };
         let elsewhere = format!("POST /v1/{}:query takes any filter", collection.name);
         if filter.len() > FILTER_BYTES_MAX {
@@ -46,7 +52,7 @@ impl UrlPlan {
         let search = match search(map, collection, filter, order_by, equal) {
             Ok(search) => search,
             // A mistake after an IN is the one to report.
-            Err(mistake) if refusal.detail.contains("one of =") || is_no_index(&refusal) => {
+            Err(mistake) if reason == Some(BeyondRange::Operator) || is_no_index(&refusal) => {
                 return Err(mistake);
             }
             Err(_) => return Err(refusal),
@@ -64,12 +70,12 @@ impl UrlPlan {
                 Err(problem)
             }
             Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
-            // The first refusal would advise an index that rejects the arrays.
-            Err(problem) if advice::array_hint(map, collection, &terms).is_some() => Err(problem),
-            Err(problem) if refusal.detail.ends_with("same direction") => {
-                let advice =
-                    problem.detail.find("needs an index").and_then(|start| problem.detail.get(start..));
-                let advice = advice.unwrap_or("needs an index with a descending field");
+            // The first refusal would advise an index that does not help.
+            Err(problem) if advice::hint(map, collection, &terms).is_some() => Err(problem),
+            Err(_) if reason == Some(BeyondRange::MixedDirections) => {
+                let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
+                let advice = advice::creation(map, collection, &ideal, &terms, true);
+                let advice = advice.as_deref().unwrap_or("needs an index with a descending field");
                 Err(refusal.and(&format!("mixing them {advice}")))
             }
             Err(_) => Err(refusal),

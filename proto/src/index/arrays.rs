@@ -1,0 +1,48 @@
+//! Finds comparisons of an indexed array with a single value. They give the same result for every document, so
+//! `hiddenFrom != "kim"` would let everything pass.
+
+use super::Expression;
+use super::expression::{Node, Test};
+use super::value::Value;
+use crate::ClusterMap;
+use crate::wire::IndexState;
+
+/// Explains the first such comparison in `condition`.
+pub(crate) fn misuse(map: &ClusterMap, collection: u32, condition: &Expression) -> Option<String> {
+    let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
+    // Until the index is ready, documents may still have single values there.
+    let ready = map.indexes_of(collection).filter(|index| index.state() == IndexState::Ready);
+    let arrays = ready.flat_map(|index| &index.fields).filter(|field| field.array);
+    let is_array = |field| arrays.clone().any(|array| Some(array.path.as_str()) == path(field));
+    path(compared(&condition.root, &is_array)?).map(explain)
+}
+
+pub(super) fn explain(path: &str) -> String {
+    format!(
+        "{path:?} is an array, which has no order and equals no value; to find an element, write {path}:VALUE, \
+         or NOT {path}:VALUE to exclude it"
+    )
+}
+
+/// The first field that is `wanted` and compared with a value other than null.
+fn compared(node: &Node, wanted: &dyn Fn(usize) -> bool) -> Option<usize> {
+    match node {
+        Node::All(nodes) => nodes.iter().find_map(|node| compared(node, wanted)),
+        // `tags = "a" OR tags:"a"` is how an application reads a field that is becoming an array.
+        Node::Any(nodes) => {
+            let has = |field| {
+                nodes.iter().any(|node| matches!(node, Node::Test(own, Test::Has(_)) if *own == field))
+            };
+            nodes.iter().find_map(|node| compared(node, &|field| wanted(field) && !has(field)))
+        }
+        Node::Not(node) => compared(node, wanted),
+        Node::Test(field, test) => {
+            let has_value = match test {
+                Test::Compare(_, value) => *value != Value::Null,
+                Test::In(values) => values.iter().any(|value| *value != Value::Null),
+                Test::Has(_) => false,
+            };
+            (has_value && wanted(*field)).then_some(*field)
+        }
+    }
+}
