@@ -10,6 +10,7 @@ mod bench;
 mod data;
 mod diagnose;
 mod generate;
+pub(crate) mod help;
 mod indexes;
 mod migrate;
 mod security;
@@ -30,6 +31,7 @@ pub use data::{
     CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs,
     QuotaArgs, UpdateArgs, WriteArgs,
 };
+pub(crate) use data::{quota, ttl};
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};

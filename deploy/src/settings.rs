@@ -10,6 +10,7 @@ use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use borough_proto::units;
 use figment::error::Kind;
 use figment::value::{Dict, Tag, Value};
 use serde::Serialize;
@@ -299,7 +300,7 @@ fn readings(text: &str, default: Option<&Value>) -> Vec<Value> {
     }
 }
 
-/// The first reading that the type takes, tried alone on the defaults.
+/// The first reading that the type takes, tried alone on the defaults. The last one tried has the units of flags.
 fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
     let default = find(defaults, &leaf.key);
     if let Some(unset @ Value::Empty(..)) = default
@@ -311,8 +312,18 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
         let text = leaf.readings.iter().find_map(Value::as_str).unwrap_or_default();
         return resolve(text).map(|addr| addr.to_string().into());
     }
-    let mut fault = None;
-    for reading in &leaf.readings {
+    // Every setting that is a size says so in its name.
+    let is_size = default.is_some() && leaf.key.contains("bytes");
+    let converted = leaf.readings.iter().find_map(Value::as_str).map(|text| {
+        if is_size {
+            units::size(text).map(Value::from)
+        } else {
+            units::duration(text).map(|time| format!("{}s {}ns", time.as_secs(), time.subsec_nanos()).into())
+        }
+    });
+    let mut fault =
+        converted.as_ref().and_then(|size| size.as_ref().err()).filter(|_| is_size).map(ToString::to_string);
+    for reading in leaf.readings.iter().chain(converted.iter().flatten()) {
         let mut tree = defaults.clone();
         put(&mut tree, &leaf.key, reading.clone());
         match Value::Dict(Tag::Default, tree).deserialize::<T>() {

@@ -49,6 +49,7 @@ pub mod time;
 pub mod tls;
 #[cfg(feature = "exchange")]
 pub mod token;
+pub mod units;
 pub mod update;
 pub mod write;
 

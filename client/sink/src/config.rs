@@ -123,6 +123,7 @@ impl TryFrom<String> for Timeout {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let allowed = Duration::from_secs(1)..=Duration::from_secs(600);
         let parsed = humantime_serde::re::humantime::parse_duration(&text).ok();
+        let parsed = borough_proto::units::duration(&text).ok().or(parsed);
         parsed
             .filter(|timeout| allowed.contains(timeout))
             .map(Self)
@@ -136,7 +137,10 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self> {
         let mut config = Self { path: path.to_owned(), text: read(path)?, tables: Tables::default() };
         config.tables = toml::from_str(&config.text).map_err(|error| {
-            let single = error.message().contains("map, expected a sequence");
+            let file = config.text.parse::<toml::Table>().unwrap_or_default();
+            let single = ["webhook", "kafka", "postgres"]
+                .iter()
+                .any(|&kind| file.get(kind).is_some_and(toml::Value::is_table));
             let hint =
                 if single { "; write [[webhook]], [[kafka]] or [[postgres]], with two brackets" } else { "" };
             config.error(error.span().unwrap_or_default(), format!("{}{hint}", error.message()))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use borough_proto::http_api::{CollectionPatch, SubscriptionOptions, format_ttl, parse_ttl};
+use borough_proto::http_api::{CollectionPatch, SubscriptionOptions, format_ttl};
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::subscription::TYPES;
@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::definitions::{Collection, Definitions, Members, options_of, text};
 use crate::cli::time::duration;
+use crate::cli::{quota, ttl};
 
 /// A text that starts with `{` is JSON even without `is_json`.
 pub fn parse(text: &str, is_json: bool) -> Result<Definitions> {
@@ -80,15 +81,29 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
             found.indexes.insert(name, typed(&definition).map_err(|error| explain(&place, &error))?);
         }
     }
-    found.options = options::<CollectionPatch>(place, members).map_err(|error| {
-        let lists_options = error.to_string().contains("`sortKey`");
-        if lists_options { anyhow!("{error}, `indexes`") } else { error }
-    })?;
-    if let Some(ttl) = text(&found.options, "defaultTtl") {
-        let ms = parse_ttl(ttl).with_context(|| join(place, "defaultTtl"))?;
-        found.options.insert("defaultTtl".to_owned(), format_ttl(ms).into());
+    for (member, value) in &mut members {
+        let place = join(place, member);
+        // The API's type would list the known members without this one.
+        ensure!(strsim::osa_distance(member, "indexes") > 2, "{place}: unknown field, expected `indexes`");
+        convert_units(member, value).context(place)?;
     }
+    found.options = options::<CollectionPatch>(place, members)?;
     Ok(found)
+}
+
+/// Converts what the option's flag takes to the API's form.
+fn convert_units(member: &str, value: &mut Value) -> Result<()> {
+    *value = match (member, &*value) {
+        ("defaultTtl", Value::String(text)) => ttl(text).map_err(anyhow::Error::msg)?.into(),
+        ("defaultTtl", Value::Number(seconds)) => {
+            ttl(&seconds.to_string()).map_err(anyhow::Error::msg)?.into()
+        }
+        ("maxBytes" | "maxPartitionBytes", Value::String(text)) => {
+            Some(quota(text).map_err(anyhow::Error::msg)?).filter(|&bytes| bytes > 0).into()
+        }
+        _ => return Ok(()),
+    };
+    Ok(())
 }
 
 fn subscription(place: &str, members: Members) -> Result<Members> {

@@ -43,6 +43,9 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
         ("\n", "\r\n"),
         ("\n", "\r"),
         ("3600s", "3600.0s"),
+        ("3600s", "1h"),
+        ("\"3600s\"", "3600"),
+        ("sortKey = true", "sortKey = true\nmaxBytes = \"off\""),
         ("\"60s\"", "\"1m\""),
         (r#""created", "deleted""#, r#""Deleted", "borough.document.created""#),
         (r#"field = "slug""#, r#"field = "slug", type = "string", ignoreCase = false"#),
@@ -51,6 +54,15 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
     ] {
         assert_eq!(planned(&FILE.replace(from, to), true), "", "{to}");
     }
+}
+
+#[test]
+fn quotas_take_the_units_of_their_flags() {
+    let file = |options| read::parse(&format!("[collections.c]\n{options}"), false).unwrap();
+    assert_eq!(
+        file("maxBytes = '10GiB'\nmaxPartitionBytes = '5 kB'"),
+        file("maxBytes = 10737418240\nmaxPartitionBytes = 5000")
+    );
 }
 
 #[test]
@@ -90,8 +102,9 @@ fn mistakes_and_impossible_changes_are_explained() {
         ("field = ", "feld = ", "fields[0].feld"),
         ("[collections.failed]", "[collection.failed]", "unknown member `collection`"),
         ("[collections.failed]", "[[collections.failed]]", "not a list"),
-        ("\"3600s\"", "3600", "defaultTtl: invalid type"),
-        ("3600s", "1h", "\"1h\" is not a valid TTL"),
+        ("\"3600s\"", "true", "defaultTtl: invalid type"),
+        ("3600s", "1M", "defaultTtl: expected a duration"),
+        ("sortKey = true", "maxBytes = \"10G\"", "maxBytes: expected a whole size"),
         ("\"60s\"", "\"2h\"", "retryDelay: must be at most"),
         ("[\"created\", \"deleted\"]", "false", "types: invalid type: boolean"),
         ("\"deleted\"", "\"removed\"", "unknown type \"removed\""),

@@ -2,6 +2,7 @@
 
 use borough_proto::http_api::{Images, format_ttl, parse_ttl};
 use borough_proto::limits::TTL_MAX;
+use borough_proto::units;
 use clap::{Args, Subcommand};
 
 use super::Target;
@@ -20,7 +21,7 @@ pub enum CollectionCommand {
         target: Target,
     },
     /// Show a collection's options
-    #[command(after_help = "Example:\n  borough collection get posts")]
+    #[command(alias = "show", after_help = "Example:\n  borough collection get posts")]
     Get {
         /// Collection name
         name: String,
@@ -113,20 +114,12 @@ pub struct QuotaArgs {
     pub max_partition_bytes: Option<u64>,
 }
 
-fn quota(text: &str) -> Result<u64, String> {
+pub(crate) fn quota(text: &str) -> Result<u64, &'static str> {
     if text == "off" {
         return Ok(0);
     }
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let units =
-        [("b", 1_u64), ("kb", 1000), ("mb", 1_000_000), ("gb", 1_000_000_000), ("tb", 1_000_000_000_000)];
-    let binary = [("", 1), ("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30), ("tib", 1 << 40)];
-    let factor = units.into_iter().chain(binary).find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()));
-    let bytes =
-        number.parse::<u64>().ok().zip(factor).and_then(|(number, (_, factor))| number.checked_mul(factor));
-    bytes
-        .filter(|&bytes| bytes > 0)
-        .ok_or_else(|| "expected a whole size above 0, such as 5000, 10MB or 1GiB, or off".to_owned())
+    let bytes = units::size(text).ok().filter(|&bytes| bytes > 0);
+    bytes.ok_or("expected a whole size above 0, such as 5000, 10MB or 1GiB, or off")
 }
 
 /// Which document.
@@ -275,12 +268,11 @@ pub struct ListArgs {
     pub target: Target,
 }
 
-/// Converts `60`, `60s`, `10m`, `1.5h` or `7d` to the API's form, which is in seconds.
-fn ttl(text: &str) -> Result<String, String> {
-    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
-    let with_unit = units.into_iter().find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, seconds)));
-    let (number, seconds) = with_unit.unwrap_or((text, 1));
-    let converted = parse_ttl(&format!("{number}s")).map(|millis| format_ttl(millis.saturating_mul(seconds)));
+/// Converts `60` or a duration such as `10m` to the API's form, which is in seconds.
+pub(crate) fn ttl(text: &str) -> Result<String, String> {
+    let text = if text.parse::<f64>().is_ok() { format!("{text}s") } else { text.to_owned() };
+    let converted =
+        units::duration(&text).map(|duration| format_ttl(u64::try_from(duration.as_millis()).unwrap_or(0)));
     converted.ok().filter(|ttl| parse_ttl(ttl).is_ok()).ok_or_else(|| {
         let days = TTL_MAX.as_secs() / 86_400;
         format!("expected a duration such as 60, 60s, 10m, 1.5h or 7d, above 0 and at most {days}d")
@@ -302,12 +294,19 @@ mod tests {
 
     #[test]
     fn a_ttl_takes_units_and_defaults_to_seconds() {
-        for (text, seconds) in
-            [("60", "60s"), ("0.5s", "0.500s"), ("10m", "600s"), ("1.5h", "5400s"), ("7d", "604800s")]
-        {
+        for (text, seconds) in [
+            ("60", "60s"),
+            ("0.5s", "0.500s"),
+            ("10m", "600s"),
+            ("1.5h", "5400s"),
+            ("7d", "604800s"),
+            ("1w", "604800s"),
+            ("500ms", "0.500s"),
+            ("1.5d", "129600s"),
+        ] {
             assert_eq!(ttl(text).unwrap(), seconds);
         }
-        for text in ["", "0", "-1", "h", "500ms", "1M", "36501d", "1766620800000"] {
+        for text in ["", "0", "-1", "h", "500us", "1M", "36501d", "1766620800000"] {
             assert!(ttl(text).unwrap_err().contains("such as 60"), "{text}");
         }
     }

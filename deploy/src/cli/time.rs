@@ -1,22 +1,9 @@
 //! Parses durations and points in time as people write them.
 
-use std::time::Duration;
-
+pub use borough_proto::units::duration;
 use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::tz::Offset;
-use jiff::{Span, SpanRelativeTo, Timestamp, civil};
-
-const DURATION_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-
-/// A unit is required: `--keep 30` must not mean 30 seconds, nor `--keep 6M` six minutes.
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
-    let text = text.trim();
-    let span = text.to_ascii_lowercase().parse::<Span>().ok().filter(|_| !text.ends_with('M'));
-    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
-    let duration = signed.and_then(|signed| Duration::try_from(signed).ok());
-    let duration = duration.filter(|duration| !duration.is_zero() && *duration <= DURATION_MAX);
-    duration.ok_or("expected a positive duration with a unit, such as 30s, 15m, 1.5h, 7d or 2w")
-}
+use jiff::{Timestamp, civil};
 
 /// Milliseconds since the Unix epoch. A time without an offset is in UTC.
 pub fn instant(text: &str) -> Result<u64, &'static str> {
@@ -54,6 +41,8 @@ fn timestamp(text: &str, now: Timestamp) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -9,6 +9,9 @@ use super::{ENV_PREFIX, ENV_RESERVED, Fault, Leaf, Sources, defaults, env_name, 
 /// Names within this edit distance of a known name are taken for typos.
 const TYPO_DISTANCE_MAX: usize = 2;
 
+/// Read by the clients' test fixtures. Unlike with `ENV_RESERVED`, a similar name such as `BOROUGH_DIR` is no typo of it.
+const FIXTURE_BINARY: &str = "BOROUGH_BIN";
+
 enum Variable {
     /// With its key.
     Setting(String),
@@ -68,7 +71,10 @@ fn sorted(sources: &Sources) -> Vec<(&str, &OsStr)> {
 
 fn classify(name: &str, value: &OsStr, own: &Dict, others: &[Dict]) -> Variable {
     let Some(rest) = name.strip_prefix(ENV_PREFIX) else { return Variable::Ignored };
-    if ENV_RESERVED.contains(&name) || is_service_link(name, &value.to_string_lossy()) {
+    if ENV_RESERVED.contains(&name)
+        || name == FIXTURE_BINARY
+        || is_service_link(name, &value.to_string_lossy())
+    {
         return Variable::Ignored;
     }
     let key = rest.to_lowercase().replace("__", ".").replace('_', "-");

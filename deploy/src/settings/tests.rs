@@ -128,6 +128,56 @@ fn service_links_and_unknown_variables_do_not_stop_a_service() {
 }
 
 #[test]
+fn every_variable_in_the_manual_is_known() {
+    fn collect(dir: &Path, names: &mut BTreeSet<String>) {
+        for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                collect(&path, names);
+            } else if path.extension().is_some_and(|extension| extension == "md") {
+                let text = std::fs::read_to_string(path).unwrap();
+                let words = text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+                names.extend(
+                    words
+                        .filter(|word| word.starts_with(ENV_PREFIX) && !word.ends_with('_'))
+                        .map(str::to_owned),
+                );
+            }
+        }
+    }
+    let mut names = BTreeSet::new();
+    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs"), &mut names);
+    assert!(names.contains("BOROUGH_BIN"));
+    let environment = names.into_iter().map(|name| (name.into(), "1".into())).collect();
+    assert_eq!(unread_variables(&Sources { environment, ..Sources::default() }), [""; 0]);
+}
+
+#[test]
+fn every_source_takes_the_sizes_and_durations_of_flags() {
+    let (_dir, path) = file("data-dir = '/d'\ncache-bytes = '1GiB'\nscrub-period = '1.5d'\n");
+    let sources = Sources {
+        file: Some(path),
+        environment: environment(&[
+            ("BOROUGH_LOG__SEGMENT_BYTES", "64 MB"),
+            ("BOROUGH_BACKUP_AGE_MAX", "7D"),
+            ("BOROUGH_DIR", "not a typo of BOROUGH_BIN"),
+        ]),
+        flags: vec![flag("limits.idempotency-bytes-max", "2MiB"), flag("zone", "1h")],
+        ..Sources::default()
+    };
+    let config: Config = load(&sources).unwrap();
+    assert_eq!((config.cache_bytes, config.log.segment_bytes), (Some(1 << 30), 64_000_000));
+    assert_eq!((config.limits.idempotency_bytes_max, &*config.zone), (2 << 20, "1h"));
+    assert_eq!([config.scrub_period, config.backup_age_max].map(|time| time.as_secs() / 3600), [36, 168]);
+    let flags = vec![flag("nodes", "a:1"), flag("limits.body-bytes-max", "1GiB")];
+    let router: borough_router::Config = load(&Sources { flags, ..Sources::default() }).unwrap();
+    assert_eq!(router.limits.body_bytes_max, 1 << 30);
+
+    let flags = vec![flag("data-dir", "/d"), flag("cache-bytes", "1G"), flag("threads", "1kB")];
+    let faults = faults(&Sources { flags, ..Sources::default() });
+    assert!(faults.len() == 2 && faults[0].contains("10MB or 1GiB"), "{faults:#?}");
+}
+
+#[test]
 fn a_misspelled_variable_is_rejected_with_the_right_name() {
     for (name, hint) in [
         ("BOROUGH_RAFT_HEARTBEAT", "did you mean BOROUGH_RAFT__HEARTBEAT?"),
