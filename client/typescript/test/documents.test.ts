@@ -109,6 +109,7 @@ test("updates apply their changes within bounds", async () => {
   await fails(docs.update("limit", { hits: 5 } as object), "malformed-json");
   await fails(docs.update("limit", { if: undefined }), "invalid-argument");
   await fails(docs.delete("limit", { if: { hits: 2 } } as object), "invalid-argument");
+  await fails(docs.deleteAll("limit", { where: { hits: 2 } } as object), "invalid-argument");
 });
 
 interface Product {

@@ -149,6 +149,9 @@ pub struct Whoami {
     pub tokens_required: bool,
     /// Whether nodes and routers that other machines can reach refuse to start without TLS.
     pub guarded: bool,
+    /// The cluster's data format. Absent while the router has no cluster map, and before release 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_format: Option<u32>,
 }
 
 /// Checks the name of a catalog token.

@@ -6,11 +6,11 @@ use borough_proto::error::ProblemType;
 use http::Method;
 
 use super::call::{Call, check_sort};
-use super::preconditions::{check_batch, check_post};
+use super::preconditions::{check_batch, check_post, check_unversioned};
 use super::watcher::Subject;
 use super::{
     admin, batch_get, batch_write, delete_all, diagnostics, document, health, indexes, list, operations,
-    query, subscriptions, tokens, transact, watch, write,
+    query, subscriptions, tokens, transact, unused_body, watch, write,
 };
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
@@ -20,6 +20,7 @@ use crate::routes::reads;
 /// All handlers but those of single documents are boxed, or every request would take the memory of the largest.
 pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Result<Response, Refusal> {
     let headers = &call.head.headers;
+    unused_body::check(call, target, body).await?;
     match target {
         Target::Document { collection, id } => by_key(call, body, collection, id, None).await,
         Target::Item { collection, id, sort } => by_key(call, body, collection, id, Some(sort)).await,
@@ -42,7 +43,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             if !info.sort_key {
                 let detail =
                     format!("collection {collection:?} is not sorted, so its ids have no items to list");
-                return Err(Refusal::new(ProblemType::NotFound, detail));
+                return Err(Refusal::new(ProblemType::NotFound, detail).field("id"));
             }
             Box::pin(list::partition(call, &info, id)).await
         }
@@ -97,10 +98,13 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Subscriptions => Box::pin(subscriptions::list(call)).await,
         Target::Subscription { name } => Box::pin(subscriptions::one(call, body, name)).await,
         Target::Seek { name } => Box::pin(subscriptions::seek(call, body, name)).await,
-        Target::Redrive { name } => Box::pin(subscriptions::redrive(call, body, name)).await,
+        Target::Redrive { name } => {
+            check_unversioned(headers)?;
+            Box::pin(subscriptions::redrive(call, body, name)).await
+        }
         Target::Tokens => Box::pin(tokens::all(call, body)).await,
         Target::Token { name } => Box::pin(tokens::revoke(call, name)).await,
-        Target::Whoami => tokens::whoami(call),
+        Target::Whoami => Box::pin(tokens::whoami(call)).await,
         Target::RequireTokens { guard } => Box::pin(tokens::require(call, *guard)).await,
         Target::Cluster => Box::pin(admin::cluster(call)).await,
         Target::SetReplicas => Box::pin(operations::set_replicas(call, body)).await,
@@ -150,13 +154,14 @@ async fn by_key(
     match (info.sort_key, sort) {
         (false, Some(_)) => {
             let detail = format!("collection {name:?} is not sorted: its documents are /v1/{name}/{{id}}");
-            Err(Refusal::new(ProblemType::NotFound, detail).detail(SLASH_HINT))
+            Err(Refusal::new(ProblemType::NotFound, detail).detail(SLASH_HINT).field("sort"))
         }
         (true, None) if reads => Box::pin(list::partition(call, &info, id)).await,
         (true, None) if changes => Err(Refusal::method(
             "GET, HEAD",
             format!("collection {name:?} is sorted: its items are /v1/{name}/{{id}}/{{sort}}"),
-        )),
+        )
+        .field("sort")),
         (true, None) => Err(Refusal::method("GET, HEAD", "partitions are read-only")),
         _ if reads => document::get(call, &info, id, sort).await,
         _ if changes => write::change(call, body, &info, id, sort).await,

@@ -23,6 +23,7 @@ mod snapshot;
 pub mod subscriptions;
 pub mod tokens;
 pub mod transact;
+mod unused_body;
 pub mod watch;
 mod watcher;
 pub mod write;

@@ -54,6 +54,21 @@ pub fn check_collection(conditions: &Conditions, name: &str, exists: bool) -> Re
     Err(Refusal::new(ProblemType::PreconditionFailed, format!("collection {name:?} {state}")).field(header))
 }
 
+/// Evaluates the preconditions of a change to something that must exist, such as a token.
+///
+/// # Errors
+/// 412 naming the header.
+pub fn check_unversioned(headers: &HeaderMap) -> Result<(), Refusal> {
+    match Conditions::read(headers)? {
+        Conditions { if_match: Some(Tags::List(_)), .. } => Err(no_etag()),
+        Conditions { if_none_match: Some(Tags::Any), .. } => {
+            let detail = "this request needs its resource to exist, so `If-None-Match: *` cannot hold";
+            Err(Refusal::new(ProblemType::PreconditionFailed, detail).field("if-none-match"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Evaluates the preconditions of a successful GET or HEAD, unless it returned a document.
 ///
 /// # Errors

@@ -1,18 +1,20 @@
 //! Catalog tokens, `whoami`, and the calls that turn authentication on.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::security_change::Action;
-use borough_proto::{token, wire};
+use borough_proto::{format, token, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
 use super::admin::reached;
 use super::call::Call;
-use super::preconditions::check_post;
+use super::preconditions::{check_post, check_unversioned};
 use crate::auth::{Principal, Right, Source};
 use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
@@ -20,6 +22,9 @@ use crate::http::path::Target;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 use crate::routes::Spec;
+
+/// How long `whoami` waits for news of the data format.
+const FORMAT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// `GET` and `POST` of `/admin/v1/tokens`.
 ///
@@ -90,6 +95,7 @@ pub async fn revoke(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
         ));
     }
     Query::parse(call.head.uri.query(), &[])?;
+    check_unversioned(&call.head.headers)?;
     reauthorize(call).await?;
     if !call.map().await?.security().tokens.iter().any(|token| token.name == name) {
         not_in_file(call, name)?;
@@ -132,7 +138,7 @@ pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> 
 ///
 /// # Errors
 /// 400 for a query parameter.
-pub fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
+pub async fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let anyone = Principal::new("anonymous", Source::Anonymous, Vec::new(), &[], None).unrestricted();
     let principal = call.caller.0.unwrap_or(&anyone);
@@ -144,5 +150,13 @@ pub fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     shown.grants.clone_from(&principal.grants);
     shown.tokens_required = call.app.requires_tokens();
     shown.guarded = call.app.forwarder.watch().map().security().guarded;
+    let known =
+        || Some(call.app.forwarder.watch().map()).filter(|map| map.epoch() > 0).map(|map| format::of(&map));
+    if known().is_some_and(|format| format < format::CURRENT) {
+        // The caller's last write may have raised it on a node. Without a quorum, the old value is still right.
+        let _ =
+            call.app.catalog.catch_up(call.arrived, call.deadline.min(call.arrived + FORMAT_WAIT_MAX)).await;
+    }
+    shown.data_format = known();
     Ok(json_value(StatusCode::OK, &shown))
 }

@@ -208,3 +208,34 @@ async fn a_patch_that_would_change_the_id_is_refused_as_a_put_is() {
     let reply = world.send("POST", "/v1/partitions/a:transact", &[], ops).await;
     assert_eq!((reply.status, reply.json()["field"].as_str()), (400, Some("ops[0].patch.id")), "{reply:?}");
 }
+
+#[tokio::test]
+async fn a_condition_in_a_body_that_is_not_used_is_refused() {
+    let world = World::new().await;
+    world.put("/v1/users/a", "{}").await;
+    for (method, path, body, field) in [
+        ("DELETE", "/v1/users/a", r#"{"if":"holder = 1"}"#, "if"),
+        ("DELETE", "/v1/users/a", r#"{"reason":"old","ifMatch":"\"1\""}"#, "ifMatch"),
+        ("DELETE", "/v1/posts/a/b", r#"{"where":"holder = 1"}"#, "where"),
+        ("DELETE", "/admin/v1/collections/users", r#"{"filter":"age > 90"}"#, "filter"),
+        ("DELETE", "/admin/v1/subscriptions/s", r#"{"dryRun":true}"#, "dryRun"),
+        ("POST", "/admin/v1/rebalances", r#"{"validateOnly":true}"#, "validateOnly"),
+        ("POST", "/admin/v1/nodes/1:remove", r#"{"validateOnly":true}"#, "validateOnly"),
+        ("GET", "/v1/users", r#"{"filter":{"age":90}}"#, "filter"),
+        ("GET", "/v1/users:count", r#"{"filter":"age > 90"}"#, "filter"),
+        ("GET", "/v1/posts/a", r#"{"orderBy":"age"}"#, "orderBy"),
+    ] {
+        let reply = world.send(method, path, &[], body).await;
+        assert_eq!((reply.status, &reply.json()["field"]), (400, &json!(field)), "{method} {path}");
+    }
+    for (method, path) in [("DELETE", "/admin/v1/tokens/t"), ("POST", "/admin/v1/subscriptions/s:redrive")] {
+        assert_eq!(world.send(method, path, &[("if-match", "\"1\"")], "{}").await.status, 412, "{path}");
+    }
+    assert_eq!(world.get("/v1/users/a").await.status, 200);
+
+    let (document, large) = (r#"{"condition":"used","if":null}"#, " ".repeat(limits::BATCH_BYTES_MAX + 1));
+    for body in ["{}", "null", "not JSON", document, &large] {
+        world.put("/v1/users/a", "{}").await;
+        assert_eq!(world.send("DELETE", "/v1/users/a", &[], body.to_owned()).await.status, 204, "{body:.40}");
+    }
+}
