@@ -107,8 +107,10 @@ async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
 /// Whether a router rejected a request because its version has no `full=true` and no `restore`.
 pub fn router_lacks_records(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| {
-        refusal.problem.field.as_deref() == Some("full")
-            || refusal.problem.detail.contains("unknown variant `restore`")
+        let (kind, field) = (refusal.problem.problem_type(), refusal.problem.field.as_deref());
+        // Only an unknown kind of write is blamed on the write as a whole.
+        field == Some("full")
+            || (kind == Some(borough_client::ProblemType::MalformedJson) && field == Some("writes[0]"))
     })
 }
 

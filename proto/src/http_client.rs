@@ -14,8 +14,10 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 use tower::Service;
 
+mod refused;
 mod roots;
 
+pub use refused::BadCertificate;
 pub use roots::{no_tls, tls_config};
 
 /// Idle connections are closed after this long, well before a router closes them.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use borough_client::{Change, Json};
-use borough_proto::http_client;
+use borough_proto::http_client::{self, BadCertificate};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, Request, Uri};
@@ -61,8 +61,8 @@ impl Webhook {
             anyhow!("{host} did not answer within {:?}; check the receiver, or raise `timeout`", self.timeout)
         })?;
         let response = response.map_err(|error| {
+            let untrusted = BadCertificate::find(&error) == Some(BadCertificate::UnknownIssuer);
             let cause = format!("{:#}", anyhow::Error::new(error));
-            let untrusted = cause.contains("UnknownIssuer");
             let remedy = if untrusted { "set `ca` to trust its CA" } else { "check `url` and the receiver" };
             anyhow!("no response from {host}: {cause}; {remedy}")
         })?;

@@ -20,9 +20,10 @@ pub async fn write<F: Future<Output = Sent>>(
         units.iter().enumerate().filter(|(_, unit)| unit.ops.iter().any(|op| op.expires_ms.is_some()));
     let mut timed: Vec<_> = timed.map(|(position, unit)| (position, unit.clone())).collect();
     let mut answer = send(units).await.map_err(|mut error| {
-        if error.why == Why::Invalid && !timed.is_empty() && error.detail.contains("time to live") {
-            error.detail =
-                "the shard's leader is too old to restore expiry times: upgrade all nodes first".to_owned();
+        // The router has validated the writes, so this is most likely a leader of release 0.1.
+        if error.why == Why::Invalid && !timed.is_empty() {
+            error.detail +=
+                "; if the shard's leader is too old to restore expiry times, upgrade all nodes first";
         }
         error
     })?;

@@ -44,6 +44,9 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     if missing_other || endpoint.has_prefix {
         problem.detail = format!("{} (router address: {})", problem.detail, endpoint.base);
     }
+    if problem.status == 404 && endpoint.base.ends_with("/v1") {
+        problem = problem.and("leave /v1 out of the router address");
+    }
     let refusal = refusal(call, out, &answer, problem);
     // Routers use one problem type for unknown paths and for unknown nodes, shards and operations.
     let by_id = ["/admin/v1/nodes/", "/admin/v1/shards/", "/admin/v1/operations/"]

@@ -1,0 +1,35 @@
+//! Why a server's certificate was refused, for callers that give advice on it.
+
+use std::error::Error;
+use std::io;
+
+use rustls::CertificateError;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BadCertificate {
+    /// No trusted CA has issued it.
+    UnknownIssuer,
+    /// It cannot be a server's, usually because it is a CA's.
+    Unusable,
+    /// It has expired, is for another host, and so on. The error says which.
+    Other,
+}
+
+impl BadCertificate {
+    /// Searches `error` and its causes.
+    pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        if let Some(rustls::Error::InvalidCertificate(why)) = error.downcast_ref() {
+            return Some(match why {
+                CertificateError::UnknownIssuer => Self::UnknownIssuer,
+                CertificateError::Other(_) => Self::Unusable,
+                _ => Self::Other,
+            });
+        }
+        // `io::Error::source` skips the wrapped error.
+        match error.downcast_ref::<io::Error>() {
+            Some(wrapper) => Self::find(wrapper.get_ref()?),
+            None => Self::find(error.source()?),
+        }
+    }
+}
