@@ -15,7 +15,7 @@ pub enum SubscriptionCommand {
         target: Target,
     },
     /// Show a subscription and its backlog
-    #[command(after_help = "Example:\n  borough subscription show mailer")]
+    #[command(alias = "get", after_help = "Example:\n  borough subscription show mailer")]
     Show {
         /// Subscription name
         name: String,
