@@ -151,6 +151,11 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.rename = args.rename;
     options.remaining_expiry = args.expiry == Expiry::Remaining;
     options.replace = args.replace;
+    if args.replace {
+        crate::exit::warn(
+            "--replace deletes existing collections of the restored names, with all writes since the cut",
+        );
+    }
     options.skip_subscriptions = args.no_subscriptions;
     let observer = |event| output.show(event);
     let restored =

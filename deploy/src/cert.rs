@@ -5,7 +5,7 @@ use borough_launch::ca::{self, is_label};
 use borough_proto::tls::Role;
 
 use crate::cli::{CertCommand, IssueArgs};
-use crate::exit::print;
+use crate::exit::{print, warn};
 
 mod show;
 
@@ -15,7 +15,14 @@ pub async fn run(command: CertCommand) -> Result<()> {
         ca::issue(&args.files.dir, role, name, hosts, args.days, args.files.force)
     };
     let written = match command {
-        CertCommand::Ca { files, days, renew: false } => ca::create(&files.dir, days, files.force),
+        CertCommand::Ca { files, days, renew: false } => {
+            let existed = files.dir.join("ca.key").exists();
+            ca::create(&files.dir, days, files.force).inspect(|_| {
+                if existed {
+                    warn("the old CA's key is overwritten; processes that load the new CA refuse every certificate of the old one");
+                }
+            })
+        }
         CertCommand::Ca { files, days, renew: true } => ca::renew(&files.dir, days),
         CertCommand::Node(args) => issue(&args.issue, Role::Node, "node", &args.hosts),
         CertCommand::Router(args) => issue(&args.issue, Role::Router, "router", &args.hosts),

@@ -71,6 +71,7 @@ pub async fn upgrade(target: Target) -> Result<()> {
         }
         result => result?,
     };
+    crate::rollback::warn_of_rise(previous_format, format);
     let done = if previous_format == format {
         format!("the data format is already {format}")
     } else {
@@ -229,7 +230,7 @@ async fn create_on(
 }
 
 /// The map of the cluster that the node belongs to, or is about to join: then it has none yet.
-async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
+pub async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
     let mut updates = node.watch(wire::WatchRequest::default()).await?.into_inner();
     loop {
         let update = updates.message().await?.context("the node closed the stream")?;

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::cli::{CollectionCommand, CreateArgs, QuotaArgs, Target};
 use crate::documents::client;
-use crate::exit::print;
+use crate::exit::{print, warn};
 use crate::terminal;
 
 /// Runs one of them; collections are printed as JSON, one a line.
@@ -31,8 +31,14 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
         }
         CollectionCommand::Changes { name, images, off: _, target } => {
             let admin = client(&target)?.admin();
-            ensure!(admin.collection(&name).await?.is_some(), "no such collection: {name}");
-            line(&admin.set_changes(&name, images).await?)
+            let Some(before) = admin.describe_collection(&name).await? else {
+                bail!("no such collection: {name}")
+            };
+            let after = admin.set_changes(&name, images).await?;
+            if before.changes.is_some() && after.changes.is_none() {
+                warn(&format!("{name} no longer records changes; saved positions in its feed are unusable"));
+            }
+            line(&after)
         }
         CollectionCommand::Size { name, id, target } => {
             let collection = client(&target)?.raw(name);
@@ -68,12 +74,16 @@ async fn set_quotas(
 
 async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {
     let admin = client(target)?.admin();
-    if !yes && terminal::is_interactive() {
+    let asks = !yes && terminal::is_interactive();
+    if asks {
         ensure!(admin.collection(name).await?.is_some(), "no such collection: {name}");
         let question = format!("Permanently delete collection {name} and all its documents?");
         ensure!(terminal::confirm(&question)?, "cancelled; nothing was deleted");
     }
     ensure!(admin.delete_collection(name).await?, "no such collection: {name}");
+    if !asks {
+        warn(&format!("collection {name} and all its documents are permanently deleted"));
+    }
     Ok(())
 }
 

@@ -96,6 +96,11 @@ pub fn say(line: &str) {
     let _unheard = writeln!(io::stderr().lock(), "{line}");
 }
 
+/// Says what a command has changed that cannot be undone, or that makes the cluster less safe.
+pub(crate) fn warn(change: &str) {
+    say(&format!("warning: {change}"));
+}
+
 /// Writes to stdout, where the result of a command goes.
 ///
 /// # Errors

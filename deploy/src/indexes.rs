@@ -6,6 +6,7 @@ use borough_proto::http_api::{FieldType, IndexDefinition};
 use crate::cli::{CreateIndexArgs, IndexCommand};
 use crate::collections::line;
 use crate::documents::client;
+use crate::exit::warn;
 use crate::operations::{admin, follow};
 
 /// Runs the command. Indexes are printed as JSON, one per line.
@@ -19,10 +20,13 @@ pub async fn run(command: IndexCommand) -> Result<()> {
             client(&target)?.admin().indexes(&collection).await?.iter().try_for_each(line)
         }
         IndexCommand::Delete { collection, name, target } => {
-            ensure!(
-                admin(&target)?.delete_index(&collection, &name).await?,
-                "{collection} has no index {name}"
-            );
+            let admin = admin(&target)?;
+            let was_unique =
+                admin.index(&collection, &name).await.is_ok_and(|index| index.definition().unique);
+            ensure!(admin.delete_index(&collection, &name).await?, "{collection} has no index {name}");
+            if was_unique {
+                warn(&format!("index {name} no longer keeps values in {collection} unique"));
+            }
             Ok(())
         }
     }

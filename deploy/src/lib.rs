@@ -36,6 +36,7 @@ mod operations;
 mod pid1;
 mod query;
 mod reload;
+mod rollback;
 mod scheduling;
 mod service;
 pub mod settings;
@@ -60,7 +61,7 @@ use exit::Failure;
 /// Parses the command line, runs the command and answers the exit code.
 pub fn run() -> ExitCode {
     // Wrong usage ends here, with exit code 2.
-    let cli = Cli::try_parse().unwrap_or_else(|error| without_passwords(error).exit());
+    let cli = Cli::try_parse().unwrap_or_else(|error| without_passwords(cli::help::improve(error)).exit());
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
@@ -96,6 +97,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
                 | Command::Backup(cli::BackupCommand::Run(_))
                 | Command::Standby(cli::StandbyCommand::Run { .. })
         );
+    let watched = rollback::Cluster::of(&cli.command);
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
@@ -112,7 +114,10 @@ fn start(cli: Cli) -> Result<(), Failure> {
     let done = runtime.block_on(async {
         let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };
         let _reloads = is_service.then(reload::on_hangup).transpose()?;
-        work.await
+        match &watched {
+            Some(cluster) => cluster.watch(work).await,
+            None => work.await,
+        }
     });
     // Services have ended in order by now; a thread that still reads stdin would be waited for in vain.
     runtime.shutdown_background();

@@ -14,7 +14,7 @@ use crate::cli::{
     DrainArgs, NodeArg, OperationArgs, RebalanceArgs, SetReplicasArgs, ShardArgs, SplitArgs, Target,
 };
 use crate::documents::client;
-use crate::exit::{print, say};
+use crate::exit::{print, say, warn};
 use crate::terminal::{confirm, new_table};
 
 /// Between two looks at an operation.
@@ -69,16 +69,31 @@ fn agreed() -> Result<bool> {
 /// When the cluster refuses or, with `--wait`, the change does not complete.
 pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
     let admin = admin(&args.target)?;
+    let before = client(&args.target)?.admin().status().await.ok().map(|status| status.replication_factor);
     let started = match admin.set_replicas(args.replicas).await {
         Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
             bail!("the router is too old for this command, or --router has a wrong path: {error}")
         }
         result => result?,
     };
-    if args.replicas < 3 {
-        say("warning: with fewer than 3 replicas, losing any node makes shards unavailable");
+    if let Some(warning) = replicas_warning(before, args.replicas) {
+        warn(&warning);
     }
     if args.wait { watch(&admin, started).await } else { told(&started) }
+}
+
+fn replicas_warning(before: Option<u32>, after: u32) -> Option<String> {
+    let risk = match after {
+        ..=1 => "losing any node makes shards unavailable, and losing its disk loses their data".to_owned(),
+        2 => "losing any node makes shards unavailable".to_owned(),
+        _ => format!("losing {} nodes can make shards unavailable", after.div_ceil(2)),
+    };
+    match before.filter(|&before| before > after) {
+        Some(before) => {
+            Some(format!("the replicas of each shard go down from {before} to {after}; then {risk}"))
+        }
+        None => (after < 3).then(|| format!("with fewer than 3 replicas, {risk}")),
+    }
 }
 
 /// Pauses an operation.
@@ -86,7 +101,11 @@ pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
 /// # Errors
 /// When there is none of that id, or it has ended.
 pub async fn pause(args: OperationArgs) -> Result<()> {
-    told(&admin(&args.target)?.pause(&args.operation).await?)
+    let paused = admin(&args.target)?.pause(&args.operation).await?;
+    if paused.kind == "repair" {
+        warn("the shards of this repair stay short of replicas until you resume it");
+    }
+    told(&paused)
 }
 
 /// Goes on with a paused operation.
@@ -102,7 +121,14 @@ pub async fn resume(args: OperationArgs) -> Result<()> {
 /// # Errors
 /// When there is none of that id, or it has ended.
 pub async fn cancel(args: OperationArgs) -> Result<()> {
-    told(&admin(&args.target)?.cancel(&args.operation).await?)
+    let cancelled = admin(&args.target)?.cancel(&args.operation).await?;
+    match cancelled.kind.as_str() {
+        "replicas" => warn("every shard returns to its previous number of replicas"),
+        "repair" => warn("the shards of this repair stay short of replicas until another repair has run"),
+        "index" => warn("the unfinished index is deleted, and no longer checks writes"),
+        _ => {}
+    }
+    told(&cancelled)
 }
 
 /// Moves everything off a node.
@@ -134,7 +160,11 @@ pub async fn undrain(args: NodeArg) -> Result<()> {
 pub async fn remove(args: DrainArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let node = args.node;
-    match admin.remove(node).await? {
+    let drain = admin.remove(node).await?;
+    warn(&format!(
+        "node {node} leaves the cluster permanently; its machine can return only as a new node, with an empty data directory"
+    ));
+    match drain {
         None => print(&format!("node {node} is removed\n")),
         Some(drain) if args.wait => {
             watch(&admin, drain).await?;
@@ -366,6 +396,14 @@ mod tests {
         for part in ["2 moves, 2.00 KiB to copy, 3 leaders", "7", "meta", "0 → 2", "shards 9"] {
             assert!(text.contains(part), "{part} in {text}");
         }
+    }
+
+    #[test]
+    fn fewer_replicas_get_a_warning_with_both_counts() {
+        assert!(replicas_warning(Some(5), 3).unwrap().contains("from 5 to 3; then losing 2 nodes"));
+        assert!(replicas_warning(Some(3), 1).unwrap().contains("loses their data"));
+        assert!(replicas_warning(Some(1), 2).unwrap().contains("fewer than 3"));
+        assert_eq!([replicas_warning(Some(3), 3), replicas_warning(Some(3), 5)], [None, None]);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! `borough subscription create|list|show|seek|redrive|delete`.
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::{SubscriptionOptions, WhenFull};
+use borough_proto::http_api::{Backlog, SubscriptionOptions, SubscriptionStatus, WhenFull};
 
 use crate::cli::SubscriptionCommand;
 use crate::collections::line;
 use crate::documents::client;
-use crate::exit::say;
+use crate::exit::{say, warn};
 use crate::operations::admin;
 
 /// Runs the command. Subscriptions are printed as JSON, one per line.
@@ -26,7 +26,11 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             options.consumers = (named.is_some() || args.any_consumer).then_some(named);
             options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);
             let admin = admin(&args.target)?;
+            let before = admin.subscriptions().await?.into_iter().find(|found| found.name == args.name);
             let shown = admin.put_subscription(&args.name, &options).await?;
+            for loss in before.iter().flat_map(|before| lost_guarantees(before, &shown)) {
+                warn(&format!("subscription {:?} {loss}", args.name));
+            }
             if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
                 say("note: consumers are not checked until tokens are required; see `borough auth require`");
             }
@@ -39,7 +43,11 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             line(&client(&target)?.admin().subscription(&name).await?)
         }
         SubscriptionCommand::Seek { name, time, target } => {
-            line(&admin(&target)?.seek_subscription(&name, time.as_deref()).await?)
+            let shown = admin(&target)?.seek_subscription(&name, time.as_deref()).await?;
+            if let Some(time) = time.filter(|time| !time.eq_ignore_ascii_case("oldest")) {
+                warn(&format!("subscription {name:?} discards its unacknowledged events from before {time}"));
+            }
+            line(&shown)
         }
         SubscriptionCommand::Redrive { name, target } => {
             let result = admin(&target)?.redrive_subscription(&name).await?;
@@ -52,8 +60,40 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             Ok(())
         }
         SubscriptionCommand::Delete { name, target } => {
+            // A backlog that cannot be counted must not prevent the deletion.
+            let backlog =
+                client(&target)?.admin().subscription(&name).await.ok().and_then(|found| found.backlog);
             ensure!(admin(&target)?.delete_subscription(&name).await?, "there is no subscription {name:?}");
+            let backlog = backlog.as_ref().map(count).unwrap_or_default();
+            warn(&format!(
+                "subscription {name:?} is deleted with its backlog{backlog}; later changes are not queued for it"
+            ));
             Ok(())
         }
     }
+}
+
+fn count(backlog: &Backlog) -> String {
+    let at_least = if backlog.unavailable_shards > 0 { "at least " } else { "" };
+    let waiting =
+        backlog.waiting.map(|jobs| format!(", scheduled jobs: {at_least}{jobs}")).unwrap_or_default();
+    format!(" (unacknowledged events: {at_least}{}{waiting})", backlog.events)
+}
+
+/// `create` replaces the options, so leaving out a flag can take a guarantee away.
+fn lost_guarantees(before: &SubscriptionStatus, after: &SubscriptionStatus) -> Vec<&'static str> {
+    let lost = |has: fn(&SubscriptionStatus) -> bool, loss| (has(before) && !has(after)).then_some(loss);
+    let losses = [
+        lost(
+            |it| it.when_full == WhenFull::Refuse,
+            "now drops its oldest events when it is full, instead of refusing writes",
+        ),
+        lost(
+            |it| it.dead_letters.is_some(),
+            "no longer has dead letters, so it retries failing events without end",
+        ),
+        lost(|it| it.consumers.is_some(), "can now be consumed by every token that may read its collection"),
+        lost(|it| it.not_before.is_some(), "now delivers new events at once, whatever their time"),
+    ];
+    losses.into_iter().flatten().collect()
 }

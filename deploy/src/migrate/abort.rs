@@ -16,7 +16,11 @@ use super::{Migration, POLL_EVERY, scan};
 pub async fn run(migration: &Migration, go_back: bool, force: bool) -> Result<()> {
     let (source, _guard) = migration.take_over().await?;
     // Protecting the source must not depend on Borough.
-    let is_free = force || !fence::exists(&source).await?;
+    let is_fenced = fence::exists(&source).await?;
+    let is_free = force || !is_fenced;
+    if force && is_fenced {
+        migration.note("warning: the tables accept writes again, and may lack what was written to Borough since the cutover");
+    }
     if is_free {
         clean_up(migration, &source).await?;
     } else {

@@ -62,6 +62,10 @@ pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Re
             ))?;
         }
         migration.note(&format!("warning: start `borough sink run` with this output now. {NO_SINK}"));
+    } else {
+        migration.note(
+            "warning: the plan has no way back, so the tables will not get the writes to Borough from now on",
+        );
     }
     Ok(())
 }

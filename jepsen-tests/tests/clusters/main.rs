@@ -55,6 +55,7 @@ mod slow {
     pub mod replica_count;
     pub mod replicas;
     pub mod resharding;
+    pub mod rollback_warnings;
     pub mod slow_links;
     pub mod tenants;
     pub mod unavailable;

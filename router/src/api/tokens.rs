@@ -24,7 +24,7 @@ use crate::http::refusal::Refusal;
 use crate::routes::Spec;
 
 /// How long `whoami` waits for news of the data format.
-const FORMAT_WAIT_MAX: Duration = Duration::from_millis(500);
+const FORMAT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// `GET` and `POST` of `/admin/v1/tokens`.
 ///

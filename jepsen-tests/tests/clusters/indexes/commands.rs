@@ -25,7 +25,9 @@ pub async fn round_trip(http: &Http) -> Result<()> {
     check_eq!(borough(http, "count spares --filter price>10", "", 0).await?.out, "2\n");
     borough(http, "import spares -", "id,sku\n4,A\n", 1).await?.says("must be unique")?;
     borough(http, "import spares - --verify", &backup, 0).await?;
-    borough(http, "index delete spares bySku", "", 0).await?;
+    borough(http, "index delete spares bySku", "", 0)
+        .await?
+        .says("no longer keeps values in spares unique")?;
     borough(http, "index delete spares bySku", "", 1).await?.says("has no index")?;
     borough(http, "import spares - --verify", &backup, 1).await?.says("has no index")?;
     borough(http, "index create spares bySku --field other", "", 0).await?;

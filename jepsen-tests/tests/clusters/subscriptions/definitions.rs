@@ -119,7 +119,10 @@ pub async fn commands(http: &Http) -> Result<()> {
         let out = borough(http, &format!("subscription {line}"), "", 0).await?.out;
         ensure!(out.contains(expected), "{line}: {out}");
     }
-    borough(http, "subscription delete cli", "", 0).await?;
+    borough(http, "subscription create cli --collection users", "", 0).await?.says("now drops its oldest")?;
+    http.put("/v1/users/1", &json!({})).expect(200).await?;
+    let deleted = borough(http, "subscription delete cli", "", 0).await?.says("unacknowledged events: 1")?;
+    ensure!(deleted.out.is_empty(), "{}", deleted.out);
     borough(http, "subscription delete cli", "", 1).await?.says("no subscription")?;
     Ok(())
 }

@@ -78,8 +78,9 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         .await?;
 
     let raised = format!("from {created_with} to 4; nodes can no longer be rolled back");
-    until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
-    borough(new, "cluster upgrade", 0, "already 4").await?;
+    let printed = until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
+    ensure!(printed.contains("warning: the data format rose"), "{printed}");
+    ensure!(!borough(new, "cluster upgrade", 0, "already 4").await?.contains("warning"));
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
