@@ -1,29 +1,22 @@
-"""Checks a build against the interface, data and client program of every release.
+"""Checks a build against the interface, data and client programs of every release.
 
-Usage: check.py BOROUGH PROGRAMS    the binary, and the folder in which `cargo build -p borough-compat` put its own
+Usage: check.py BOROUGH PROGRAMS [RELEASE...]
+
+PROGRAMS is the folder in which `cargo build -p borough-compat` put its binaries. The TypeScript client must be built,
+and this Python needs the Python client's dependencies.
 """
 
 import json
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import interface
+import programs
 import stored_data
-from cluster import dev, environment
 
 HERE = Path(__file__).resolve().parent
-PROGRAM_SECONDS = 300
-
-
-def client_faults(borough: Path, program: Path) -> Iterator[str]:
-    with tempfile.TemporaryDirectory() as temporary, dev(borough, Path(temporary, "data")) as url:
-        env = environment(BOROUGH_ROUTER=url)
-        run = subprocess.run([program], capture_output=True, text=True, env=env, timeout=PROGRAM_SECONDS, check=False)
-        if run.returncode != 0:
-            yield f"exit code {run.returncode}: {run.stderr}"
+RUST_ONLY = ("0.1", "0.2")
 
 
 def passes(name: str, faults: Iterable[str]) -> bool:
@@ -32,20 +25,24 @@ def passes(name: str, faults: Iterable[str]) -> bool:
     return not found
 
 
-def check(borough: Path, programs: Path) -> Iterator[bool]:
-    for line in (HERE / "releases").read_text().splitlines():
-        release, _commit = line.split()
-        recorded = json.loads((HERE / release / "interface.json").read_text())
-        offered = interface.offered(borough, recorded["metrics"])
-        yield passes(f"release {release}, interface", interface.missing(recorded, offered))
-        for engine in ("sled", "fjall"):
-            yield passes(f"release {release}, data in {engine}", stored_data.faults(borough, HERE / release, engine))
-        program = programs / f"client-{release.replace('.', '-')}"
-        yield passes(f"release {release}, client program", client_faults(borough, program))
+def check(borough: Path, binaries: Path, release: str) -> Iterator[bool]:
+    folder = HERE / release
+    recorded = json.loads((folder / "interface.json").read_text())
+    offered = interface.offered(borough, recorded["metrics"])
+    yield passes(f"release {release}, interface", interface.missing(recorded, offered))
+    for engine in ("sled", "fjall"):
+        yield passes(f"release {release}, data in {engine}", stored_data.faults(borough, folder, engine))
+    program = binaries / f"client-{release.replace('.', '-')}"
+    yield passes(f"release {release}, Rust program", programs.rust(borough, program))
+    if release not in RUST_ONLY:
+        yield passes(f"release {release}, TypeScript program", programs.typescript(borough, folder))
+        yield passes(f"release {release}, Python program", programs.python(borough, folder))
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3:
         sys.exit(__doc__)
-    results = list(check(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()))
+    borough, binaries = (Path(argument).resolve() for argument in sys.argv[1:3])
+    releases = sys.argv[3:] or [line.split()[0] for line in (HERE / "releases").read_text().splitlines()]
+    results = [result for release in releases for result in check(borough, binaries, release)]
     sys.exit(0 if results and all(results) else 1)

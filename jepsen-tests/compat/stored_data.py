@@ -48,16 +48,15 @@ def documents(borough: Path, directory: Path, engine: str, expected: Any) -> Ite
 
 
 def cluster_and_backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
-    """`expected` has requests with their responses, and the number of queued jobs. The cluster was killed."""
+    """`expected` has requests with their responses, and the queued jobs. The cluster was killed."""
     with dev(borough, directory / engine, engine) as url:
         yield from replay(url, expected["calls"])
-        jobs: set[str] = set()
-        deadline = time.monotonic() + PULL_SECONDS
-        while len(jobs) < expected["queued"] and time.monotonic() < deadline:
-            pulled = call(f"{url}/v1/jobs:pull", "POST", {"subscription": "mailer", "wait": "2s"}).json()
-            jobs |= {item["event"]["subject"] for item in pulled.get("items", [])}
-        if len(jobs) != expected["queued"]:
-            yield f"{len(jobs)} queued jobs instead of {expected['queued']}"
+        if "queued" in expected:
+            # Release 0.2 has one subscription, which its backups lack.
+            jobs = pull(url, "mailer", expected["queued"])
+            if len(jobs) != expected["queued"]:
+                yield f"{len(jobs)} queued jobs instead of {expected['queued']}"
+        yield from backlogs(url, expected)
     with dev(borough, directory / "restored", engine) as url:
         restore = subprocess.run(
             [borough, "restore", "--from", directory / "backup", "--router", url],
@@ -70,8 +69,37 @@ def cluster_and_backup(borough: Path, directory: Path, engine: str, expected: An
         if restore.returncode != 0:
             yield f"the restore failed: {restore.stderr}"
             return
-        for fault in replay(url, [request for request in expected["calls"] if not request["clusterOnly"]]):
+        requests = [request for request in expected["calls"] if not request["clusterOnly"]]
+        for fault in [*replay(url, requests), *backlogs(url, expected)]:
             yield f"after the restore: {fault}"
+
+
+def pull(url: str, subscription: str, count: int) -> dict[str, Any]:
+    """The events by subject, once there are `count` of them or the time is up."""
+    events: dict[str, Any] = {}
+    request = {"subscription": subscription, "max": 100, "lease": "1h", "wait": "2s"}
+    deadline = time.monotonic() + PULL_SECONDS
+    while len(events) < count and time.monotonic() < deadline:
+        items = call(f"{url}/v1/-:pull", "POST", request).json().get("items", [])
+        events |= {item["event"]["subject"]: item["event"] for item in items}
+    return events
+
+
+def backlogs(url: str, expected: Any) -> Iterator[str]:
+    """Each subscription must deliver exactly its due events, and keep the others waiting."""
+    for name, want in expected.get("backlogs", {}).items():
+        pulled = pull(url, name, len(want["due"]))
+        due = {subject: [event["id"], event["data"]["document"]] for subject, event in pulled.items()}
+        if due != want["due"]:
+            yield f"{name} delivered {due} instead of {want['due']}"
+        deadline = time.monotonic() + PULL_SECONDS
+        while True:
+            backlog = call(f"{url}/admin/v1/subscriptions/{name}").json().get("backlog", {})
+            if backlog.get("unavailableShards") == 0 or time.monotonic() > deadline:
+                break
+            time.sleep(0.2)
+        if (backlog.get("events"), backlog.get("waiting", 0)) != (len(want["due"]), want["waiting"]):
+            yield f"{name} has {backlog} instead of {len(want['due'])} events and {want['waiting']} waiting"
 
 
 def replay(url: str, requests: list[Any]) -> Iterator[str]:
