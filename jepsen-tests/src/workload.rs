@@ -94,13 +94,13 @@ pub struct Site {
     impatient: Vec<Http>,
     /// Absent when calls go over REST.
     clients: Option<Clients>,
-    /// Whether callers may use writes of data format 3. They would prevent the rollback of an upgrade.
+    /// Whether callers may use writes of data format 3. They would prevent a rollback to a release without it.
     updates: bool,
     keys: Vec<String>,
     /// Of `feed`. Any caller may continue one.
     watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
     combined: combined::Shared,
-    /// Of `queue`: whether it has delayed jobs too. They need data format 3, which would end a rollback.
+    /// Of `queue`: whether it has delayed jobs too. They need data format 3 as well.
     has_timers: bool,
     callers: u64,
     seed: u64,
@@ -192,7 +192,7 @@ impl Site {
             Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
-        let updates = cluster.options().binary.is_none();
+        let updates = !cluster.options().binary.as_deref().is_some_and(crate::binary::lacks_format_3);
         let has_timers = updates;
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();

@@ -1,6 +1,7 @@
 //! The data format rises only after the last node of a release is upgraded.
 
 mod command;
+mod format_3;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -116,8 +117,16 @@ async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
-async fn updates_wait_for_the_last_node_and_raise_the_format() -> Result<()> {
-    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+async fn features_of_format_3_end_rollback_only_to_a_release_without_them() -> Result<()> {
+    let released = binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
+    if binary::lacks_format_3(&released) {
+        Box::pin(updates_wait_for_the_last_node_and_raise_the_format(Some(released))).await
+    } else {
+        Box::pin(format_3::features_work_through_an_upgrade_and_a_rollback(Some(released))).await
+    }
+}
+
+async fn updates_wait_for_the_last_node_and_raise_the_format(released: Option<PathBuf>) -> Result<()> {
     let mut cluster =
         Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;

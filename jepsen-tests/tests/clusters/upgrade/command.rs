@@ -1,4 +1,4 @@
-//! `borough cluster upgrade` on a cluster that either release has created.
+//! `borough cluster upgrade` on a cluster that any release has created.
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 

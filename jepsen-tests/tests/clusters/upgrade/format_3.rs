@@ -1,0 +1,81 @@
+//! A release with data format 3 keeps its features while it is upgraded, and using them does not prevent a rollback.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::http::Http;
+use jepsen_tests::load::{Load, Shape};
+use jepsen_tests::process::run_plain;
+use jepsen_tests::wait::until;
+use jepsen_tests::{check_eq, indexes};
+use serde_json::{Value, json};
+
+use super::{LIMIT, switch};
+
+pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<PathBuf>) -> Result<()> {
+    let mut cluster =
+        Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
+    let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
+    let (old, new) = (&cluster.http(), &router.http);
+    let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
+    let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
+    let nodes = cluster.members(LIMIT).await?;
+    for (phase, binary) in [("upgrade", None), ("rollback", released)] {
+        for &node in &nodes {
+            switch(&mut cluster, &load, node, binary.clone()).await?;
+            for (age, http, other) in [("old", old, new), ("new", new, old)] {
+                let name = format!("{phase}-{node}-{age}");
+                use_features(http, other, &name).await.context(name)?;
+            }
+        }
+    }
+    let diagnostics = new.get("/admin/v1/diagnostics").expect(200).await?.json()?;
+    check_eq!(diagnostics.get("dataFormat"), Some(&json!(3)));
+    load.stop(50).await?;
+    until(LIMIT, "equal replicas", || async {
+        let output = run_plain(&["cluster", "check", "--router", new.base()]).await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Defines and writes through one router, and reads through the other.
+async fn use_features(http: &Http, other: &Http, name: &str) -> Result<()> {
+    http.create_collection(name, &json!({"maxPartitionBytes": 200})).await?;
+    let fields =
+        json!([{"field": "tags", "array": true}, {"field": "n", "type": "number", "descending": true}]);
+    indexes::create(http, name, "byTag", &json!({"fields": fields, "scope": "global"})).await?;
+    let options = json!({"collection": name, "notBefore": "runAt", "consumers": ["worker"]});
+    http.put(&format!("/admin/v1/subscriptions/{name}"), &options).expect(201).await?;
+
+    let path = |rest: &str| format!("/v1/{name}{rest}");
+    http.put(&path("/later"), &json!({"runAt": "2999-01-01T00:00:00Z"})).expect(201).await?;
+    http.put(&path("/large"), &json!({"text": "x".repeat(200)})).expect(507).await?;
+    let update = json!({"add": {"n": 1}, "append": {"tags": ["a"]}, "orCreate": {}});
+    for router in [http, other] {
+        router.post(&path("/due:update"), &update).key(name).expect(201).await?;
+    }
+    let query = json!({"filter": "tags:\"a\"", "fields": ["n"]});
+    let found =
+        until(LIMIT, "the index", || other.post(&path(":query"), &query).expect(200)).await?.json()?;
+    check_eq!(found.pointer("/items/0/document"), Some(&json!({"n": 1})));
+
+    let pull = json!({"subscription": name, "lease": "1h", "wait": "5s"});
+    let ack_id = until(LIMIT, "the due job", || async {
+        let pulled = other.post(&path(":pull"), &pull).expect(200).await?.json()?;
+        let items = pulled.get("items").and_then(Value::as_array).context("no items")?;
+        let [job] = items.as_slice() else { anyhow::bail!("{pulled}") };
+        check_eq!(job.pointer("/event/subject"), Some(&json!("due")));
+        job.get("ackId").cloned().context("no ack id")
+    })
+    .await?;
+    let acknowledge = json!({"subscription": name, "ackIds": [ack_id]});
+    let statuses = http.post(&path(":acknowledge"), &acknowledge).expect(200).await?.json()?;
+    check_eq!(statuses.pointer("/items/0/status"), Some(&json!(200)));
+    let deleted = http.post(&path("/due:deleteAll"), &json!({})).expect(200).await?.json()?;
+    check_eq!(deleted.get("deleted"), Some(&json!(1)));
+    http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await.map(drop)
+}
