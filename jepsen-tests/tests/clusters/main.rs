@@ -16,6 +16,7 @@ mod indexes;
 mod manual;
 mod monitoring;
 mod real_input;
+mod released_paths;
 mod rest_contract;
 mod retries;
 mod security;
