@@ -73,7 +73,8 @@ impl Admin {
     /// Deletes a collection and its documents. Returns whether it existed.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the cluster refuses.
+    /// [`Error::Conflict`] when the cluster refuses. An error whose [outcome](Error::outcome) is `Applied` while a shard
+    /// is unavailable: the deletion then finishes by itself, and the name cannot be reused before.
     pub async fn delete_collection(&self, name: &str) -> Result<bool> {
         let operation = format!("delete collection {name}");
         let out = Outgoing::write(Method::DELETE, collection_target(&operation, name)?).repeatable();

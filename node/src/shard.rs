@@ -51,6 +51,10 @@ pub fn sealed() -> wire::Fault {
     wire::Fault::new(wire::FaultCode::Sealed, ShardReadError::Sealed.to_string())
 }
 
+/// Why a shard refuses a collection or index that its node's map still has. Another node may have a newer map.
+pub(crate) const CLOSED: &str =
+    "the collection or index was deleted, and this node's cluster map is out of date";
+
 /// Whose word decides that a document has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clock {
@@ -123,6 +127,16 @@ impl Shard {
         !self.group.group.shard().is_some_and(|id| map.was_target(id)) || self.machine.header().is_filled()
     }
 
+    /// Fails if the shard has closed one of these collections, or the index whose claims they are (I18). Called after a
+    /// read has settled, because a sweep may have removed what it looked for.
+    fn check_open(&self, mut collections: impl Iterator<Item = u32>) -> Result<(), ShardReadError> {
+        let indexes = self.machine.indexes.load();
+        if collections.any(|id| indexes.closed().contains(id)) {
+            return Err(ReadError::NotFresh(CLOSED.to_owned()).into());
+        }
+        Ok(())
+    }
+
     /// Reads documents after the caller's barrier: each with whether the cache answered, and the log index included.
     ///
     /// # Errors
@@ -144,7 +158,17 @@ impl Shard {
     ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
         let holders = |table: &Table| holders_of(table, keys);
         let items = self.read_committed(now_ms, wait, holders, || self.find(keys, now_ms)).await?;
-        Ok(self.settle(items).await)
+        self.finish_read(keys, items).await
+    }
+
+    /// [`Self::settle`] for the `items` that were found under `keys`, unless the shard has closed their collection.
+    pub(crate) async fn finish_read(
+        &self,
+        keys: &[wire::DocumentKey],
+        items: Vec<wire::ReadItem>,
+    ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
+        let settled = self.settle(items).await;
+        self.check_open(keys.iter().map(|key| key.collection)).map(|()| settled)
     }
 
     async fn find(
@@ -191,6 +215,9 @@ impl Shard {
             return Ok(ReadNow::Waits);
         }
         let Some(index) = self.group.state.settled() else { return Ok(ReadNow::Found(found.items)) };
+        if self.check_open(keys.iter().map(|key| key.collection)).is_err() {
+            return Ok(ReadNow::Waits);
+        }
         self.machine.reads.fetch_add(found.items.len() as u64, Ordering::Relaxed);
         Ok(ReadNow::Done(found.items, index))
     }
@@ -224,7 +251,9 @@ impl Shard {
         let holders = |table: &Table| table.holders_in(state::scan_range(&scan));
         let page = self.read_committed(now_ms, wait, holders, || self.page(&scan, now_ms)).await?;
         self.machine.reads.fetch_add(page.items.len() as u64, Ordering::Relaxed);
-        Ok((page.items, page.more, self.group.state.settle().await))
+        let index = self.group.state.settle().await;
+        self.check_open(std::iter::once(scan.collection))?;
+        Ok((page.items, page.more, index))
     }
 
     async fn page(&self, scan: &Arc<wire::Scan>, now_ms: u64) -> Result<(state::Page, u64), ShardReadError> {

@@ -52,6 +52,9 @@ impl Subscription<'_> {
         }
         let mut reply = SubscriptionReply::default();
         let Some(info) = map.subscription_by_id(self.id) else { return Ok(reply) };
+        if self.leader.machine().indexes.load().closed().contains(info.collection) {
+            return Err(Fault::new(FaultCode::NotFresh, crate::shard::CLOSED));
+        }
         if info.names_consumers() && !call.checks_consumers && !matches!(call.call, Some(Call::Peek(_))) {
             let detail = "this router is too old to check the subscription's consumers; upgrade it";
             return Err(Fault::new(FaultCode::OutdatedNode, detail));

@@ -142,6 +142,11 @@ impl ClusterMap {
             && self.index(id).is_none()
     }
 
+    /// Whether `id` was deleted, and some shard may still serve it. Never below data format 4.
+    pub fn is_closing(&self, id: u32) -> bool {
+        self.wire.unconfirmed.iter().any(|change| change.deleted == id)
+    }
+
     /// The unfinished restore that a collection belongs to.
     pub fn restore_of(&self, collection: u32) -> Option<&wire::Restore> {
         self.wire.restores.iter().find(|restore| restore.closes(collection))
@@ -234,6 +239,7 @@ impl ClusterMap {
             backup_chains: self.wire.backup_chains.clone(),
             restores: self.wire.restores.clone(),
             promoted: self.wire.promoted.clone(),
+            unconfirmed: self.wire.unconfirmed.clone(),
             epoch: self.epoch(),
             nodes,
             shards,
@@ -270,6 +276,7 @@ impl ClusterMap {
         wire.epoch = update.epoch;
         (wire.backup_chains, wire.restores) = (update.backup_chains, update.restores);
         wire.promoted = update.promoted;
+        wire.unconfirmed = update.unconfirmed;
         wire.security = update.security.or(wire.security);
         wire.changes = update.changes.or(wire.changes);
         wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));
@@ -360,6 +367,7 @@ mod tests {
         wire.epoch = 8;
         wire.shards[2].epoch = 7;
         wire.nodes.remove(0);
+        wire.unconfirmed.push(wire::Unconfirmed { deleted: 1, ..Default::default() });
         wire.nodes.push(wire::NodeInfo { id: 3, ..Default::default() });
         wire.collections =
             vec![wire::CollectionInfo { id: 2, name: "posts".to_owned(), ..Default::default() }];

@@ -49,7 +49,10 @@ pub mod time;
 pub mod tls;
 #[cfg(feature = "exchange")]
 pub mod token;
+#[cfg(feature = "exchange")]
+pub mod unconfirmed;
 pub mod units;
+pub mod unconfirmed;
 pub mod update;
 pub mod write;
 

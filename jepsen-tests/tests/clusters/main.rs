@@ -60,4 +60,5 @@ mod slow {
     pub mod slow_links;
     pub mod tenants;
     pub mod unavailable;
+    pub mod unconfirmed;
 }

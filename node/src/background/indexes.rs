@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::format;
 use borough_proto::wire::{self, Fault};
+use borough_proto::{format, unconfirmed};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -26,6 +26,7 @@ pub async fn run(node: Arc<Node>) {
         () = Box::pin(build(&node)) => {}
         () = Box::pin(recheck(&node)) => {}
         () = Box::pin(clean(&node)) => {}
+        () = Box::pin(drop_unique(&node)) => {}
         () = node.stop.cancelled() => {}
     }
 }
@@ -61,6 +62,25 @@ async fn define(node: &Arc<Node>) {
         }
         // A new leadership or a first count does not change the map.
         let _ = tokio::time::timeout(POLL, maps.changed()).await;
+    }
+}
+
+/// Below data format 4 no log can close a unique index. It is dropped once every shard's leader knows of its deletion.
+async fn drop_unique(node: &Arc<Node>) {
+    let mut maps = node.map.watch();
+    loop {
+        let map = node.map.get();
+        let mut deleted =
+            led_indexes(node, |index| index.info.unique && !index.info.global && !index.dropped);
+        deleted.retain(|(_, index)| format::of(&map) < format::V4 && map.is_deleted(index.info.id));
+        if !deleted.is_empty()
+            && unconfirmed::ask_leaders(node.forwarder(), &map, background_deadline()).await.is_ok()
+        {
+            let drops: Vec<_> =
+                deleted.iter().map(|(leader, index)| backfill::drop_index(leader, index.info.id)).collect();
+            join_all(drops).await.into_iter().for_each(logged);
+        }
+        let _ = tokio::time::timeout(MAINTAIN_EVERY, maps.changed()).await;
     }
 }
 
@@ -127,8 +147,10 @@ async fn clean(node: &Arc<Node>) {
     loop {
         let mut more = false;
         for (leader, index) in led_indexes(node, |index| index.info.has_claims() && !index.dropped) {
-            if index.info.global && leader.map().is_deleted(index.info.id) {
-                logged(backfill::drop_global(&leader, index.info.id).await);
+            if leader.map().is_deleted(index.info.id) {
+                if index.info.global {
+                    logged(backfill::drop_global(&leader, index.info.id).await);
+                }
                 continue;
             }
             more |= logged(claims::clean(&leader, index.info.id, leader.shard.group.state.applied()).await);

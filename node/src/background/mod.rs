@@ -1,6 +1,7 @@
 //! The node's background tasks, one file for each job.
 
 pub mod changes;
+pub(crate) mod confirm;
 pub(crate) mod damage;
 pub(crate) mod events;
 pub mod housekeeping;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
+use borough_proto::unconfirmed::{ask_leaders, collection, still_closing};
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 use super::admission;
 use super::operate::hear_all;
 use crate::node::Node;
-use crate::placement::catalog::format;
+use crate::placement::catalog::{format, unconfirmed};
 use crate::placement::observe::Observed;
 use crate::raft::{Group, ProposeError, Reply, proposal};
 
@@ -136,6 +137,11 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
     {
         return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
     }
+    if meta.is_leader()
+        && let Some(refusal) = Box::pin(refuse_reuse(node, command)).await
+    {
+        return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
+    }
     match meta.propose(proposal(command)).await {
         Ok((_, Reply::Catalog(reply))) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
         Ok((_, Reply::None | Reply::Shard(_) | Reply::Undecodable)) | Err(ProposeError::Unknown(_)) => {
@@ -143,6 +149,23 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
         }
         Err(ProposeError::NotLeader { leader }) => elsewhere(leader),
     }
+}
+
+/// Callers repeat a command that comes too early, so it is kept out of the log. Below data format 4 the catalog would
+/// accept it, and a name that this node saw deleted is reused once every shard's leader knows of the deletion.
+async fn refuse_reuse(node: &Node, command: &wire::CatalogCommand) -> Option<wire::CatalogReply> {
+    let (map, change) = (node.map.get(), command.change.as_ref()?);
+    if map.wire().format >= borough_proto::format::V4 {
+        return unconfirmed::refusal(map.wire(), change);
+    }
+    let wire::catalog_command::Change::PutCollection(put) = change else { return None };
+    let name = &put.collection.as_ref()?.name;
+    if map.collection(name).is_some() || !node.catalog.saw_deletion_of(name) {
+        return None;
+    }
+    let deadline = Instant::now() + node.peers.round_trips.extend(CALL_MAX / 2, 2);
+    ask_leaders(node.forwarder(), &map, deadline).await.err()?;
+    Some(unconfirmed::too_early(still_closing(&collection(name))))
 }
 
 /// The format rises only while every node is up with a version that supports it: a node that is down may be in the

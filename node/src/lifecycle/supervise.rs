@@ -42,6 +42,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("freshness", raft_timers::refresh_freshness(shared()).map(Ok).boxed()),
         ("backup chains", crate::backup::chains::clean_up(shared()).map(Ok).boxed()),
         ("placement", drive::run(shared()).map(Ok).boxed()),
+        ("confirmation", crate::background::confirm::run(shared()).map(Ok).boxed()),
         ("split and merge", crate::reshard::schedule::run(shared()).map(Ok).boxed()),
         ("split cleanup", crate::reshard::serve::reopen_sources(shared()).map(Ok).boxed()),
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),

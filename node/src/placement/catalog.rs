@@ -16,6 +16,7 @@ pub mod reshard;
 mod security;
 pub(crate) mod standby;
 mod subscriptions;
+pub(crate) mod unconfirmed;
 
 /// The collection that exists from the start.
 const FIRST_COLLECTION: &str = "users";
@@ -26,13 +27,23 @@ const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 /// Applies `command`. An unknown command from a newer version changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
+        // Replicas of release 0.3 read any higher number as 3, and the others must do as they do (I5).
+        if matches!(command.change, Some(Change::RaiseFormat(borough_proto::format::V4..))) {
+            apply(
+                catalog,
+                wire::CatalogCommand { change: Some(Change::RaiseFormat(borough_proto::format::V3)) },
+            );
+        }
         return refusal;
     }
     if let Some((map, change)) = catalog.map.as_ref().zip(command.change.as_ref())
-        && let Some(refusal) = standby::refusal(map, change).or_else(|| subscriptions::refusal(map, change))
+        && let Some(refusal) = standby::refusal(map, change)
+            .or_else(|| subscriptions::refusal(map, change))
+            .or_else(|| unconfirmed::refusal(map, change))
     {
         return refusal;
     }
+    let before = unconfirmed::Before::of(catalog);
     let reply = match command.change {
         Some(Change::RaiseFormat(_)) => changed(),
         Some(Change::Index(change)) => indexes::change(catalog, change),
@@ -52,6 +63,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Reshard(change)) => reshard::change(catalog, change),
         Some(Change::SetReplicas(set)) => replicas::set(catalog, set),
+        Some(Change::Confirmed(epoch)) => unconfirmed::confirm(catalog, epoch),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),
@@ -60,6 +72,9 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     reshard::reconcile(catalog);
     indexes::reconcile(catalog);
     subscriptions::reconcile(catalog);
+    if let Some((before, map)) = before.zip(catalog.map.as_mut()) {
+        before.list_changes(map);
+    }
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }
 }

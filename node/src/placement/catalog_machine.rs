@@ -1,5 +1,6 @@
 //! The catalog as a Raft state machine: one small record in the meta group's space.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use borough_proto::{ClusterMap, wire};
@@ -14,16 +15,20 @@ use crate::store::snapshot::VersionedSpace;
 use crate::store::{Batch, Space, StoreError};
 
 const CATALOG_KEY: &[u8] = b"catalog";
+/// Names of deleted collections that are remembered (I8).
+const DELETED_MAX: usize = 1024;
 
 /// Applies catalog commands and publishes each new cluster map to the node.
 pub struct CatalogMachine {
     catalog: Mutex<wire::Catalog>,
     map: MapCell,
+    /// The latest deletions that this process has applied. Below data format 4 the catalog keeps none.
+    deleted: Mutex<VecDeque<String>>,
 }
 
 impl CatalogMachine {
     pub fn new(map: MapCell) -> Arc<Self> {
-        Arc::new(Self { catalog: Mutex::default(), map })
+        Arc::new(Self { catalog: Mutex::default(), map, deleted: Mutex::default() })
     }
 
     /// The map as applied here; empty before the cluster is initialised.
@@ -38,6 +43,25 @@ impl CatalogMachine {
 
     pub fn operation_state(&self, id: u64) -> Option<wire::OperationState> {
         self.catalog.lock().operations.iter().find(|operation| operation.id == id).map(wire::Operation::state)
+    }
+
+    /// Whether a collection of this name was deleted, as far as this process remembers.
+    pub(crate) fn saw_deletion_of(&self, name: &str) -> bool {
+        self.deleted.lock().iter().any(|deleted| deleted == name)
+    }
+
+    fn apply_command(&self, next: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
+        let name = match &command.change {
+            Some(wire::catalog_command::Change::DeleteCollection(delete)) => Some(delete.name.clone()),
+            _ => None,
+        };
+        let reply = catalog::apply(next, command);
+        if let Some(name) = name.filter(|_| reply.changed) {
+            let mut deleted = self.deleted.lock();
+            deleted.push_front(name);
+            deleted.truncate(DELETED_MAX);
+        }
+        reply
     }
 
     fn publish(&self) {
@@ -78,7 +102,7 @@ impl Machine for CatalogMachine {
         let replies = commands
             .iter()
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
-                Ok(command) => Reply::Catalog(catalog::apply(&mut next, command)),
+                Ok(command) => Reply::Catalog(self.apply_command(&mut next, command)),
                 Err(error) => {
                     tracing::error!(index, %error, "failed to decode a meta log entry");
                     Reply::Undecodable

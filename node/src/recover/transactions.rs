@@ -185,7 +185,8 @@ impl Comparison<'_> {
                     | Kind::Inquire(_)
                     | Kind::Reject(_)
                     | Kind::Rehearse(_)
-                    | Kind::CloseIndex(_) => {}
+                    | Kind::CloseIndex(_)
+                    | Kind::CloseDeleted(_) => {}
                 }
             }
         }

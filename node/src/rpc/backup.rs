@@ -128,6 +128,9 @@ impl BackupService {
         let reply =
             meta_leader::propose(&self.node, wire::CatalogCommand { change: Some(change) }, deadline).await;
         let reply = reply.map_err(|error| Fault::new(FaultCode::OutcomeUnknown, error.to_string()))?;
+        if reply.too_early {
+            return Err(Fault::new(FaultCode::Busy, reply.refused));
+        }
         Ok(wire::BackupReply { catalog: Some(reply), ..Default::default() })
     }
 }

@@ -41,9 +41,11 @@ impl ClusterService {
             return Err(Status::resource_exhausted(reason));
         }
         let command = wire::CatalogCommand { change: Some(change) };
-        meta_leader::propose(&self.0, command, Instant::now() + PATIENCE)
-            .await
-            .map_err(|error| meta_status(&error))
+        match meta_leader::propose(&self.0, command, Instant::now() + PATIENCE).await {
+            // Routers of every release repeat the call until their deadline.
+            Ok(reply) if reply.too_early => Err(Status::unavailable(reply.refused)),
+            result => result.map_err(|error| meta_status(&error)),
+        }
     }
 }
 

@@ -216,5 +216,6 @@ fn advance_merge(
 }
 
 fn lacks_index() -> ShardReadError {
-    ReadError::NotFresh("this replica does not have the index".to_owned()).into()
+    ReadError::NotFresh("this replica does not have the index, or has closed its collection".to_owned())
+        .into()
 }

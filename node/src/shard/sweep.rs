@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::{ClusterMap, GroupId, wire};
+use borough_proto::{ClusterMap, GroupId, format, wire};
 use tokio::time::Instant;
 
 use super::Shard;
@@ -41,7 +41,7 @@ pub(crate) async fn sweep_each(
         first_turns = first_turns.saturating_sub(1);
         let keys = keys(&shard.machine.header());
         let limits = SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
-        if shard.sweep(&deleted, limits, keys.age_min, map.standby().is_some()).await {
+        if shard.sweep(&deleted, limits, keys.age_min, map).await {
             turns.push_back(shard);
         }
     }
@@ -63,7 +63,7 @@ pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSe
 }
 
 /// Ids that were given out, from 1 on, and belong to no collection or index any more.
-fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
+pub(crate) fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
     let next = map.wire().next_collection;
     let mut there: Vec<u32> = map.wire().collections.iter().map(|info| info.id).collect();
     there.extend(map.wire().indexes.iter().map(|index| index.id));
@@ -85,8 +85,9 @@ impl Shard {
         deleted: &Arc<[Range<u32>]>,
         limits: SweepLimits,
         keys_age_min: Option<Duration>,
-        keep_expired: bool,
+        map: &ClusterMap,
     ) -> bool {
+        let keep_expired = map.standby().is_some();
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
         let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
@@ -118,7 +119,9 @@ impl Shard {
                 return false;
             }
         };
-        let command = wire::Command { stamp_ms: now, sweep: Some(sweep), ..Default::default() };
+        // From format 4 a sweep closes what it empties, also as the shard's first entry in that format.
+        let format = Some(format::of(map)).filter(|&format| format >= format::V4).unwrap_or(0);
+        let command = wire::Command { stamp_ms: now, format, sweep: Some(sweep), ..Default::default() };
         let before = self.machine.header().document_bytes;
         let proposed = tokio::time::timeout(PROPOSE_MAX, self.group.propose(proposal(&command))).await;
         // Expired documents stay due while they are locked.

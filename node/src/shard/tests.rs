@@ -103,3 +103,29 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
     assert_eq!(found, ["renewed"]);
     alone.end().await;
 }
+
+/// The node's map has not heard of the deletion.
+#[tokio::test(start_paused = true)]
+async fn a_closed_collection_is_neither_read_nor_written() {
+    use crate::transactions::{Host as _, Leader};
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let (shard, leader) = (&alone.shard, Leader::new(&alone.node, alone.shard.clone()).unwrap());
+    let keys = [wire::DocumentKey { collection: 1, id: "a".to_owned(), sort: None }];
+    let served = async || {
+        let count = wire::IndexScan { collection: 1, ..Default::default() };
+        let mut write = command(0, vec![unit(vec![put("a", "{}")])]);
+        let written = leader.propose(&mut write, crate::transactions::background_deadline()).await;
+        assert!(written.as_ref().err().is_none_or(|fault| fault.outcome() == wire::Outcome::NotApplied));
+        [
+            written.is_ok(),
+            shard.read(&keys, 0, Clock::Leader).await.is_ok(),
+            !matches!(shard.read_now(&keys, 0), Ok(ReadNow::Waits)),
+            shard.scan(wire::Scan { collection: 1, ..Default::default() }, 0, Clock::Leader).await.is_ok(),
+            shard.index_scan(&count, 0, Clock::Leader).await.is_ok(),
+        ]
+    };
+    assert_eq!(served().await, [true; 5]);
+    shard.group.propose(proposal(&crate::state::closed::tests::close(1, 2))).await.unwrap();
+    assert_eq!(served().await, [false; 5]);
+    alone.end().await;
+}

@@ -187,6 +187,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn apply_command(&mut self, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         command.forget.iter().for_each(|&txn| self.forget_decision(txn));
+        if self.indexes.closed().used_by(command).is_some() {
+            return Ok(wire::CommandReply { sealed: true, ..Default::default() });
+        }
         let mut earlier = Vec::new();
         if let Some(session) = &command.session {
             match self.sessions.look_up(&mut self.overlay, &mut self.header, session)? {

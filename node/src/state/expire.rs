@@ -7,7 +7,7 @@
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
-use borough_proto::{limits, wire};
+use borough_proto::{format, limits, wire};
 use bytes::Bytes;
 
 use super::apply::{Apply, bytes_u64, subtract};
@@ -197,8 +197,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.sweep_documents(sweep.expire_max)?;
         }
         for &collection in &sweep.collections {
-            // A later leader may not know yet that the index was deleted.
+            // A later leader may not know yet that it was deleted.
             self.close_index(collection);
+            if self.header.format >= format::V4 {
+                self.close_deleted(&[wire::IdRange { start: collection, end: collection.saturating_add(1) }]);
+            }
             self.sweep_collection(collection, sweep.expire_max)?;
         }
         self.sweep_keys(sweep)?;

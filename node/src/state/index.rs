@@ -19,6 +19,7 @@ pub(crate) use select::{Merge, Selector};
 pub(crate) use tally::Tallies;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
+use super::closed::Closed;
 use super::{View, damaged, keys, load_all};
 use crate::store::StoreError;
 
@@ -57,15 +58,15 @@ impl Index {
     }
 }
 
-/// All indexes of a shard, by collection and id.
+/// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
 #[derive(Debug, Clone, Default)]
-pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>);
+pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>, Closed);
 
 impl Indexes {
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn load<V: View + ?Sized>(view: &V) -> Result<Self, StoreError> {
-        let mut indexes = Self::default();
+        let mut indexes = Self(BTreeMap::new(), Closed::load(view)?);
         for index in load_all(view, keys::INDEX, "index definition") {
             indexes.insert(index?);
         }
@@ -103,6 +104,21 @@ impl Indexes {
     pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
         let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
         self.all().map(Arc::as_ref).find(|index| index.info.id == id).filter(is_open)
+    }
+
+    pub(crate) fn closed(&self) -> &Closed {
+        &self.1
+    }
+
+    pub(super) fn set_closed(&mut self, closed: Closed) {
+        self.1 = closed;
+    }
+
+    /// Whether the scan's collection and index are open, and that index is built.
+    fn can_scan(&self, scan: &wire::IndexScan) -> bool {
+        !self.1.contains(scan.collection)
+            && !self.1.contains(scan.index)
+            && (scan.index == 0 || self.is_built(scan.collection, scan.index))
     }
 
     fn insert(&mut self, index: Index) {

@@ -19,6 +19,7 @@
 //! | `t` | transaction | a prepare: its locks and the records that it will write |
 //! | `k` | transaction | commit or abort record |
 //! | `n` | index | definition and backfill progress |
+//! | `X` | | the deleted collections and indexes that are closed |
 //! | `v` | index, position | index row: where the document's key starts, and its deadline |
 //! | `w` | index, document key | why the document violates an index that is being built |
 //! | `g` | key of a claim | log index at which its value was released |
@@ -39,6 +40,7 @@
 mod add;
 mod apply;
 pub mod changes;
+pub(crate) mod closed;
 pub mod copy;
 pub mod dedup;
 mod delete_all;

@@ -112,6 +112,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.close_index(*index);
                 Ok(in_state(State::Committed))
             }
+            Some(Kind::CloseDeleted(close)) => {
+                self.close_deleted(&close.ids);
+                Ok(in_state(State::Committed))
+            }
             // A placeholder for a unit that this entry does not attempt.
             None => Ok(blocked(unit)),
         }

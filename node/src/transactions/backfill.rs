@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
 use borough_proto::{ShardId, format};
 use bytes::Bytes;
@@ -16,8 +17,6 @@ use crate::state::{self, txn};
 
 /// The most documents in one step. Writes to the shard wait while it is applied.
 pub const STEP_DOCUMENTS: usize = 250;
-/// Shards that are told at the same time to close an index.
-const CLOSED_AT_ONCE_MAX: usize = 64;
 
 /// Makes the shard's definitions match the map.
 ///
@@ -38,9 +37,16 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
         // Every shard has had a global index that is ready. One that lacks it has dropped it, and this map is old.
         .filter(|info| !info.global || info.state() != IndexState::Ready)
         .chain(&counters)
-        .filter(|info| indexes.get(info.collection, info.id).is_none());
-    let deleted =
-        indexes.all().filter(|index| !index.dropped && !index.info.global && map.is_deleted(index.info.id));
+        .filter(|info| {
+            indexes.get(info.collection, info.id).is_none() && !indexes.closed().contains(info.id)
+        });
+    // Another shard may answer lookups from its claims until it has closed the index, so writes must keep taking them.
+    let is_unused = |info: &wire::IndexInfo| {
+        !info.global && (!info.unique || (format::of(&map) >= format::V4 && !map.is_closing(info.id)))
+    };
+    let deleted = indexes
+        .all()
+        .filter(|index| !index.dropped && map.is_deleted(index.info.id) && is_unused(&index.info));
     let tasks: Vec<_> =
         missing.cloned().map(Task::Define).chain(deleted.map(|index| Task::Drop(index.info.id))).collect();
     for task in tasks {
@@ -58,7 +64,7 @@ pub(crate) async fn drop_global(host: &impl Host, index: u32) -> Result<(), Faul
     let units = vec![txn::step_unit(wire::Txn::default(), wire::step::Kind::CloseIndex(index))];
     let (map, steps) = (host.map(), wire::Steps { units, ..Default::default() });
     let close = |shard: &wire::ShardInfo| host.send(ShardId(shard.id), steps.clone(), background_deadline());
-    for shards in map.shards().chunks(CLOSED_AT_ONCE_MAX) {
+    for shards in map.shards().chunks(SHARDS_AT_ONCE_MAX) {
         let closing: Vec<_> = shards.iter().map(close).collect();
         if try_join_all(closing)
             .await?
@@ -69,6 +75,14 @@ pub(crate) async fn drop_global(host: &impl Host, index: u32) -> Result<(), Faul
             return Err(contended());
         }
     }
+    drop_index(host, index).await
+}
+
+/// Drops a deleted index here. The caller knows that no shard serves it.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub(crate) async fn drop_index(host: &impl Host, index: u32) -> Result<(), Fault> {
     propose_task(host, Task::Drop(index)).await.map(drop)
 }
 

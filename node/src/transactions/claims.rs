@@ -28,6 +28,10 @@ pub(super) async fn holder_version(
     deadline: Instant,
 ) -> Result<Option<u64>, Fault> {
     let (map, Some(key), Some(owner)) = (host.map(), &claim.key, &claim.owner) else { return Ok(None) };
+    // The claim's shard still answers lookups with it, and reports no conflict once it has closed the index.
+    if map.is_closing(key.collection) {
+        return Err(Fault::new(FaultCode::Contended, "a unique index is being deleted"));
+    }
     if map.is_deleted(key.collection) || defect::has(Defect::ClaimWithoutOwnerCheck) {
         return Ok(None);
     }

@@ -12,7 +12,7 @@ use super::{Entry, Host, participant, reserve, shard_of, unreadable};
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
-use crate::shard::{Shard, ShardMachine, sealed};
+use crate::shard::{CLOSED, Shard, ShardMachine, sealed};
 use crate::state;
 
 /// Bytes of a command beyond its documents, for the bound on proposed bytes.
@@ -61,6 +61,17 @@ impl Leader {
         let fault =
             Fault::new(fault_code(error.why), format!("shard {}: {}", error.shard.get(), error.detail));
         Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied)
+    }
+
+    /// Why the shard has ignored `command`.
+    fn ignored(&self, command: &wire::Command) -> Fault {
+        match self.shard.machine.indexes.load().closed().used_by(command) {
+            Some(id) if self.map().is_deleted(id) => {
+                Fault::new(FaultCode::UnknownCollection, "there is no such collection")
+            }
+            Some(_) => Fault::new(FaultCode::NotFresh, CLOSED),
+            None => sealed(),
+        }
     }
 
     /// # Errors
@@ -162,7 +173,7 @@ impl Host for Leader {
         match tokio::time::timeout_at(deadline, self.shard.group.propose_with(proposal, urgent)).await {
             // The entry was proposed, so its outcome is unknown (I9).
             Err(_) => Err(late()),
-            Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(sealed()),
+            Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(self.ignored(command)),
             Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
             Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
                 Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))

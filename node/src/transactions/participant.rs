@@ -135,7 +135,11 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
             Some(decision) => Some(in_state(decision.outcome_for(asking))),
             None => locks.running.lock().contains(&txn).then(|| in_state(State::Pending)),
         }),
-        Some((_, Kind::Resolve(_))) => Ok(None),
+        Some((_, Kind::CloseDeleted(close))) if host.map().epoch() < close.map_epoch => {
+            Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
+        }
+        // A close is proposed even if it changes nothing, which proves that the node with this map leads.
+        Some((_, Kind::Resolve(_) | Kind::CloseDeleted(_))) => Ok(None),
         Some((_, Kind::CloseIndex(id))) => {
             // A definition that is missing may not be applied here yet.
             let is_closed =

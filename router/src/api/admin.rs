@@ -10,11 +10,12 @@ use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, val
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
-use borough_proto::{format, wire};
+use borough_proto::{format, unconfirmed, wire};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 
 use super::call::Call;
+use super::confirm;
 use super::preconditions::check_collection;
 use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
@@ -116,17 +117,20 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     let options: CollectionPatch = if body.is_empty() { CollectionPatch::default() } else { parse(&body)? };
     let wanted =
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
-    let _guard = check_preconditions(call, name).await?;
+    confirm::name_is_free(call, name).await?;
+    let guard = check_preconditions(call, name).await?;
     if options.changes.is_some() || has_quotas(&options) {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
     check_format(call, &options).await?;
     let existing = call.app.forwarder.watch().map().collection(name).cloned();
-    let (status, info) = match existing.filter(|_| has_only_changes_or_quotas(&options)) {
-        Some(info) => patch_info(call, &info, &options).await?,
+    let (status, info) = match existing.as_ref().filter(|_| has_only_changes_or_quotas(&options)) {
+        Some(info) => patch_info(call, info, &options).await?,
         None => put_info(call, wanted, None).await?,
     };
-    finish(call, status, &info, &options).await
+    let response = finish(call, status, &info, &options).await?;
+    drop(guard);
+    confirm_options(call, existing.as_deref(), &info).await.map(|()| response)
 }
 
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
@@ -148,7 +152,8 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     }
     let (status, info) = patch_info(call, &current, &options).await?;
     drop(guard);
-    finish(call, status, &info, &options).await
+    let response = finish(call, status, &info, &options).await?;
+    confirm_options(call, Some(&current), &info).await.map(|()| response)
 }
 
 async fn check_format(call: &Call<'_>, options: &CollectionPatch) -> Result<(), Refusal> {
@@ -201,6 +206,16 @@ async fn put_info(
     Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply.collection.unwrap_or(info)))
 }
 
+/// Routers apply these options. One that is cut off with a shard would go on writing with the old ones.
+async fn confirm_options(
+    call: &Call<'_>,
+    before: Option<&wire::CollectionInfo>,
+    after: &wire::CollectionInfo,
+) -> Result<(), Refusal> {
+    let changed = before.is_some_and(|before| unconfirmed::options_differ(before, after));
+    confirm::changes(call, &unconfirmed::collection(&after.name), changed).await
+}
+
 /// Returns once every shard's leader has the quotas.
 async fn confirm_quotas(call: &Call<'_>, info: &wire::CollectionInfo) -> Result<(), Refusal> {
     let map = call.map().await?;
@@ -239,15 +254,19 @@ async fn set_changes(
 }
 
 async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
-    let _guard = check_preconditions(call, name).await?;
+    let (guard, subject) = (check_preconditions(call, name).await?, unconfirmed::collection(name));
     let reply = call.app.cluster.delete_collection(name, call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
-    if !reply.existed {
+    // A repeated request waits for the deletion that the first one began.
+    let seen = reached(call, reply.epoch).await;
+    if !reply.existed && !confirm::is_pending(call, &subject) {
         return Err(nothing_to_delete(name));
     }
-    reached(call, reply.epoch).await?;
+    seen?;
+    drop(guard);
+    confirm::changes(call, &subject, true).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

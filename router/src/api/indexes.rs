@@ -8,7 +8,7 @@ use borough_proto::index::definition;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::{ClusterMap, ShardId, format};
+use borough_proto::{ClusterMap, ShardId, format, unconfirmed};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::admin::reached;
 use super::call::Call;
+use super::confirm;
 use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
 use crate::http::query::Query;
@@ -53,13 +54,22 @@ pub async fn one(
             Ok(json_value(StatusCode::OK, &Index::from(&find(call, &info, name).await?)))
         }
         Method::PUT => put(call, body, &*call.collection(collection).await?, name).await,
-        Method::DELETE => {
-            let info = call.collection(collection).await?;
-            change(call, find(call, &info, name).await?, true).await?;
-            Ok(empty(StatusCode::NO_CONTENT))
-        }
+        Method::DELETE => delete(call, &*call.collection(collection).await?, name).await,
         _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "indexes do not support this method")),
     }
+}
+
+async fn delete(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<Response, Refusal> {
+    let (subject, found) = (unconfirmed::index(&info.name, name), find(call, info, name).await);
+    let has_claims = found.as_ref().is_ok_and(wire::IndexInfo::has_claims);
+    match found {
+        Ok(index) => drop(change(call, index, true).await?),
+        // A repeated request waits for the deletion that the first one began.
+        Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
+        Err(refusal) => return Err(refusal),
+    }
+    confirm::changes(call, &subject, has_claims).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
 }
 
 /// Refreshes the map unless the index is ready, so that the answer agrees with the state of its operation.

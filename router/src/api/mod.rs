@@ -4,6 +4,7 @@ pub mod admin;
 pub mod batch_get;
 pub mod batch_write;
 pub mod call;
+mod confirm;
 pub mod delete_all;
 mod diagnostics;
 pub mod dispatch;

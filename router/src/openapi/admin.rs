@@ -116,6 +116,9 @@ fn put_collection() {}
 fn patch_collection() {}
 
 /// Delete a collection and its documents
+///
+/// A 504 with the outcome `applied` means that a shard is unavailable. The deletion then finishes by itself, and until
+/// it has, creating a collection of this name gets 503.
 #[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, Existence, Timeout),
     responses((status = 204, description = "Deleted."), (status = 412, response = Problem),
         (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]

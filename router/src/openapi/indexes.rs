@@ -35,6 +35,8 @@ fn get_index() {}
 fn put_index() {}
 
 /// Delete an index
+///
+/// For a unique or global index, the response waits until every shard has stopped serving it.
 #[utoipa::path(delete, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "deleteIndex", tag = "admin",
     params(OfName, OfIndex, Timeout),
     responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]

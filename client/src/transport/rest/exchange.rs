@@ -14,8 +14,8 @@ use borough_proto::http_api::headers;
 use borough_proto::limits;
 use borough_proto::problem::ProblemKind;
 use bytes::Bytes;
-use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
+use http::{Method, Request};
 use tokio::time::Instant;
 
 use super::connection::{Answer, Mismatch, Pool};
@@ -135,10 +135,14 @@ impl Rest {
                 }
                 Err(error) => error,
             };
+            // The deletion finishes by itself, and another attempt could report that there was nothing to delete.
+            if out.method == Method::DELETE && error.outcome() == Outcome::Applied {
+                return Err(error);
+            }
             if unknown {
                 error = error.after_unknown();
             }
-            unknown |= out.write && error.outcome() == Outcome::Unknown;
+            unknown |= out.write && error.outcome() != Outcome::NotApplied;
             if matches!(error, Error::Transport { .. }) && Instant::now() >= until {
                 return Err(exceeded(call, attempts, unknown, Some(error)));
             }

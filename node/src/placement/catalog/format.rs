@@ -98,4 +98,17 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_rise_to_4_among_nodes_of_0_3_does_what_they_do() {
+        for (version, expected) in [("0.2.0+f2.run", 2), ("0.3.0+f3.run", 3), ("0.4.0+f4.run", 4)] {
+            let nodes = vec![wire::NodeInfo { version: version.to_owned(), ..Default::default() }];
+            let map = Some(wire::ClusterMap { format: 2, nodes, ..Default::default() });
+            let mut catalog = wire::Catalog { map, ..Default::default() };
+            let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V4)) };
+            assert_eq!(super::super::apply(&mut catalog, command).outdated_node, expected < 4);
+            let map = catalog.map.unwrap();
+            assert_eq!((map.format, map.epoch), (expected, u64::from(expected > 2)));
+        }
+    }
 }

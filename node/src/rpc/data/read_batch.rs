@@ -211,7 +211,7 @@ impl<'a> Detached<'a> {
             }
             let read = async {
                 match next {
-                    Next::Visible(items) => Ok(shard.settle(items).await),
+                    Next::Visible(items) => shard.finish_read(&read.keys, items).await,
                     Next::Barrier | Next::Read => {
                         shard.read(&read.keys, read_time(&shard), Clock::Leader).await
                     }

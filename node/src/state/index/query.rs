@@ -73,7 +73,7 @@ impl Cursor {
 
     /// Whether a replica with these indexes can answer.
     pub fn is_served_by(&self, indexes: &Indexes) -> bool {
-        self.scan.index == 0 || indexes.is_built(self.scan.collection, self.scan.index)
+        indexes.can_scan(&self.scan)
     }
 
     /// Reads up to `budget` entries, and says whether the reply is complete.

@@ -82,7 +82,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for index in indexes.of(subject.collection) {
             if !index.is_counter() {
                 let violation = self.update_row(&index.info, &subject, old, new);
-                refusal = refusal.or(violation);
+                // A deleted index refuses nothing, although it is maintained until every shard has closed it.
+                refusal = refusal.or(violation.filter(|_| !indexes.closed().contains(index.info.id)));
             } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
                 self.add_to_count(index.info.id, if new.is_some() { 1 } else { -1 })?;
             }

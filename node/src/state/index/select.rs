@@ -101,8 +101,7 @@ impl Selector {
     pub fn is_served_by(&self, indexes: &Indexes) -> bool {
         let wire::IndexScan { collection, index, global, .. } = self.scan;
         let is_open = |index: &Arc<Index>| index.info.global && !index.info.closed;
-        (index == 0 || indexes.is_built(collection, index))
-            && (!global || indexes.get(collection, index).is_some_and(is_open))
+        indexes.can_scan(&self.scan) && (!global || indexes.get(collection, index).is_some_and(is_open))
     }
 
     /// The transactions that lock what it may read, and whether they write.

@@ -15,6 +15,7 @@ use super::{Owner, Phase, owner_of};
 use crate::fault::defect::{self, Defect};
 use crate::state::apply::bytes_u64;
 use crate::state::changes::{Rules, holds};
+use crate::state::closed::Closed;
 use crate::state::record::Record;
 use crate::state::subscriptions::Queues;
 use crate::state::{Apply, Header, View, dedup, keys};
@@ -230,6 +231,7 @@ pub fn sealed<V: View + ?Sized>(
         holds: holds(view)?.into_iter().collect(),
         format: header.format,
         keys_evicted_ms: header.keys_evicted_ms,
+        closed: Closed::load(view)?.ranges,
     })
 }
 

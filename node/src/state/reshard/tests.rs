@@ -392,3 +392,15 @@ fn an_id_is_large_only_with_more_than_half_of_the_bytes() {
     assert_eq!(large(&[("a", 7), ("b", 8), ("c", 7)]), None);
     assert_eq!(large(&[]), None);
 }
+
+#[test]
+fn a_target_keeps_closed_what_its_sources_have_closed() {
+    use crate::state::closed::tests::{close, closed_ids};
+    let mut sources = [(LOW, source(0, u64::MAX)), (HIGH, source(0, u64::MAX))];
+    sources[0].1.apply(close(4, 5));
+    begin(&mut sources);
+    sources[1].1.apply(close(6, 8));
+    let mut targets = [(HashRange::ALL, target())];
+    switch(&mut sources, &mut targets);
+    assert_eq!(closed_ids(&targets[0].1), [4, 6, 7]);
+}

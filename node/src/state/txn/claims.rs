@@ -40,15 +40,16 @@ pub fn drop_superseded(changes: &mut Vec<ValueChange>) {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Writes the claims and returns those that belong to other documents.
+    /// Writes the claims and returns those that belong to other documents. A closed index has no conflicts.
     pub(super) fn claim(&mut self, claims: &[wire::Claim]) -> Result<Vec<wire::Claim>, StoreError> {
         let mut conflicts = Vec::new();
         for claim in claims {
             let key = claim.key.as_ref().filter(|key| is_well_formed(&key.id, key.sort.as_deref()));
             let (Some(key), Some(owner)) = (key, &claim.owner) else { continue };
+            let is_open = !self.indexes.closed().contains(key.collection);
             let (key, body) = (keys::stored_key(key), Bytes::from(owner.encode_to_vec()));
             match self.stored(&key)? {
-                Some(old) if old.body != body && old.version != claim.replaces => {
+                Some(old) if is_open && old.body != body && old.version != claim.replaces => {
                     conflicts.push(wire::Claim {
                         key: claim.key.clone(),
                         owner: claim_owner(&old.body),

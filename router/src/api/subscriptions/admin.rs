@@ -16,7 +16,7 @@ use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, valid_
 use borough_proto::token::now_ms;
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
-use borough_proto::{ShardId, format};
+use borough_proto::{ShardId, format, unconfirmed};
 use futures::future::join_all;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{Method, StatusCode};
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::{duration_ms, find, invalid, not_found, peek, read_body};
 use crate::api::admin::reached;
 use crate::api::call::Call;
+use crate::api::confirm;
 use crate::api::operations::raise_format;
 use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;
@@ -62,8 +63,14 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
             show(call, name, if created { StatusCode::CREATED } else { StatusCode::OK }).await
         }
         Method::DELETE => {
-            find(call, name).await?;
-            change(call, name, Action::Delete(true)).await?;
+            let subject = unconfirmed::subscription(name);
+            match find(call, name).await {
+                Ok(_) => _ = change(call, name, Action::Delete(true)).await?,
+                // A repeated request waits for the deletion that the first one began.
+                Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
+                Err(refusal) => return Err(refusal),
+            }
+            confirm::changes(call, &subject, true).await?;
             Ok(empty(StatusCode::NO_CONTENT))
         }
         _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "subscriptions do not support this method")),

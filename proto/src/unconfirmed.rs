@@ -1,0 +1,64 @@
+//! Changes of definitions that every shard must confirm, because a shard with a quorum serves by an old map too.
+//!
+//! From data format 4 the map lists them by subject until the meta leader has every shard's confirmation. Below that,
+//! whoever needs one asks the shards with [`ask_leaders`].
+
+use futures::future::try_join_all;
+use tokio::time::Instant;
+
+use crate::exchange::{ForwardError, Forwarder};
+use crate::wire::subscription_call::Call;
+use crate::{ClusterMap, ShardId, format, wire};
+
+/// Shards that are asked at the same time.
+pub const SHARDS_AT_ONCE_MAX: usize = 64;
+
+// Subjects are stored in the catalog, so their wording is part of the data format (I5).
+
+/// The subject of a collection's changes.
+pub fn collection(name: &str) -> String {
+    format!("collection {name}")
+}
+
+/// The subject of an index's deletion.
+pub fn index(collection: &str, name: &str) -> String {
+    format!("index {name} of {collection}")
+}
+
+/// The subject of a subscription's deletion.
+pub fn subscription(name: &str) -> String {
+    format!("subscription {name}")
+}
+
+/// Whether two versions of a collection treat a write differently. Quotas and change feeds are confirmed separately.
+pub fn options_differ(one: &wire::CollectionInfo, other: &wire::CollectionInfo) -> bool {
+    (one.default_ttl_ms, one.require_preconditions) != (other.default_ttl_ms, other.require_preconditions)
+}
+
+/// Why a request has to wait for the deletion of `subject`.
+pub fn still_closing(subject: &str) -> String {
+    format!("the earlier {subject} is still being deleted; its name is free once every shard is available")
+}
+
+/// Returns once every shard's leader has `map` or a newer one. No log records that, so a later leader may lack it.
+///
+/// # Errors
+/// The first error of a shard.
+pub async fn ask_leaders(
+    forwarder: &Forwarder,
+    map: &ClusterMap,
+    deadline: Instant,
+) -> Result<(), ForwardError> {
+    // Release 0.1 has no such call.
+    if format::check_nodes(map.wire()).is_err() {
+        return Ok(());
+    }
+    // A leader confirms its quorum and checks the revision against its map before it finds no such subscription.
+    let none = wire::SubscriptionInfo { revision: map.epoch(), ..Default::default() };
+    for shards in map.shards().chunks(SHARDS_AT_ONCE_MAX) {
+        let ask = |id| forwarder.subscription(ShardId(id), &none, Call::Peek(0), deadline);
+        let calls: Vec<_> = shards.iter().map(|shard| ask(shard.id)).collect();
+        try_join_all(calls).await?;
+    }
+    Ok(())
+}
