@@ -11,6 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 mod addresses;
 mod copies;
 mod damage;
+mod definitions;
 mod director;
 mod field;
 mod machine;
@@ -47,6 +48,7 @@ pub enum Nemesis {
     PartitionOneWay,
     PartitionRing,
     PartitionBridge,
+    PartitionDefinitions,
     LinkDelay,
     LinkLoss,
     LinkReorder,
@@ -94,7 +96,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -108,6 +110,7 @@ impl Nemesis {
         Self::PartitionOneWay,
         Self::PartitionRing,
         Self::PartitionBridge,
+        Self::PartitionDefinitions,
         Self::LinkDelay,
         Self::LinkLoss,
         Self::LinkReorder,
@@ -147,6 +150,7 @@ impl Nemesis {
             Self::PartitionOneWay => "partition-one-way",
             Self::PartitionRing => "partition-ring",
             Self::PartitionBridge => "partition-bridge",
+            Self::PartitionDefinitions => "partition-definitions",
             Self::LinkDelay => "link-delay",
             Self::LinkLoss => "link-loss",
             Self::LinkReorder => "link-reorder",
@@ -190,6 +194,9 @@ impl Nemesis {
             Self::PartitionOneWay => "one node loses its incoming or its outgoing traffic",
             Self::PartitionRing => "each node reaches only its neighbours on a ring (five nodes)",
             Self::PartitionBridge => "two halves connected only through one node (five nodes)",
+            Self::PartitionDefinitions => {
+                "two of five nodes and a router are cut off while an index is deleted and a collection recreated"
+            }
             Self::LinkDelay => "slow links between some nodes and routers",
             Self::LinkLoss => "connections between nodes and routers break at random",
             Self::LinkReorder => "requests and responses are reordered on some or all nodes",
@@ -217,7 +224,8 @@ impl Nemesis {
             Self::Upgrade => "a rolling upgrade from --other-binary, and a rollback later",
             Self::Mix => {
                 "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
-                 new-addresses, router-links and zones; ring and bridge need five nodes, disk faults need Linux"
+                 new-addresses, router-links, partition-definitions and zones; ring and bridge need five nodes, \
+                 disk faults need Linux"
             }
         }
     }
@@ -238,6 +246,7 @@ impl Nemesis {
             | Self::LinkDelay
             | Self::LinkLoss
             | Self::RouterLinks
+            | Self::PartitionDefinitions
             | Self::Zones
             | Self::Mix => true,
             Self::None
@@ -299,10 +308,11 @@ impl Nemesis {
     }
 
     /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, the checks after
-    /// operator mistakes assume that no other fault is active, and zones are slow for the whole run.
+    /// operator mistakes and changed definitions assume that no other fault is active, and zones are slow for the whole run.
     fn mixes(self) -> bool {
         !matches!(self, Self::None | Self::Mix | Self::BitFlip | Self::Zones)
             && !matches!(self, Self::CopiedDirectory | Self::NewAddresses | Self::RouterLinks)
+            && self != Self::PartitionDefinitions
             && !self.needs_clocks()
             && !self.needs_other_build()
     }
@@ -310,7 +320,7 @@ impl Nemesis {
     /// Fewest nodes with which it means anything.
     pub fn nodes_min(self) -> usize {
         match self {
-            Self::PartitionRing | Self::PartitionBridge => 5,
+            Self::PartitionRing | Self::PartitionBridge | Self::PartitionDefinitions => 5,
             _ if self == Self::None => 1,
             _ => 3,
         }
@@ -348,6 +358,7 @@ impl Nemesis {
                 | Self::CopiedDirectory
                 | Self::NewAddresses
                 | Self::RouterLinks
+                | Self::PartitionDefinitions
                 | Self::Split
                 | Self::Reshard
         )
@@ -386,6 +397,7 @@ impl Nemesis {
             | Self::CopiedDirectory
             | Self::NewAddresses
             | Self::RouterLinks
+            | Self::PartitionDefinitions
             | Self::Split
             | Self::Reshard => 1000..2000,
         }

@@ -269,7 +269,12 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     Options {
         nodes: plan.nodes,
         shards: plan.shards,
-        replicas: if plan.nodes >= 5 { 5 } else { 3 },
+        // Two nodes can hold a quorum only of three replicas.
+        replicas: if plan.nodes >= 5 && !plan.nemeses.contains(&Nemesis::PartitionDefinitions) {
+            5
+        } else {
+            3
+        },
         env,
         zones,
         delays,

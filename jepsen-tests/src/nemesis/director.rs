@@ -449,6 +449,9 @@ impl Director {
             }
             Nemesis::CopiedDirectory => Ok((None, copies::start_copies(field, event.fault, &mut rng).await?)),
             Nemesis::RouterLinks => Ok((None, router_links::cut(field, event.fault, &mut rng).await?)),
+            Nemesis::PartitionDefinitions => {
+                Ok((None, super::definitions::change(field, event.fault).await?))
+            }
             Nemesis::Zones => {
                 let zone = rng.random_range(0..zones::NAMES.len());
                 if rng.random_bool(0.5) {

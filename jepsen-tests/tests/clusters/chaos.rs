@@ -75,6 +75,12 @@ async fn resent_writes_apply_once_over_lossy_links() -> anyhow::Result<()> {
     passes(Workload::Idempotent, &[Nemesis::LinkLoss], 13).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shards_with_an_old_map_lose_no_write_and_miss_no_document() -> anyhow::Result<()> {
+    let plan = Plan::new(Workload::Register, vec![Nemesis::PartitionDefinitions], Duration::from_secs(4), 3);
+    plan_passes(Plan { shards: 4, callers: 4, rate: 50.0, ..plan }).await.map(drop)
+}
+
 /// fjall once refused its directory here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_outlive_a_loss_of_power_with_the_other_engine() -> anyhow::Result<()> {
