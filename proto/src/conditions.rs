@@ -52,6 +52,7 @@ kinds! {
     SHARED_ZONE "shared_zone" "zones";
     LEADER_ZONE_UNKNOWN "leader_zone_unknown" "zones";
     OPERATION_STUCK "operation_stuck" "operations";
+    INDEX_BLOCKED "index_blocked" "operations";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";
 
     LINK_SLOW "link_slow" "latency";

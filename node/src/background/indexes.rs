@@ -57,7 +57,9 @@ async fn define(node: &Arc<Node>) {
         join_all(syncs).await.into_iter().for_each(logged);
         // The request that creates an index on an empty collection waits for this.
         let builds: Vec<_> = leaders.iter().map(backfill::build_empty).collect();
-        if join_all(builds).await.into_iter().any(logged) {
+        let built = join_all(builds).await;
+        let rounds: Vec<_> = leaders.iter().map(backfill::sync_rounds).collect();
+        if join_all(rounds).await.into_iter().chain(built).any(logged) {
             node.map.reports.send_now.notify_one();
         }
         // A new leadership or a first count does not change the map.

@@ -93,7 +93,7 @@ pub async fn run(node: Arc<Node>) {
         let catalog = node.catalog.catalog();
         let Some(map) = &catalog.map else { continue };
         if only_builds {
-            end_index_builds(&node, &catalog, map).await;
+            advance_index_builds(&node, &catalog, map).await;
             continue;
         }
         let (steps, asked, judge) = {
@@ -140,15 +140,19 @@ pub async fn run(node: Arc<Node>) {
         // Proposed together, the records of one round share a log flush.
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
         futures::future::join_all(steps).await;
-        end_index_builds(&node, &catalog, map).await;
+        advance_index_builds(&node, &catalog, map).await;
     }
 }
 
-async fn end_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &wire::ClusterMap) {
+async fn advance_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &wire::ClusterMap) {
     let ended = builds::ended(catalog, map, &node.observed.lock());
     for end in ended {
         tracing::info!(operation = end.operation, "index build ended");
         record(node, Change::EndOperation(wire::EndOperation { stamp_ms: now_ms(), ..end })).await;
+    }
+    let rounds = builds::rounds(catalog, map, &node.observed.lock());
+    for round in rounds {
+        record(node, round).await;
     }
 }
 

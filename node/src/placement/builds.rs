@@ -1,8 +1,9 @@
 //! The progress of index builds, derived from the shard leaders' reports.
 
-use borough_proto::ShardId;
 use borough_proto::http_api::OperationStatus;
+use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, IndexProgress, OperationState};
+use borough_proto::{ShardId, format};
 
 use super::catalog::indexes::is_open_build;
 use super::observe::Observed;
@@ -31,19 +32,57 @@ pub fn ended(
     map: &wire::ClusterMap,
     observed: &Observed,
 ) -> Vec<wire::EndOperation> {
-    let end = |build: &wire::Operation| {
-        let reports = reports(map, observed, build.index);
-        let over = match build.state() {
-            OperationState::Running => {
-                map.running_reshard().is_none()
-                    && reports.iter().filter(|shard| is_complete(shard)).count() == map.shards.len()
-            }
-            state => state == OperationState::Cancelling,
-        };
-        let bytes = reports.iter().map(|shard| shard.bytes_done).sum();
-        over.then_some(wire::EndOperation { operation: build.id, stamp_ms: 0, bytes })
+    let end = |change| if let Change::EndOperation(end) = change { Some(end) } else { None };
+    changes(catalog, map, observed).into_iter().filter_map(end).collect()
+}
+
+/// The changes that take the other builds to their next rounds, where that is due.
+pub(crate) fn rounds(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
+    let mut changes = changes(catalog, map, observed);
+    changes.retain(|change| matches!(change, Change::IndexRound(_)));
+    changes
+}
+
+fn changes(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
+    let change = |build: &wire::Operation| {
+        let all_led = map.shards.iter().all(|shard| observed.leader(ShardId(shard.id)).is_some());
+        next(map, build, &reports(map, observed, build.index), all_led)
     };
-    catalog.operations.iter().filter(|operation| is_open_build(operation)).filter_map(end).collect()
+    catalog.operations.iter().filter(|operation| is_open_build(operation)).filter_map(change).collect()
+}
+
+/// See `state/index/misfits.rs` for the rounds. Writes wait in an even one, so it lasts only while the build can end.
+fn next(
+    map: &wire::ClusterMap,
+    build: &wire::Operation,
+    reports: &[&IndexProgress],
+    all_led: bool,
+) -> Option<Change> {
+    let round = map.indexes.iter().find(|index| index.id == build.index).map_or(0, |index| index.round);
+    let may_end = build.state() == OperationState::Running && map.running_reshard().is_none();
+    let confirmed = reports.iter().filter(|shard| is_complete(shard) && shard.round == round).count();
+    let is_confirmed = may_end && confirmed == map.shards.len();
+    if build.state() == OperationState::Cancelling || (is_confirmed && round.is_multiple_of(2)) {
+        let bytes = reports.iter().map(|shard| shard.bytes_done).sum();
+        return Some(Change::EndOperation(wire::EndOperation {
+            operation: build.id,
+            stamp_ms: 0,
+            bytes,
+            round,
+        }));
+    }
+    let is_over = match round {
+        0 => map.format >= format::V4,
+        _ if round.is_multiple_of(2) => !(may_end && all_led && reports.iter().copied().all(is_complete)),
+        _ => is_confirmed && all_led,
+    };
+    let next = wire::IndexRound { index: build.index, round: round.saturating_add(1), ready: false };
+    is_over.then_some(Change::IndexRound(next))
+}
+
+/// The number of documents that keep an index from becoming ready.
+pub(crate) fn blocking(map: &wire::ClusterMap, observed: &Observed, index: u32) -> u64 {
+    reports(map, observed, index).iter().map(|shard| shard.violations).sum()
 }
 
 /// Fills in the progress of a build, counting shards as moves.
@@ -95,4 +134,88 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
         text += "; one more document has each duplicate value, and it may be the newer one";
     }
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::catalog::apply;
+
+    /// A cluster with two shards that builds an index.
+    fn building(format: u32) -> wire::Catalog {
+        let mut catalog = wire::Catalog::default();
+        let fields = vec![wire::IndexField { path: "name".into(), ..Default::default() }];
+        let index =
+            Some(wire::IndexInfo { collection: 1, name: "main".into(), fields, ..Default::default() });
+        for change in [
+            Change::Init(wire::InitCatalog { shards: 2, format, ..Default::default() }),
+            Change::Index(wire::IndexChange { index, ..Default::default() }),
+        ] {
+            record(&mut catalog, Some(change));
+        }
+        catalog
+    }
+
+    /// Returns the index's round, and whether it is ready.
+    fn record(catalog: &mut wire::Catalog, change: Option<Change>) -> (u32, bool) {
+        if change.is_some() {
+            assert_eq!(apply(catalog, wire::CatalogCommand { change }).refused, "");
+        }
+        let index = catalog.map.as_ref().unwrap().indexes.first();
+        index.map_or((0, false), |index| (index.round, index.state() == wire::IndexState::Ready))
+    }
+
+    /// `shards` has each one's round and violations.
+    fn decide(catalog: &wire::Catalog, shards: [(u32, u64); 2], all_led: bool) -> Option<Change> {
+        let [one, other] = shards.map(|(round, violations)| IndexProgress {
+            built: true,
+            round,
+            violations,
+            ..Default::default()
+        });
+        next(catalog.map.as_ref().unwrap(), catalog.operations.last().unwrap(), &[&one, &other], all_led)
+    }
+
+    #[test]
+    fn an_index_is_ready_once_all_shards_confirm_the_same_even_round() {
+        let catalog = &mut building(format::V4);
+        for (shards, all_led, expected) in [
+            ([(1, 0), (1, 1)], true, (1, false)),
+            ([(1, 0), (1, 0)], false, (1, false)),
+            ([(1, 0), (1, 0)], true, (2, false)),
+            ([(2, 0), (1, 0)], true, (2, false)),
+            ([(2, 0), (2, 1)], true, (3, false)),
+            ([(3, 0), (3, 0)], true, (4, false)),
+            ([(4, 0), (2, 0)], true, (4, false)),
+            ([(4, 0), (3, 0)], false, (5, false)),
+            ([(5, 0), (5, 0)], true, (6, false)),
+            ([(6, 0), (6, 0)], true, (6, true)),
+        ] {
+            let change = decide(catalog, shards, all_led);
+            assert_eq!(record(catalog, change), expected, "{shards:?}");
+        }
+    }
+
+    #[test]
+    fn of_a_new_round_and_the_end_only_the_first_counts() {
+        let mut catalog = building(format::V4);
+        let hold = decide(&catalog, [(1, 0); 2], true);
+        record(&mut catalog, hold);
+        let (end, release) = (decide(&catalog, [(2, 0); 2], true), decide(&catalog, [(1, 0); 2], false));
+        for (changes, expected) in [([&end, &release], (2, true)), ([&release, &end], (3, false))] {
+            let catalog = &mut catalog.clone();
+            assert_eq!(changes.map(|change| record(catalog, change.clone())), [expected; 2]);
+        }
+    }
+
+    #[test]
+    fn an_older_build_has_rounds_only_after_the_format_has_risen() {
+        let mut catalog = building(format::V3);
+        assert_eq!(decide(&catalog, [(0, 0), (0, 1)], true), None);
+        let end = decide(&catalog, [(0, 0); 2], true);
+        assert_eq!(record(&mut catalog.clone(), end), (0, true));
+        catalog.map.as_mut().unwrap().format = format::V4;
+        let change = decide(&catalog, [(0, 0), (0, 1)], true);
+        assert_eq!(record(&mut catalog, change), (1, false));
+    }
 }

@@ -39,6 +39,8 @@ pub struct Apply<'v, V: View + ?Sized> {
     /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
     loaded: bool,
     pub(super) indexes: Arc<Indexes>,
+    /// What a rollback restores, if the current unit has changed `indexes`.
+    pub(super) indexes_before: Option<Arc<Indexes>>,
     pub(super) transactions: Table,
     pub(super) events: Vec<Event>,
     pub(super) rules: Arc<Rules>,
@@ -124,6 +126,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         quotas: Quotas::default(),
         loaded,
         indexes,
+        indexes_before: None,
         transactions,
         events: Vec::new(),
         queues,
@@ -348,6 +351,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     pub(super) fn end_unit(&mut self, before: Header, keep: bool) {
         self.sizes.end_unit(keep);
+        if let Some(indexes) = self.indexes_before.take().filter(|_| !keep) {
+            self.indexes = indexes;
+        }
         if keep {
             return self.overlay.end_unit(true);
         }

@@ -1,6 +1,7 @@
 //! A shard's indexes and document counts. Definitions are part of its state, so that apply never reads the map (I5).
 
 pub mod audit;
+mod misfits;
 mod query;
 mod rows;
 mod select;
@@ -28,7 +29,7 @@ use crate::store::StoreError;
 pub struct Index {
     #[prost(message, required, tag = "1")]
     pub info: wire::IndexInfo,
-    /// The log index from which writes maintain it.
+    /// The log index from which writes maintain it, or from which they had to fit in the latest even round.
     #[prost(uint64, tag = "2")]
     pub defined_at: u64,
     /// The storage key that the backfill has reached.
@@ -97,7 +98,7 @@ impl Indexes {
 
     /// Whether the index covers all documents.
     pub fn is_built(&self, collection: u32, id: u32) -> bool {
-        self.get(collection, id).is_some_and(|index| index.built)
+        self.get(collection, id).is_some_and(|index| index.built && !index.may_lack_documents())
     }
 
     /// The index with this id, if it is global and not closed.

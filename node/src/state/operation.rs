@@ -18,6 +18,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for (op, slot) in ops.iter().zip(self.position..) {
             let reply =
                 if slot <= SLOT_MAX { self.run_one(slot, op)? } else { status(OpStatus::Unspecified) };
+            // An index holds the write back, so the whole unit is tried again.
+            if reply.status() == OpStatus::Blocked && reply.index != 0 {
+                return Ok(vec![status(OpStatus::Blocked); ops.len()]);
+            }
             if !reply.succeeded() {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
             }

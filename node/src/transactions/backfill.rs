@@ -55,6 +55,27 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Takes the shard's builds to the rounds that the map has. Returns whether there was one to take.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub(crate) async fn sync_rounds(host: &impl Host) -> Result<bool, Fault> {
+    let (map, indexes) = (host.map(), host.machine().indexes.load_full());
+    let next = |index: &Arc<Index>| {
+        let info = map.index(index.info.id).filter(|info| info.round > 0)?;
+        let ready = info.state() == IndexState::Ready;
+        let has_settled = index.info.awaits_prepares && !has_older_prepares(host, index);
+        let next = wire::IndexRound { index: info.id, round: info.round.max(index.info.round), ready };
+        (ready || has_settled || info.round > index.info.round).then_some(next)
+    };
+    let open = indexes.all().filter(|index| !index.dropped && index.info.state() != IndexState::Ready);
+    let rounds: Vec<_> = open.filter_map(next).collect();
+    for &round in &rounds {
+        propose_task(host, Task::Round(round)).await?;
+    }
+    Ok(!rounds.is_empty())
+}
+
 /// Drops a deleted global index here, once no shard serves its global rows. Before that, a router and a node that both
 /// have an old map could answer a query without the documents that this shard writes.
 ///

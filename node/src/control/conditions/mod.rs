@@ -22,6 +22,8 @@ mod damage;
 
 mod disks;
 
+mod indexes;
+
 mod jobs;
 
 mod nodes;
@@ -42,6 +44,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     damage::conditions,
 
     disks::conditions,
+
+    indexes::conditions,
 
     jobs::conditions,
 

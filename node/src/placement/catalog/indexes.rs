@@ -1,5 +1,6 @@
 //! Index definitions in the catalog, kept in step with the operations that build them.
 
+use borough_proto::format;
 use borough_proto::index::definition;
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
 
@@ -33,7 +34,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
                 return refuse(invalid.to_string());
             }
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
-            map.indexes.push(wire::IndexInfo { id, operation, state: IndexState::Building.into(), ..wanted });
+            let (state, round) = (IndexState::Building.into(), u32::from(map.format >= format::V4));
+            map.indexes.push(wire::IndexInfo { id, operation, state, round, ..wanted });
             map.next_collection += 1;
             map.epoch += 1;
             let kind = OperationKind::Index.into();
@@ -43,6 +45,27 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             )
         }
     }
+}
+
+/// A change that is late or repeated does nothing.
+pub(super) fn next_round(catalog: &mut wire::Catalog, next: &wire::IndexRound) -> wire::CatalogReply {
+    let is_due = |index: &&mut wire::IndexInfo| {
+        index.id == next.index
+            && index.state() != IndexState::Ready
+            && next.round.checked_sub(1) == Some(index.round)
+    };
+    let Some(map) = catalog.map.as_mut().filter(|map| map.format >= format::V4) else {
+        return wire::CatalogReply::default();
+    };
+    let Some(index) = map.indexes.iter_mut().find(is_due) else { return wire::CatalogReply::default() };
+    index.round = next.round;
+    map.epoch += 1;
+    changed()
+}
+
+/// Whether `end` rests on reports from a round that its build has left, so that shards may have accepted misfits since.
+pub(super) fn is_outdated(map: &wire::ClusterMap, end: &wire::EndOperation) -> bool {
+    map.indexes.iter().any(|index| index.operation == end.operation && index.round != end.round)
 }
 
 /// Runs after every command. An index follows its collection and its operation; a build ends with its index.

@@ -323,8 +323,9 @@ pub(super) fn remove_node(catalog: &mut wire::Catalog, node: u64) -> wire::Catal
 
 pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire::CatalogReply {
     let resharding = catalog.map.as_ref().is_some_and(|map| map.running_reshard().is_some());
+    let is_outdated = catalog.map.as_ref().is_some_and(|map| super::indexes::is_outdated(map, end));
     let Some(operation) = operation_mut(catalog, end.operation) else { return wire::CatalogReply::default() };
-    if operation.moves.iter().any(is_unfinished) {
+    if is_outdated || operation.moves.iter().any(is_unfinished) {
         return wire::CatalogReply::default();
     }
     let (id, node, drain, remove) =

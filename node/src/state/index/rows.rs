@@ -8,7 +8,8 @@ use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;
 
-use super::number;
+use super::misfits::Rule;
+use super::{Index, number};
 use crate::fault::defect::{self, Defect};
 use crate::state::record::Record;
 use crate::state::{Apply, View, damaged, keys, status};
@@ -70,7 +71,7 @@ fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Returns a refusal if a value that changes does not fit an index.
+    /// Returns a refusal if a value that changes does not fit an index, unless that accepts misfits.
     pub(in crate::state) fn update_indexes(
         &mut self,
         key: &Bytes,
@@ -81,7 +82,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut refusal = None;
         for index in indexes.of(subject.collection) {
             if !index.is_counter() {
-                let violation = self.update_row(&index.info, &subject, old, new);
+                let violation = self.update_row(index, &subject, old, new)?;
                 // A deleted index refuses nothing, although it is maintained until every shard has closed it.
                 refusal = refusal.or(violation.filter(|_| !indexes.closed().contains(index.info.id)));
             } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
@@ -93,21 +94,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn update_row(
         &mut self,
-        index: &IndexInfo,
+        state: &Index,
         subject: &ParsedKey<'_>,
         old: Option<&Record>,
         new: Option<&Record>,
-    ) -> Option<wire::OpReply> {
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let index = &state.info;
         // An expired document has released its values, although its row stays until it is swept.
         let live =
             old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
-        let before = old.and_then(|old| subject.rows(index, old).ok()).unwrap_or_default();
-        let computed = new.map_or(Ok(Vec::new()), |new| subject.rows(index, new));
-        let after = computed.as_deref().unwrap_or_default();
+        let [before, computed] =
+            [old, new].map(|record| record.map_or(Ok(Vec::new()), |record| subject.rows(index, record)));
+        if before.is_err() || computed.is_err() {
+            self.list_misfit(state, subject.key, computed.is_err())?;
+        }
+        let (before, after) = (before.unwrap_or_default(), computed.as_deref().unwrap_or_default());
         for row in before.iter().filter(|row| !after.contains(row)) {
             self.remove_row(index, subject, row);
         }
-        let new = new?;
+        let Some(new) = new else { return Ok(None) };
         for row in after {
             let same = before.contains(row);
             if !same || old.is_some_and(|old| old.expires_ms != new.expires_ms) {
@@ -121,7 +126,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let untouched = |old: &Record| {
             index.fields.iter().all(|field| find(&old.body, &field.path) == find(&new.body, &field.path))
         };
-        computed.err().filter(|_| !live.is_some_and(untouched)).map(|bad| bad_value(index, bad))
+        Ok(computed.err().and_then(|bad| match state.rule() {
+            Rule::Accept => None,
+            Rule::Hold | Rule::Refuse if live.is_some_and(untouched) => None,
+            Rule::Hold => Some(wire::OpReply { index: index.id, ..status(OpStatus::Blocked) }),
+            Rule::Refuse => Some(bad_value(index, bad)),
+        }))
     }
 
     fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Placed) {

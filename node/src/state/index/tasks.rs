@@ -25,7 +25,7 @@ const STEP_BYTES_MAX: usize = 2 << 20;
 const EXAMPLES_MAX: usize = 100;
 /// Values of `w` records.
 const DUPLICATE: Bytes = Bytes::from_static(b"d");
-const BAD_VALUE: Bytes = Bytes::from_static(b"v");
+pub(super) const BAD_VALUE: Bytes = Bytes::from_static(b"v");
 
 impl Index {
     /// The documents that the backfill has yet to read.
@@ -107,6 +107,7 @@ pub fn progress<V: View + ?Sized>(
         bytes_total: u64::try_from(u128::from(index.bytes) * width(shard.last) / width(reached))
             .unwrap_or(index.bytes),
         violations: index.violations,
+        round: index.info.round.saturating_sub(index.info.awaits_prepares.into()),
         ..Default::default()
     };
     for (key, duplicate) in violations(view, index.info.id, &[], EXAMPLES_MAX)? {
@@ -134,6 +135,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Task::Backfill(step) => find(step.index).map_or(Ok(()), |index| self.backfill(index, step)),
             Task::Repaired(repaired) => {
                 find(repaired.index).map_or(Ok(()), |index| self.clear_violations(index, &repaired.documents))
+            }
+            Task::Round(next) => {
+                if let Some(index) = find(next.index) {
+                    self.enter_round(index, next);
+                }
+                Ok(())
             }
             Task::Drop(id) => find(*id).map_or(Ok(()), |index| self.drop_index(index)),
             Task::ClaimsCleaned(cleaned) => cleaned.claims.iter().try_for_each(|claim| {
@@ -204,7 +211,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn clear_violations(&mut self, mut index: Index, documents: &[Bytes]) -> Result<(), StoreError> {
         for document in documents {
             let key = keys::scoped(keys::VIOLATION, index.info.id, document);
-            if self.overlay.get(&key)?.is_some() {
+            if self.overlay.get(&key)?.is_some() && !self.may_be_misfit(&index, document)? {
                 self.overlay.remove(key);
                 index.violations = index.violations.saturating_sub(1);
             }

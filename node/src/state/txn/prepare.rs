@@ -170,7 +170,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 slot,
                 &Change { kind, key: &intent.key, old: old.as_ref(), new: new.as_ref() },
             );
-            // Only an index that is newer than the prepare can object, and its backfill will report that.
+            // Only an index that is not ready can object, and its build waits for this prepare.
             self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;
         }
         self.position = slots.end;

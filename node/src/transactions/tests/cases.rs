@@ -9,14 +9,14 @@ use prost::Message;
 
 use super::cluster::{Cluster, Replica, SHARDS, in_ms, sleep_ms};
 use super::workload::{
-    call, create_index, email_index, locked_read, maintain_indexes, read, recover, simulate,
+    EMAIL_INDEX, call, create_index, email_index, locked_read, maintain_indexes, read, recover, simulate,
 };
 use crate::fault::defect::{Defect, PLANTED};
 use crate::shard::locks::Purpose;
 use crate::state::UNITS_MAX;
 use crate::state::tests::{check, command, put, statuses, ttl, unit};
 use crate::state::txn::{locks_of, step_unit};
-use crate::transactions::{Host, recovery};
+use crate::transactions::{Host, backfill, recovery};
 
 const ADA: &str = r#"{"email":"ada"}"#;
 
@@ -90,6 +90,51 @@ fn a_backfill_waits_for_prepares_that_are_older_than_its_index() {
         ensure!(cluster.oracle.lock().unique);
         Ok(())
     });
+}
+
+/// Builds the index in `round`, which only shard 0 learns if it is not the first.
+async fn enter_round(cluster: &Arc<Cluster>, round: u32) {
+    let indexes = vec![wire::IndexInfo { round, ..email_index() }];
+    let map = wire::ClusterMap { indexes, ..cluster.map.load().wire().clone() };
+    cluster.map.store(Arc::new(map.try_into().unwrap()));
+    for shard in 0..SHARDS {
+        maintain_indexes(cluster.leader(shard)).await.unwrap();
+    }
+    backfill::sync_rounds(&cluster.leader(0)).await.unwrap();
+}
+
+#[test]
+fn a_transaction_with_a_misfit_is_awaited_or_held_by_an_even_round() {
+    let schedule = async |cluster: &Arc<Cluster>| {
+        let misfit = |name| put(&cluster.id_in(0, name), r#"{"email":7}"#);
+        let state = || {
+            let indexes = cluster.leader(0).machine().indexes.load_full();
+            indexes.get(1, EMAIL_INDEX).map(|index| (index.info.awaits_prepares, index.violations))
+        };
+        enter_round(cluster, 1).await;
+        let hold = async {
+            enter_round(cluster, 2).await;
+            assert_eq!(state(), Some((true, 0)));
+        };
+        before_commit(cluster, misfit("a"), hold).await?;
+        enter_round(cluster, 2).await;
+        assert_eq!(state(), Some((false, 1)));
+
+        let release = async {
+            sleep_ms(200).await;
+            assert_eq!(state(), Some((false, 1)));
+            enter_round(cluster, 3).await;
+        };
+        let [remote, local] =
+            [1, 0].map(|shard| unit(vec![put(&cluster.id_in(shard, "c"), "{}"), misfit(["b", "d"][shard])]));
+        let (remote, local, ()) =
+            futures::join!(call(cluster, vec![remote]), call(cluster, vec![local]), release);
+        assert_eq!([remote?, local?], [[Some(true)]; 2]);
+        sleep_ms(50).await;
+        assert_eq!(state(), Some((false, 3)));
+        Ok(())
+    };
+    simulate(0, schedule).unwrap();
 }
 
 #[test]

@@ -19,7 +19,10 @@ fn is_being_written(leader: &Leader, key: &wire::DocumentKey) -> bool {
 
 fn ready_index(leader: &Leader) -> Option<Arc<Index>> {
     let indexes = leader.machine().indexes.load();
-    indexes.get(1, EMAIL_INDEX).filter(|index| index.built && index.violations == 0).cloned()
+    indexes
+        .get(1, EMAIL_INDEX)
+        .filter(|index| indexes.is_built(1, EMAIL_INDEX) && index.violations == 0)
+        .cloned()
 }
 
 /// Each unlocked document is the oracle's, and has the claim on its email.

@@ -1,0 +1,30 @@
+//! Index builds that wait for documents to be repaired. They never end by themselves.
+
+use borough_proto::conditions::{Condition, Kind};
+use borough_proto::wire::{IndexInfo, IndexState};
+
+use super::Facts;
+use crate::placement::builds;
+
+pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
+    let blocked = |index: &IndexInfo| {
+        let documents = match builds::blocking(facts.map, facts.observed, index.id) {
+            0 => return None,
+            1 => "1 document has".to_owned(),
+            count => format!("{count} documents have"),
+        };
+        let collection = facts.map.collections.iter().find(|info| info.id == index.collection)?;
+        let subject = format!("index {}/{}", collection.name, index.name);
+        let fault = if index.unique { "a duplicate value, or the wrong" } else { "the wrong" };
+        let message = format!(
+            "the build of {subject} is blocked, so it serves no queries: {documents} {fault} type or size"
+        );
+        let remedy = format!(
+            "repair the documents that `borough cluster status` lists; if the definition is wrong, run \
+             `borough cluster cancel {}`",
+            index.operation
+        );
+        Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy))
+    };
+    facts.map.indexes.iter().filter(|index| index.state() != IndexState::Ready).filter_map(blocked).collect()
+}
