@@ -35,6 +35,9 @@ pub async fn run(command: IndexCommand) -> Result<()> {
 async fn create(args: &CreateIndexArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let mut index = admin.put_index(&args.collection, &args.name, &definition(args)?).await?;
+    for warning in std::mem::take(&mut index.warnings) {
+        warn(&warning);
+    }
     if args.wait && !index.is_ready() {
         let build = follow(&admin, admin.operation(&index.operation).await?).await?;
         ensure!(build.state == "done", "the build of index {} did not complete: {}", args.name, build.state);
@@ -46,10 +49,10 @@ async fn create(args: &CreateIndexArgs) -> Result<()> {
 fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {
     let mut definition = IndexDefinition::new(args.field.clone());
     for field in &mut definition.fields {
-        field.ignore_case = args.ignore_case && field.kind == FieldType::String;
+        field.ignore_case |= args.ignore_case && field.kind == FieldType::String;
     }
     ensure!(
-        definition.fields.iter().any(|field| field.ignore_case == args.ignore_case),
+        !args.ignore_case || definition.fields.iter().any(|field| field.ignore_case),
         "--ignore-case needs a string field"
     );
     definition.unique = args.unique;

@@ -1,6 +1,7 @@
 //! Secondary indexes: what may be defined, how documents become rows, and which rows a query reads.
 
 pub(crate) mod arrays;
+pub mod conflict;
 pub mod definition;
 mod expression;
 pub mod filter;

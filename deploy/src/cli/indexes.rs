@@ -41,10 +41,10 @@ pub struct CreateIndexArgs {
     /// Index name: a letter, then letters, digits, _ or -
     pub name: String,
     /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean.
-    /// Append :array to index each element, and :desc for an order with mixed directions
+    /// Append :ignore-case to treat A-Z as a-z, :array to index each element, and :desc for an order with mixed directions
     #[arg(long, required = true, value_name = "PATH[:TYPE]", value_parser = field)]
     pub field: Vec<IndexField>,
-    /// Treat A-Z as a-z in the string fields
+    /// Treat A-Z as a-z in all string fields. For one field, use --field PATH:ignore-case
     #[arg(long)]
     pub ignore_case: bool,
     /// Reject writes that repeat another document's values
@@ -120,9 +120,10 @@ fn field(text: &str) -> Result<IndexField, String> {
         (path, "number") => Ok(IndexField::number(path)),
         (path, "boolean") => Ok(IndexField::boolean(path)),
         (rest, "array") => field(rest).map(IndexField::array),
+        (rest, "ignore-case") => field(rest).map(IndexField::ignore_case),
         (rest, "desc") => field(rest).map(IndexField::descending),
-        (_, kind) => {
-            Err(format!("unknown type {kind:?}; expected string, number or boolean, then array or desc"))
-        }
+        (_, kind) => Err(format!(
+            "unknown type {kind:?}; expected string, number or boolean, then ignore-case, array or desc"
+        )),
     }
 }

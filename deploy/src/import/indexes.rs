@@ -36,6 +36,9 @@ pub async fn restore(
         }
         let index = found?;
         ensure!(index.definition() == *definition, "{title} has another definition than in the export");
+        for warning in &index.warnings {
+            report.note(&format!("warning: {warning}"));
+        }
         if !index.is_ready() {
             ensure!(!args.verify, "{title} is still being built");
             builds.push((title, index.operation));

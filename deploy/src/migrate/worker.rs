@@ -289,7 +289,10 @@ impl Job {
         }
         if !self.indexed && !self.progress.is_copying() {
             for (name, index) in &self.table.mapping.indexes {
-                migration.client.admin().put_index(&self.table.collection, name, index).await?;
+                let collection = &self.table.collection;
+                for warning in migration.client.admin().put_index(collection, name, index).await?.warnings {
+                    migration.note(&format!("warning: {collection}: {warning}"));
+                }
             }
             self.indexed = true;
         }

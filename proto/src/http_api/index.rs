@@ -145,6 +145,9 @@ pub struct Index {
     pub state: String,
     /// The id of the operation that builds it.
     pub operation: String,
+    /// Only in the response to a `PUT`: where it disagrees with another index on a field's case or type.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Index {
@@ -240,6 +243,7 @@ impl From<&wire::IndexInfo> for Index {
             },
             state: if info.state() == wire::IndexState::Ready { "ready" } else { "building" }.to_owned(),
             operation: info.operation.to_string(),
+            warnings: Vec::new(),
         }
     }
 }

@@ -4,7 +4,7 @@ import { admin, fetchText, may, query, session } from "./api.js";
 import { div, h, replace } from "./dom.js";
 import { bytes } from "./format.js";
 import { collectionPath } from "./store.js";
-import { ask, badge, button, card, checkbox, code, field, form, submit, table, toast } from "./ui.js";
+import { ask, badge, button, card, checkbox, code, dialog, field, form, submit, table, toast } from "./ui.js";
 
 /** @param {string} name */
 const path = (name) => `collections/${encodeURIComponent(name)}`;
@@ -79,14 +79,31 @@ export function deleteCollection(name) {
   });
 }
 
+/** What can follow a field's path besides its type, as in `borough index create`. */
+const FIELD_OPTIONS = /** @type {const} */ ([["ignore-case", "ignoreCase"], ["array", "array"], ["desc", "descending"]]);
+
+/** @param {Index["fields"][number]} part */
+const spelled = (part) => [part.field, ...FIELD_OPTIONS.filter(([, member]) => part[member]).map(([option]) => option)].join(":");
+
+/** @param {string} text */
+const warning = (text) => h("p", { class: "notice warn", role: "alert" }, text);
+
+/** @param {string} text */
+function parseField(text) {
+  const [field, ...options] = text.trim().split(":");
+  const types = options.filter((option) => FIELD_OPTIONS.every(([known]) => option !== known));
+  if (types.length > 1) throw new Error(`${field} can have one type, then ignore-case, array or desc.`);
+  const chosen = FIELD_OPTIONS.filter(([option]) => options.includes(option));
+  return { field, type: types[0], ...Object.fromEntries(chosen.map(([, member]) => [member, true])) };
+}
+
 /** @param {string} collection */
 export async function showIndexes(collection) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index */
   const row = ({ name, fields, unique, scope, state }) => [
-    name, [code(fields.map((part) => `${part.field}${part.array ? ":array" : ""}${part.descending ? ":desc" : ""}`).join(", ")),
-      unique && " (unique)", scope === "global" && " (global)"], badge(state),
+    name, [code(fields.map(spelled).join(", ")), unique && " (unique)", scope === "global" && " (global)"], badge(state),
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
@@ -99,18 +116,14 @@ export async function showIndexes(collection) {
     list,
     div("fields",
       field("Name", "name", { required: true, placeholder: "byPrice" }),
-      field("Fields", "fields", { required: true, placeholder: "tags:array, price:number:desc" })),
+      field("Fields", "fields", { required: true, placeholder: "name:ignore-case, tags:array, price:number:desc" })),
     checkbox("Unique", "unique"),
     checkbox("Global: faster queries by the first field, slower writes", "global"),
   ], submit("Create index"), async ({ name, fields, unique, global }) => {
-    const parts = fields.split(",").map((part) => part.trim().split(":")).map(([field, ...options]) => ({
-      field,
-      type: options.find((option) => option !== "array" && option !== "desc"),
-      array: options.includes("array") || undefined,
-      descending: options.includes("desc") || undefined,
-    }));
+    const parts = fields.split(",").map(parseField);
     const definition = { fields: parts, unique: Boolean(unique), scope: global ? "global" : undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
+    if (index.warnings) dialog(`${name} disagrees with another index`, index.warnings.map(warning));
   });
 }

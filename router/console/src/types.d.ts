@@ -14,7 +14,10 @@ export interface Collection {
   name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean;
   maxBytes?: number; maxPartitionBytes?: number;
 }
-export interface Index { name: string; fields: { field: string; array?: boolean; descending?: boolean }[]; unique?: boolean; scope?: string; state: string }
+export interface Index {
+  name: string; unique?: boolean; scope?: string; state: string;
+  fields: { field: string; ignoreCase?: boolean; array?: boolean; descending?: boolean }[];
+}
 export interface HotKey extends Key { nodes: number[]; readsPerSecond: number; writesPerSecond: number }
 
 export interface Grant { rights: string[]; collections?: string[]; partition?: string }

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{Index, IndexDefinition, IndexList};
-use borough_proto::index::definition;
+use borough_proto::index::{conflict, definition};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, CollectionInfo};
@@ -111,13 +111,23 @@ async fn put(
     }
     let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
     let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
-    let mut response = json_value(status, &Index::from(&index));
+    let mut response = json_value(status, &with_warnings(&index, &call.app.forwarder.watch().map()));
     if reply.changed
         && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
     {
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
+}
+
+fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap) -> Index {
+    let mut index = Index::from(info);
+    let definition = index.definition();
+    for other in map.indexes_of(info.collection).map(Index::from) {
+        let conflicts = conflict::between((&info.name, &definition), (&other.name, &other.definition()));
+        index.warnings.extend(conflicts.into_iter().map(|conflict| conflict.message));
+    }
+    index
 }
 
 /// Whether every shard says by `until` that it has no document of the collection.

@@ -119,6 +119,19 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.sees("A filter needs an index");
 });
 
+test("an index can ignore the case of one field, with a warning if another does not", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/members", {});
+  await cluster.call("PUT", "/admin/v1/collections/members/indexes/exact", { fields: [{ field: "email" }] });
+  const user = await visit(t, cluster, { hash: "#documents?collection=members" });
+  await user.signIn();
+  await user.press("Indexes");
+  await user.submit({ Name: "byEmail", Fields: "org, email:ignore-case" }, "Create index");
+  await user.sees('byEmail ignores the case of "email" and exact does not');
+  await user.press("Close");
+  await user.press("Indexes");
+  await user.seesRow(/byEmail org, email:ignore-case/);
+});
+
 test("sizes are shown, and a quota refuses a document", async (t) => {
   await cluster.call("PUT", "/admin/v1/collections/small", {});
   await cluster.call("PUT", "/v1/small/1", { text: "hello" });

@@ -1,0 +1,43 @@
+//! Fields on which two indexes of one collection disagree.
+
+use crate::http_api::{IndexDefinition, IndexField};
+
+/// A field that two indexes define differently.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Conflict {
+    pub field: String,
+    /// No value fits both indexes. Otherwise they disagree only on case.
+    pub is_of_type: bool,
+    /// Names both indexes, the field and the effect.
+    pub message: String,
+}
+
+/// The conflicts of two indexes, each given with its name.
+pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -> Vec<Conflict> {
+    let conflict = |own: &IndexField| {
+        let theirs = other.1.fields.iter().find(|theirs| theirs.field == own.field)?;
+        let (field, one, other) = (own.field.clone(), one.0, other.0);
+        let is_of_type = (own.kind, own.array) != (theirs.kind, theirs.array);
+        let message = if is_of_type {
+            let (own, theirs) = (type_of(own), type_of(theirs));
+            format!(
+                "index {one} needs {field:?} to be {own}, but {other} needs {theirs}, so no value fits both"
+            )
+        } else if own.ignore_case != theirs.ignore_case {
+            let (ignores, keeps) = if own.ignore_case { (one, other) } else { (other, one) };
+            format!(
+                "index {ignores} ignores the case of {field:?} and {keeps} does not, so what a query matches depends \
+                 on the index that serves it; you can set ignore-case for each field"
+            )
+        } else {
+            return None;
+        };
+        Some(Conflict { field, is_of_type, message })
+    };
+    one.1.fields.iter().filter_map(conflict).collect()
+}
+
+fn type_of(field: &IndexField) -> String {
+    if field.array { format!("an array of {}s", field.kind) } else { format!("a {}", field.kind) }
+}
