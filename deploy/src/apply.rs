@@ -12,17 +12,21 @@ use serde_json::Value;
 
 use self::definitions::{Definitions, Members};
 use self::plan::{Action, Plan};
+use self::usage::Usage;
 use crate::cli::ApplyArgs;
-use crate::exit::{print, say};
+use crate::documents::client;
+use crate::exit::{print, say, warn};
 use crate::operations::{admin, follow};
 use crate::text;
 
+mod backlogs;
 mod check;
 mod definitions;
 mod plan;
 mod read;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod write;
 
 /// Runs the command.
@@ -32,12 +36,23 @@ mod write;
 pub async fn run(args: ApplyArgs) -> Result<()> {
     let (admin, prefix) = (admin(&args.target)?, args.prefix.as_deref().unwrap_or_default());
     let Some(path) = &args.file else {
-        let own = load(&admin, |name| name.starts_with(prefix)).await?.without_prefix(prefix);
+        let own = load(&admin, |name| name.starts_with(prefix)).await?.0.without_prefix(prefix);
         return print(&if args.json { write::json(&own) } else { write::toml(&own) });
     };
     let wanted = read_file(path)?.with_prefix(prefix);
-    let current = load(&admin, |name| wanted.mentions(name)).await?;
-    let plan = plan::make(&wanted, &current, args.prune)?;
+    let (current, mut usage) = load(&admin, |name| wanted.mentions(name)).await?;
+    if args.prune {
+        usage.inspect_unlisted(&client(&args.target)?, &wanted, &current).await?;
+    }
+    let plan = plan::make(&wanted, &current, &usage, args.prune)?;
+    let discarded = backlogs::discarded(&admin, &plan.steps).await;
+    ensure!(
+        !args.keep_backlogs || discarded.is_empty(),
+        "nothing was changed:\n  {}\n{}",
+        discarded.join("\n  "),
+        backlogs::HINT
+    );
+    plan.warnings.iter().chain(&discarded).for_each(|warning| warn(warning));
     let (lines, changes) = (plan.to_string(), plan.steps.len());
     let changes = match changes {
         0 => "no changes".to_owned(),
@@ -49,7 +64,7 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
     }
     // A closed stdout would otherwise end the command with success before it has changed anything.
     let _unread = print(&lines);
-    carry_out(&admin, &plan, &wanted).await?;
+    carry_out(&admin, &plan, &wanted, args.keep_backlogs, &discarded).await?;
     print(&format!("done: {changes}\n"))
 }
 
@@ -64,8 +79,8 @@ fn read_file(path: &Path) -> Result<Definitions> {
 }
 
 /// The cluster's definitions, with the indexes of the collections that `matters` selects.
-async fn load(admin: &Admin, matters: impl Fn(&str) -> bool) -> Result<Definitions> {
-    let mut found = Definitions::default();
+async fn load(admin: &Admin, matters: impl Fn(&str) -> bool) -> Result<(Definitions, Usage)> {
+    let (mut found, mut usage) = (Definitions::default(), Usage::default());
     // Subscriptions come first, so that the collections of those that are being created now are listed too.
     for status in admin.subscriptions().await? {
         found.subscriptions.insert(status.name.clone(), definitions::options_of(&status)?);
@@ -76,14 +91,23 @@ async fn load(admin: &Admin, matters: impl Fn(&str) -> bool) -> Result<Definitio
             Err(Error::CollectionNotFound(_)) => continue,
             indexes => indexes?,
         };
+        let building = indexes.iter().filter(|index| !index.is_ready());
+        usage.building.extend(building.map(|index| (name.clone(), index.name.clone())));
         let indexes = indexes.iter().map(|index| (index.name.clone(), index.definition())).collect();
         let options = definitions::options_of(&details)?;
         found.collections.insert(name.clone(), definitions::Collection { options, indexes });
     }
-    Ok(found)
+    Ok((found, usage))
 }
 
-async fn carry_out(admin: &Admin, plan: &Plan, wanted: &Definitions) -> Result<()> {
+/// `announced` are the warnings about backlogs that were printed with the plan.
+async fn carry_out(
+    admin: &Admin,
+    plan: &Plan,
+    wanted: &Definitions,
+    keep_backlogs: bool,
+    announced: &[String],
+) -> Result<()> {
     // An old index serves queries and guards values until its successor is ready.
     let (removals, additions): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| step.action.removes());
     for step in additions {
@@ -95,6 +119,13 @@ async fn carry_out(admin: &Admin, plan: &Plan, wanted: &Definitions) -> Result<(
         }
     }
     for step in removals {
+        // Events may have arrived during the builds.
+        for discarded in backlogs::discarded(admin, std::slice::from_ref(step)).await {
+            ensure!(!keep_backlogs, "{}: {discarded}\n{}", step.failure(), backlogs::HINT);
+            if !announced.contains(&discarded) {
+                warn(&discarded);
+            }
+        }
         act(admin, &step.action).await.with_context(|| step.failure())?;
     }
     Ok(())

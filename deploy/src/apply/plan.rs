@@ -4,19 +4,24 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use borough_proto::http_api::IndexDefinition;
-use borough_proto::index::path;
+use borough_proto::index::{conflict, path};
 use borough_proto::subscription::TYPES;
 use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
 use super::definitions::{Collection, Definitions, Members, set, short, short_index, text};
+use super::usage::Usage;
 use super::write::{assignments, inline};
+
+const RETYPING: &str =
+    "to change a field's type, prune its old indexes, convert the documents, and then add the new ones";
 
 #[derive(Debug, Default)]
 pub struct Plan {
     /// In the order in which they are taken.
     pub steps: Vec<Step>,
+    pub warnings: Vec<String>,
     /// What the cluster has beyond the file, and keeps.
     kept: Vec<String>,
     /// What cannot be changed in place.
@@ -77,13 +82,14 @@ impl fmt::Display for Plan {
 
 /// # Errors
 /// Every reason why the cluster would refuse a step, as far as definitions show it.
-pub fn make(wanted: &Definitions, current: &Definitions, prune: bool) -> Result<Plan> {
+pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: bool) -> Result<Plan> {
     // The cluster after the additions and before the removals.
     let (mut plan, mut merged) = (Plan::default(), current.clone());
     for (name, collection) in &wanted.collections {
         let found = current.collections.get(name);
         plan.collection(name, &collection.options, found.map(|found| &found.options));
         plan.indexes(name, collection, found, prune);
+        plan.conflicts(name, collection, found, usage, prune);
         let merged = merged.collections.entry(name.clone()).or_default();
         merged.options.extend(collection.options.clone());
         merged.indexes.extend(collection.indexes.clone());
@@ -96,11 +102,16 @@ pub fn make(wanted: &Definitions, current: &Definitions, prune: bool) -> Result<
         let source = text(options, "collection").unwrap_or_default();
         let Some(collection) = wanted.collections.get(source) else { continue };
         let is_listed = wanted.subscriptions.contains_key(name);
-        if !is_listed && prune {
+        let is_migrating = usage.migrating.contains(name);
+        if !is_listed && prune && !is_migrating {
             let action = Action::DeleteSubscription { name: name.clone() };
             plan.add(action, format!("delete subscription {name} and its backlog"), Vec::new());
         } else if collection.options.get("changes").is_some_and(Value::is_null) {
             plan.obstacles.push(format!("collection {source}: subscription {name} needs its changes"));
+        } else if is_migrating {
+            plan.kept.push(format!(
+                "subscription {name} (a migration's way back; `borough subscription delete` ends it)"
+            ));
         } else if !is_listed {
             plan.kept.push(format!("subscription {name} (not in the file; --prune deletes it)"));
         }
@@ -161,16 +172,27 @@ impl Plan {
             let details = assignments(&short_index(definition));
             match current.and_then(|current| current.indexes.get(name)) {
                 Some(found) if found == definition => {}
-                Some(found) => self.obstacles.push(format!(
-                    "index {collection}/{name}: cannot be changed from {{ {} }} to {{ {} }}; give the new one another name, and \
-                     --prune deletes the old one once that is ready",
-                    assignments(&short_index(found)).join(", "),
-                    details.join(", ")
-                )),
+                Some(found) => {
+                    let conflicts = conflict::between((name, definition), (name, found));
+                    let remedy = if conflicts.iter().any(|conflict| conflict.is_of_type) {
+                        RETYPING
+                    } else {
+                        "give the new one another name, and --prune deletes the old one once that is ready"
+                    };
+                    self.obstacles.push(format!(
+                        "index {collection}/{name}: cannot be changed from {{ {} }} to {{ {} }}; {remedy}",
+                        assignments(&short_index(found)).join(", "),
+                        details.join(", ")
+                    ));
+                }
                 None => {
                     let title = format!("create index {collection}/{name}");
                     let (collection, name) = (collection.to_owned(), name.clone());
-                    self.add(Action::CreateIndex { collection, name, definition: definition.clone() }, title, details);
+                    self.add(
+                        Action::CreateIndex { collection, name, definition: definition.clone() },
+                        title,
+                        details,
+                    );
                 }
             }
         }
@@ -182,6 +204,41 @@ impl Plan {
             } else {
                 self.kept.push(format!("index {collection}/{name} (not in the file; --prune deletes it)"));
             }
+        }
+    }
+
+    /// Compares each index that has yet to become ready with all that exist beside it until then.
+    fn conflicts(
+        &mut self,
+        collection: &str,
+        wanted: &Collection,
+        current: Option<&Collection>,
+        usage: &Usage,
+        prune: bool,
+    ) {
+        let scoped = |name: &str| (collection.to_owned(), name.to_owned());
+        let exists = |name: &str| current.is_some_and(|current| current.indexes.contains_key(name));
+        let is_ready = |name: &str| exists(name) && !usage.building.contains(&scoped(name));
+        let existing = current.into_iter().flat_map(|current| &current.indexes);
+        let unlisted = existing.filter(|(name, _)| !wanted.indexes.contains_key(*name));
+        let (mut others, pending): (Vec<_>, Vec<_>) =
+            wanted.indexes.iter().partition(|(name, _)| is_ready(name));
+        others.extend(unlisted);
+        for (name, definition) in pending {
+            for &(other, theirs) in &others {
+                let is_pruned = prune && !wanted.indexes.contains_key(other);
+                for found in conflict::between((name, definition), (other, theirs)) {
+                    let message = format!("collection {collection}: {}", found.message);
+                    // Only a ready index keeps documents from being converted.
+                    let may_block = is_ready(other) && !usage.unused_fields.contains(&scoped(&found.field));
+                    if found.is_of_type && (may_block || !is_pruned) {
+                        self.obstacles.push(format!("{message}; {RETYPING}"));
+                    } else if !is_pruned && (!exists(name) || !exists(other)) {
+                        self.warnings.push(message);
+                    }
+                }
+            }
+            others.push((name, definition));
         }
     }
 

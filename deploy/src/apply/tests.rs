@@ -1,6 +1,9 @@
 //! Reading, writing and planning, without a cluster.
 
-use super::{plan, read, write};
+use borough_proto::http_api::Backlog;
+
+use super::usage::Usage;
+use super::{backlogs, plan, read, write};
 
 const FILE: &str = r#"[collections.articles]
 defaultTtl = "3600s"
@@ -20,9 +23,13 @@ types = ["created", "deleted"]
 
 /// What applying `file` to a cluster with `FILE` prints, or its error.
 fn planned(file: &str, prune: bool) -> String {
+    planned_with(file, &Usage::default(), prune)
+}
+
+fn planned_with(file: &str, usage: &Usage, prune: bool) -> String {
     let current = read::parse(FILE, false).unwrap();
-    let plan = read::parse(file, false).and_then(|wanted| plan::make(&wanted, &current, prune));
-    plan.map_or_else(|error| format!("{error:#}"), |plan| plan.to_string())
+    let plan = read::parse(file, false).and_then(|wanted| plan::make(&wanted, &current, usage, prune));
+    plan.map_or_else(|error| format!("{error:#}"), |plan| plan.to_string() + &plan.warnings.join("\n"))
 }
 
 #[test]
@@ -142,5 +149,56 @@ fn the_defaults_that_delayed_jobs_imply_are_no_difference() {
         read::parse(&text, false).unwrap()
     };
     let current = file("types = ['created', 'replaced', 'merged']\nwhenFull = 'refuse'");
-    assert!(plan::make(&file("types = []\nwhenFull = 'drop'"), &current, false).unwrap().steps.is_empty());
+    assert!(
+        plan::make(&file("types = []\nwhenFull = 'drop'"), &current, &Usage::default(), false)
+            .unwrap()
+            .steps
+            .is_empty()
+    );
+}
+
+#[test]
+fn indexes_that_could_not_be_ready_together_are_refused() {
+    let index = |name: &str, options: &str| {
+        format!("indexes.{name} = {{ fields = [{{ field = 'slug', {options} }}] }}\n")
+    };
+    let articles = |indexes: &[String]| format!("[collections.articles]\n{}", indexes.concat());
+    let retyped = articles(&[index("new", "type = 'number'")]);
+    let pair = [index("a", "array = false"), index("b", "array = true")].concat();
+    for (file, prune, cause) in [
+        (retyped.clone(), false, r#"index new needs "slug" to be a number, but bySlug needs a string"#),
+        (retyped.clone(), true, "so no value fits both; to change a field's type"),
+        (articles(&[index("bySlug", "type = 'number'")]), true, "}; to change a field's type"),
+        (format!("[collections.other]\n{pair}"), true, "an array of strings, but a needs a string"),
+    ] {
+        let said = planned(&file, prune);
+        assert!(said.starts_with("nothing was changed") && said.matches(cause).count() == 1, "{said}");
+    }
+    let of = |name: &str| [("articles".to_owned(), name.to_owned())].into();
+    for usage in [
+        Usage { building: of("bySlug"), ..Usage::default() },
+        Usage { unused_fields: of("slug"), ..Usage::default() },
+    ] {
+        assert!(planned_with(&retyped, &usage, true).contains("delete index articles/bySlug"));
+        assert!(planned_with(&retyped, &usage, false).starts_with("nothing was changed"));
+    }
+}
+
+#[test]
+fn a_new_index_that_disagrees_on_case_gets_a_warning_unless_it_replaces_the_other() {
+    let file = "[collections.articles]\nindexes.new = { fields = [{ field = 'a' }, { field = 'slug', ignoreCase = true }] }";
+    let warning = r#"collection articles: index new ignores the case of "slug" and bySlug does not"#;
+    assert_eq!([false, true].map(|prune| planned(file, prune).matches(warning).count()), [1, 0]);
+}
+
+#[test]
+fn a_backlog_is_empty_only_if_every_shard_says_so() {
+    let amount = |events, waiting, unavailable_shards| {
+        let mut backlog = Backlog::default();
+        (backlog.events, backlog.waiting, backlog.unavailable_shards) = (events, waiting, unavailable_shards);
+        backlogs::amount(&backlog)
+    };
+    assert_eq!(amount(0, Some(0), 0), None);
+    assert_eq!(amount(2, Some(1), 0).unwrap(), "3 events, including 1 waiting job");
+    assert_eq!(amount(0, None, 1).unwrap(), "0 events, and any in 1 shard that did not respond");
 }

@@ -16,9 +16,13 @@ pub struct ApplyArgs {
     /// Print the difference and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Delete the indexes and subscriptions of the file's collections that the file does not list
+    /// Delete the indexes and subscriptions of the file's collections that the file does not list, except the
+    /// subscriptions of a migration
     #[arg(long)]
     pub prune: bool,
+    /// With --prune: fail instead of deleting a subscription that has undelivered events or waiting jobs
+    #[arg(long, requires = "prune")]
+    pub keep_backlogs: bool,
     /// Put this before the names of all collections and subscriptions. With --dump, print only those, without it
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,

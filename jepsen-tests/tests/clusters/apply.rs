@@ -2,6 +2,8 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod live;
+
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::problem::ProblemKind;
@@ -50,6 +52,11 @@ async fn contract() -> Result<()> {
     cases.run("a patch keeps the other options", patch(http)).await;
     cases.run("an index on an empty collection is ready at once", ready_at_once(http)).await;
     cases.run("writes during the creation of an index are not missed", racing_writes(http)).await;
+    cases.run("pruning counts, keeps and spares backlogs", live::backlogs(http)).await;
+    cases.run("indexes that disagree on case get a warning", live::letter_case(http)).await;
+    cases.run("a field changes its type while it is written", live::retyping(http)).await;
+    cases.run("a mistyped index blocks only its build", live::mistyped(http)).await;
+    cases.run("a build that races misfits refuses them only when ready", live::racing_misfits(http)).await;
     cases.finish().with_context(|| cluster.logs(10))?;
     check_eq!(http.faults(), [""; 0]);
     Ok(())
