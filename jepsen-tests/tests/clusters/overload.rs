@@ -1,8 +1,8 @@
 //! Overload control on real processes: shedding, hot keys, early refresh, warm caches and paused nodes.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::{Outcome, ProblemType};
@@ -171,12 +171,12 @@ async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) 
     };
     let watch = async {
         flood.next_refusals(1000).await?;
-        let (before, started) = (memory().await?, Instant::now());
-        let Latencies { served, refused } = flood.next_refusals(3000).await?;
-        let total = |latencies: &[Duration]| latencies.iter().sum::<Duration>().as_secs_f64();
-        let queued = total(&served) / started.elapsed().as_secs_f64();
-        ensure!(queued < WRITERS as f64 * 0.75, "{queued:.0} requests were in flight on average");
-        let mean = |latencies: &[Duration]| total(latencies) / latencies.len() as f64;
+        let before = memory().await?;
+        let Answers { served, refused } = flood.next_refusals(3000).await?;
+        let total = |overtaken: &[u64]| overtaken.iter().sum::<u64>() as f64;
+        let queued = total(&served) / refused.len() as f64;
+        ensure!(queued < WRITERS as f64 * 0.75, "a refusal found {queued:.0} requests queued on average");
+        let mean = |overtaken: &[u64]| total(overtaken) / overtaken.len() as f64;
         ensure!(mean(&refused) < mean(&served), "refusals waited in the queue");
         let (growth, offered) =
             (memory().await? - before, ((served.len() + refused.len()) * BODY_BYTES) as f64);
@@ -200,16 +200,18 @@ async fn shed(node_env: (&str, &str), router_env: &[(&str, &str)], place: &str) 
     Ok(())
 }
 
+/// For each request, how many refusals overtook it. Unlike a latency, that does not grow while the machine stalls.
 #[derive(Default)]
-struct Latencies {
-    served: Vec<Duration>,
-    refused: Vec<Duration>,
+struct Answers {
+    served: Vec<u64>,
+    refused: Vec<u64>,
 }
 
 #[derive(Default)]
 struct Flood {
     stop: AtomicBool,
-    latencies: Mutex<Latencies>,
+    refusals: AtomicU64,
+    answers: Mutex<Answers>,
 }
 
 impl Flood {
@@ -217,15 +219,17 @@ impl Flood {
     async fn write(&self, http: &Http, writer: String, place: &str) -> Result<Option<u64>> {
         let (path, fill, mut acknowledged) = (format!("/v1/users/{writer}"), "x".repeat(BODY_BYTES), None);
         for n in (0..).take_while(|_| !self.stop.load(Relaxed)) {
-            let (body, sent) = (format!(r#"{{"n":{n},"fill":"{fill}"}}"#), Instant::now());
+            let (body, earlier) = (format!(r#"{{"n":{n},"fill":"{fill}"}}"#), self.refusals.load(Relaxed));
             let put = http.call(reqwest::Method::PUT, &path).header("borough-timeout-ms", "60000");
             let answer = put.body("application/json", body).send().await?;
+            let overtaken = self.refusals.load(Relaxed) - earlier;
             if answer.status < 300 {
                 acknowledged = Some(n);
-                self.latencies.lock().ok().context("poisoned")?.served.push(sent.elapsed());
+                self.answers.lock().ok().context("poisoned")?.served.push(overtaken);
                 continue;
             }
-            self.latencies.lock().ok().context("poisoned")?.refused.push(sent.elapsed());
+            self.answers.lock().ok().context("poisoned")?.refused.push(overtaken);
+            self.refusals.fetch_add(1, Relaxed);
             let problem = answer.refused_as(&[ProblemType::Overloaded])?;
             ensure!(problem.outcome == Outcome::NotApplied && problem.detail.ends_with(place), "{answer}");
             ensure!(["1", "2", "3"].contains(&answer.need("retry-after")?), "{answer}");
@@ -235,9 +239,9 @@ impl Flood {
     }
 
     /// Waits for `count` more refusals, and returns what happened meanwhile.
-    async fn next_refusals(&self, count: usize) -> Result<Latencies> {
+    async fn next_refusals(&self, count: usize) -> Result<Answers> {
         until(HEAL_LIMIT, "refusals", || async {
-            let mut seen = self.latencies.lock().ok().context("poisoned")?;
+            let mut seen = self.answers.lock().ok().context("poisoned")?;
             let (served, refused) = (seen.served.len(), seen.refused.len());
             ensure!(refused >= count && served > 0, "{served} served, {refused} refused");
             Ok(std::mem::take(&mut *seen))
