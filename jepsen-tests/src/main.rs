@@ -46,7 +46,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Common {
-    /// Duration of the workload, excluding startup, recovery and checking
+    /// Duration of one round of faults. A run takes more rounds if too few faults or requests succeeded
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: u64,
     /// Random seed for the fault schedule and the workload

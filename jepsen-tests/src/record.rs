@@ -348,6 +348,11 @@ impl Recorder {
         self.end(NEMESIS, Kind::Info, STRAYED, "", nanos.into(), None);
     }
 
+    /// The lines so far.
+    pub fn records(&self) -> Vec<Record> {
+        self.lines().records.clone()
+    }
+
     /// Closes the file and gives all lines. Calls under way on other clones are left without an end.
     ///
     /// # Errors

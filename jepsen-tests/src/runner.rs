@@ -14,11 +14,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::checker::{self, epoch};
 use crate::cluster::{Cluster, Options, Preload};
-use crate::nemesis::{Director, Nemesis, schedule, zones};
+use crate::nemesis::{Director, Nemesis, zones};
 use crate::prober::Prober;
 use crate::record::{
-    Call, Found, Kind, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of,
-    write_edn,
+    Found, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of, write_edn,
 };
 use crate::workload::{CHANGES_BYTES_MAX, Site, Workload, combined};
 use crate::{indexes, replicas};
@@ -28,6 +27,7 @@ mod clock;
 mod judge;
 mod matrix;
 mod plan;
+mod quota;
 mod report;
 
 use backups::Backups;
@@ -176,23 +176,9 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
         return Err(Failure::Harness(anyhow::anyhow!("{told}")));
     }
     if plan.workload.spans_shards() {
-        seen.judged.push(recoveries(plan, dir).map_err(harness)?);
+        seen.judged.push(format!("transaction recoveries: {}", quota::recoveries(dir).map_err(harness)?));
     }
-    enough(plan, &calls, &director).map_err(harness)
-}
-
-/// Checks that killing leaders left transactions to recover. Reads the logs, because a restart resets the metric.
-fn recoveries(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
-    let mut count = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "err") {
-            count += String::from_utf8_lossy(&std::fs::read(path)?).matches("recovered transactions").count();
-        }
-    }
-    let required = plan.interrupts_transactions() && plan.nemeses.contains(&Nemesis::KillLeader);
-    ensure!(count > 0 || !required, "no kill hit a transaction in flight");
-    Ok(format!("transaction recoveries: {count}"))
+    quota::check(plan, &calls, &director, dir).map_err(harness)
 }
 
 /// Compares the replicas. It reads all there is, so damage that was done to a node may be found, and end it, only now.
@@ -303,10 +289,9 @@ async fn live(
         tasks.spawn(call(Arc::clone(site), number, plan.pause(), stop.clone()));
     }
     tasks.close();
-    let events = schedule(&plan.nemeses, plan.seed, plan.length, plan.means());
     let faults_over = CancellationToken::new();
     let faults = async {
-        let directed = director.run(cluster, &events, plan.length).await;
+        let directed = quota::inject_until_met(plan, cluster, director).await;
         // Callers go on while it heals: what comes back must come back under load.
         let mut healed = match directed.and_then(|()| logs_survived(plan, cluster)) {
             Ok(()) => director.heal(cluster).await.context("heal"),
@@ -402,28 +387,6 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
 fn write_file(records: &[Record], path: &Path) -> anyhow::Result<()> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     write_edn(records, BufWriter::new(file)).with_context(|| format!("write {}", path.display()))
-}
-
-/// A history in which nothing happened breaks no promise, and shows nothing.
-fn enough(plan: &Plan, calls: &[Call], director: &Director) -> anyhow::Result<()> {
-    let (ok, least) = (checker::counts(calls).ok as u64, plan.length.as_secs() * 3);
-    ensure!(ok >= least, "only {ok} calls succeeded; at least {least} are needed");
-    let read = |call: &Call| call.f == plan.workload.read_function() && call.end == Kind::Ok;
-    ensure!(calls.iter().any(read), "no read succeeded");
-    took_effect(&plan.nemeses, director.injected(), |nemesis| director.injected_by(nemesis))
-        .with_context(|| format!("faults that failed: {}", director.failures().join("; ")))
-}
-
-/// Every nemesis that was named made a fault; `all` are those of all, `of` those of one.
-fn took_effect(nemeses: &[Nemesis], all: usize, of: impl Fn(Nemesis) -> usize) -> anyhow::Result<()> {
-    let quiet = nemeses.iter().all(|nemesis| *nemesis == Nemesis::None);
-    ensure!(quiet || all > 0, "no fault took effect");
-    // `mix` makes those of others.
-    let named = nemeses.iter().filter(|nemesis| !matches!(nemesis, Nemesis::None | Nemesis::Mix));
-    for nemesis in named {
-        ensure!(of(*nemesis) > 0, "no fault of {} took effect", nemesis.name());
-    }
-    Ok(())
 }
 
 /// Whether a node has the defect that it was given.

@@ -42,7 +42,7 @@ impl Engine {
 pub struct Plan {
     pub workload: Workload,
     pub nemeses: Vec<Nemesis>,
-    /// Of the load with its faults; starting, healing and judging come on top.
+    /// Of one round of faults. Rounds repeat until the run has its quota of faults and successes.
     pub length: Duration,
     pub seed: u64,
     pub nodes: usize,

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::checker::epoch::FENCE;
-use crate::record::NEMESIS;
+use crate::nemesis::schedule;
+use crate::record::{Kind, NEMESIS};
 
 fn plan() -> Plan {
     Plan::new(Workload::Set, vec![Nemesis::KillLeader, Nemesis::Membership], Duration::from_secs(5), 9)
@@ -253,7 +254,8 @@ fn when_documents_go_is_judged_give_or_take_what_the_machines_clock_strayed() {
 #[test]
 fn of_several_nemeses_each_must_take_effect() {
     let kills = |nemesis| usize::from(nemesis == Nemesis::KillLeader);
-    let judged = |nemeses: &[Nemesis], all| took_effect(nemeses, all, kills).map_err(|no| no.to_string());
+    let judged =
+        |nemeses: &[Nemesis], all| quota::took_effect(nemeses, all, kills).map_err(|no| no.to_string());
     assert_eq!(judged(&[Nemesis::KillLeader, Nemesis::None], 1), Ok(()));
     let missing = judged(&[Nemesis::KillLeader, Nemesis::SlowFsync], 1);
     assert_eq!(missing, Err("no fault of slow-fsync took effect".to_owned()));

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::size;
 
-/// Eight seconds hold at least one whole fault of each nemesis.
+/// Of one round, which schedules at least one fault of each nemesis. Rounds repeat until the quota is met.
 fn length() -> Duration {
     Duration::from_secs(size::pick(8, 15))
 }
@@ -53,6 +53,13 @@ async fn plan_passes(plan: Plan) -> anyhow::Result<TempDir> {
             anyhow::bail!("{report}\nkept: {}", artefacts.keep().display())
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_goes_on_until_it_has_its_quota() -> anyhow::Result<()> {
+    // At this rate, one round has about four of the nine successes that the quota asks for.
+    let plan = Plan::new(Workload::Set, vec![Nemesis::None], Duration::from_secs(3), 1);
+    plan_passes(Plan { nodes: 1, shards: 1, callers: 1, rate: 1.2, ..plan }).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
