@@ -45,20 +45,6 @@ conda_environment() {
   PATH=$prefix/bin:$PATH
 }
 
-# Type-checks the binary and its libraries for macOS, without tests. Nothing is linked, so it needs no SDK.
-check_macos() (
-  local target=aarch64-apple-darwin ring
-  if [ ! -d "$(rustc --print target-libdir --target $target)" ]; then
-    conda_environment macos rust=1.96 rust-std-$target=1.96 || return
-  fi
-  ring=$(cargo pkgid --locked ring) || return
-  ring=${ring##*@}
-  # Cargo skips a build script if the configuration describes its native library. These two would compile C.
-  CARGO_PROFILE_DEV_OPT_LEVEL=0 nice -n 19 cargo check --locked -p borough --features otlp,s3,kafka,postgres \
-    --target $target --target-dir "$CARGO_TARGET_DIR/macos" \
-    --config "target.$target.ring_core_${ring//./_}_.rustc-link-lib=[]" --config "target.$target.jemalloc.rustc-link-lib=[]"
-)
-
 # Needs Node.js 20.19 or later, which is newer than Debian 12's.
 need_console_tools() {
   need_conda npm:nodejs
@@ -102,9 +88,9 @@ test_with_postgres() {
   BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" jepsen-tests/postgres
 }
 
-# jemalloc and ring are C, and libFuzzer is C++.
+# jemalloc and ring are C.
 need_build_tools() {
-  need cc:gcc c++:g++ make:make curl:curl git:git
+  need cc:gcc make:make curl:curl git:git
 }
 
 # readme_command MARKER: prints the first cargo command after `<!-- MARKER -->` in the README.
@@ -116,19 +102,17 @@ readme_command() {
   ' README.md
 }
 
-# run_tests [ARG...]: runs the README's test command with these arguments in place of `--` and what follows it.
+# Every build asks for these packages and features, because any others would compile the dependencies again.
+workspace=(--workspace --all-features --locked)
+
 run_tests() {
-  local line words
-  line=$(readme_command test-command)
-  read -ra words <<<"${line%% -- *}"
-  echo "\$ ${words[*]} $*"
-  "${words[@]}" "$@"
+  echo "\$ cargo test ${workspace[*]} $*"
+  cargo test "${workspace[@]}" "$@"
 }
 
-# `cargo test` skips the fault injection library, so the first test to need it would compile it while others run.
+# Also builds the programs and the fault injection library, which a test would otherwise compile while others run.
 build_tests() {
-  run_tests --no-run --timings
-  cargo build --locked -p jepsen-preload
+  cargo build "${workspace[@]}" --lib --bins --tests --timings
 }
 
 step_times=()
