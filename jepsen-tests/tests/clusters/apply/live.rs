@@ -68,7 +68,7 @@ pub async fn letter_case(http: &Http) -> Result<()> {
     Ok(())
 }
 
-/// The steps of "Change a field's type" in the manual.
+/// The steps of "Change the type of a field" in the manual.
 pub async fn retyping(http: &Http) -> Result<()> {
     let file = |kind| {
         format!(
