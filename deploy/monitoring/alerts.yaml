@@ -102,7 +102,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has found damaged data, so its disk may be failing'
+          summary: '{{ $labels.instance }} has found damaged data or lost files; its disk may be failing'
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#corrupt-data'
       - alert: DataAtRisk
         expr: max(borough_cluster_conditions{kind=~"repair_blocked|replicas_differ"}) > 0
