@@ -160,6 +160,7 @@ impl Plan {
             options.shift_remove("changes");
             let action = Action::StopChanges { collection: name.clone() };
             self.add(action, format!("stop recording the changes of {subject}"), Vec::new());
+            self.warnings.push(format!("once {name} stops recording changes, saved positions in its feed are unusable"));
         }
         if !options.is_empty() {
             let details = transitions(&options, &current);
@@ -196,9 +197,12 @@ impl Plan {
                 }
             }
         }
-        let existing = current.into_iter().flat_map(|current| current.indexes.keys());
-        for name in existing.filter(|name| !wanted.indexes.contains_key(*name)) {
+        let existing = current.into_iter().flat_map(|current| &current.indexes);
+        for (name, old) in existing.filter(|(name, _)| !wanted.indexes.contains_key(*name)) {
             if prune {
+                if old.unique && !wanted.indexes.values().any(|new| new == old) {
+                    self.warnings.push(format!("once deleted, index {collection}/{name} no longer keeps values unique"));
+                }
                 let action = Action::DeleteIndex { collection: collection.to_owned(), name: name.clone() };
                 self.add(action, format!("delete index {collection}/{name}"), Vec::new());
             } else {

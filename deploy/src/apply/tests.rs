@@ -84,7 +84,8 @@ fn what_the_file_leaves_out_stays_unless_it_is_pruned() {
     );
     assert_eq!(
         planned("[collections.articles]", true),
-        format!("delete index articles/bySlug\ndelete subscription mail.v2 and its backlog\n{kept}")
+        format!("delete index articles/bySlug\ndelete subscription mail.v2 and its backlog\n{kept}\
+             once deleted, index articles/bySlug no longer keeps values unique")
     );
     assert_eq!(planned("[collections.other]", true), "create collection other\n");
 }
@@ -96,7 +97,8 @@ fn false_removes_an_option() {
         planned(&file.replace("{ images = \"both\" }", "false"), false),
         "change collection articles: defaultTtl = false (was \"3600s\")\n\
          change subscription mail.v2: deadLetters = false (was \"failed\"), maxAttempts = false (was 3)\n\
-         stop recording the changes of collection failed\n"
+         stop recording the changes of collection failed\n\
+         once failed stops recording changes, saved positions in its feed are unusable"
     );
 }
 
