@@ -52,7 +52,6 @@ pub mod token;
 #[cfg(feature = "exchange")]
 pub mod unconfirmed;
 pub mod units;
-pub mod unconfirmed;
 pub mod update;
 pub mod write;
 

@@ -160,7 +160,9 @@ impl Plan {
             options.shift_remove("changes");
             let action = Action::StopChanges { collection: name.clone() };
             self.add(action, format!("stop recording the changes of {subject}"), Vec::new());
-            self.warnings.push(format!("once {name} stops recording changes, saved positions in its feed are unusable"));
+            self.warnings.push(format!(
+                "once {name} stops recording changes, saved positions in its feed are unusable"
+            ));
         }
         if !options.is_empty() {
             let details = transitions(&options, &current);
@@ -201,7 +203,9 @@ impl Plan {
         for (name, old) in existing.filter(|(name, _)| !wanted.indexes.contains_key(*name)) {
             if prune {
                 if old.unique && !wanted.indexes.values().any(|new| new == old) {
-                    self.warnings.push(format!("once deleted, index {collection}/{name} no longer keeps values unique"));
+                    self.warnings.push(format!(
+                        "once deleted, index {collection}/{name} no longer keeps values unique"
+                    ));
                 }
                 let action = Action::DeleteIndex { collection: collection.to_owned(), name: name.clone() };
                 self.add(action, format!("delete index {collection}/{name}"), Vec::new());

@@ -84,8 +84,10 @@ fn what_the_file_leaves_out_stays_unless_it_is_pruned() {
     );
     assert_eq!(
         planned("[collections.articles]", true),
-        format!("delete index articles/bySlug\ndelete subscription mail.v2 and its backlog\n{kept}\
-             once deleted, index articles/bySlug no longer keeps values unique")
+        format!(
+            "delete index articles/bySlug\ndelete subscription mail.v2 and its backlog\n{kept}\
+             once deleted, index articles/bySlug no longer keeps values unique"
+        )
     );
     assert_eq!(planned("[collections.other]", true), "create collection other\n");
 }
