@@ -232,7 +232,8 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
 /** `scope` is a collection, or `partitions` for all of them. */
 export async function deleteAll(core: Core, scope: string, id: string, options?: KeyedOptions) {
   // Ignoring one would delete more than the caller meant.
-  const condition = ["if", "ifMatch", "where", "filter"].find((name) => name in (options ?? {}));
+  const given: Record<string, unknown> = { ...options };
+  const condition = ["if", "ifMatch", "where", "filter"].find((name) => given[name] !== undefined);
   if (condition) throw invalid(`deleteAll takes no \`${condition}\`; it deletes every document of the id`);
   const path = `/v1/${scope}/${segment(id)}:deleteAll`;
   const call = writeCall(core, `deleteAll ${scope}`, options);

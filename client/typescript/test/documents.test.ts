@@ -110,6 +110,7 @@ test("updates apply their changes within bounds", async () => {
   await fails(docs.update("limit", { if: undefined }), "invalid-argument");
   await fails(docs.delete("limit", { if: { hits: 2 } } as object), "invalid-argument");
   await fails(docs.deleteAll("limit", { where: { hits: 2 } } as object), "invalid-argument");
+  await docs.deleteAll("limit", { ifMatch: undefined } as object);
 });
 
 interface Product {
