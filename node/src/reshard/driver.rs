@@ -19,6 +19,7 @@ use crate::fault::defect::{self, Defect};
 use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::placement::catalog::operations::is_open;
+use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::{check_replicas, is_lost};
 use crate::state::reshard::source::is_in_journal;
 
@@ -74,6 +75,7 @@ impl Driver<'_> {
     /// Makes the targets complete. Returns when the sealing of the sources began.
     async fn prepare(&self) -> Result<Instant> {
         let (map, wire::Reshard { sources, targets, .. }) = (self.node.map.get(), self.reshard);
+        unconfirmed_deletion(map.wire()).map_or(Ok(()), Err)?;
         // No index becomes ready meanwhile. The targets build the others once they serve.
         let indexes =
             map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready).cloned().collect();

@@ -54,12 +54,23 @@ pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
             running.operation
         ));
     }
-    map.restores.first().map(|restore| match restore.standby {
+    let restore = map.restores.first().map(|restore| match restore.standby {
         Some(_) => {
             "this cluster is a standby; its shards can change after `borough standby promote`".to_owned()
         }
         None => "a restore is unfinished; finish it first".to_owned(),
-    })
+    });
+    restore.or_else(|| unconfirmed_deletion(map))
+}
+
+/// New shards get only the map's indexes. They would take no claims for a deleted one, from which a shard that has not
+/// closed it yet still answers lookups (I18).
+pub(crate) fn unconfirmed_deletion(map: &wire::ClusterMap) -> Option<String> {
+    let deletion = map.unconfirmed.iter().find(|change| change.deleted != 0)?;
+    Some(format!(
+        "not every shard has confirmed the deletion of {}; try again once all are available",
+        deletion.subject
+    ))
 }
 
 fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<wire::CatalogReply, String> {

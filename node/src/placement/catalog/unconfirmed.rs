@@ -164,6 +164,19 @@ mod tests {
     }
 
     #[test]
+    fn no_split_or_merge_starts_until_a_deletion_is_confirmed() {
+        let catalog = &mut catalog(format::V4);
+        let obstacle =
+            |catalog: &wire::Catalog| super::super::reshard::obstacle(catalog.map.as_ref().unwrap());
+        apply(catalog, put(wire::CollectionInfo { default_ttl_ms: Some(1), ..info("users") }));
+        assert_eq!(obstacle(catalog), None, "new shards get the current options");
+        let epoch = apply(catalog, delete("users")).epoch;
+        assert!(obstacle(catalog).unwrap().contains("the deletion of collection users"));
+        apply(catalog, Change::Confirmed(epoch));
+        assert_eq!(obstacle(catalog), None);
+    }
+
+    #[test]
     fn a_restore_or_standby_that_replaces_a_collection_finishes_after_the_confirmation() {
         let round = Some(wire::StandbyRound { number: 1, full: true, ..Default::default() });
         let round = wire::BeginRound {
