@@ -15,9 +15,24 @@ const DAY: i64 = 24 * HOUR;
 const END: i64 = 253_402_300_800 * SECOND;
 /// That of JavaScript's last date. Its microseconds still fit an `i64`.
 const YEAR_MAX: i64 = 275_760;
-const MONTHS: [&str; 12] =
-    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+/// The zones that RFC 2822 names, with their offsets in hours. Other abbreviations have no standard meaning.
+const MAIL_ZONES: [(&str, i64); 8] =
+    [("edt", -4), ("est", -5), ("cdt", -5), ("cst", -6), ("mdt", -6), ("mst", -7), ("pdt", -7), ("pst", -8)];
 
 /// An instant, to the microsecond.
 #[derive(Debug, Clone, Copy)]
@@ -33,15 +48,9 @@ impl Time {
     /// `Sat, 01 Mar 2031 08:00:00 GMT`. A time without an offset is UTC.
     pub fn parse(text: &str) -> Option<Self> {
         let mut text = Cursor(text.trim_ascii().as_bytes());
-        let day = text.attempt(Cursor::numeric_date).or_else(|| text.named_date())?;
-        if text.0.is_empty() {
-            return Some(Self { micros: day, is_truncated: false, has_offset: false });
-        }
-        text.one_of(&["t", " "])?;
-        let (clock, is_truncated) = text.clock(23)?;
-        let offset = text.attempt(Cursor::offset);
-        let micros = day + clock - offset.unwrap_or(0);
-        text.0.is_empty().then_some(Self { micros, is_truncated, has_offset: offset.is_some() })
+        let time = text.attempt(Cursor::date_and_time).or_else(|| text.year_last())?;
+        // Go appends a reading of its monotonic clock.
+        (text.0.is_empty() || text.skip(" m=")).then_some(time)
     }
 
     /// Also reads PostgreSQL's `infinity`, and Unix time to the millisecond. The size of a number tells its unit.
@@ -49,7 +58,7 @@ impl Time {
     pub fn parse_or_unix(text: &str) -> Option<Self> {
         let millis = match text.trim_ascii().parse::<f64>() {
             Err(_) => return Self::parse(text),
-            Ok(_) if text == "infinity" => (END / 1000 - 1) as f64,
+            Ok(_) if text.eq_ignore_ascii_case("infinity") => (END / 1000 - 1) as f64,
             // The second range is the year 9999, which stands for "never". As milliseconds it would be a day in 1978.
             Ok(seconds @ (1e8..1e11 | 253_370_678_400.0..253_402_387_200.0)) => (seconds * 1e3).round(),
             Ok(millis @ (1e11..1e14 | 253_370_678_400e3..253_402_387_200e3)) => millis,
@@ -124,37 +133,88 @@ impl Cursor<'_> {
         Some(number)
     }
 
-    /// `2031-03-01`, `2031/03/01` or `+002031-03-01`; also `20310301`, unless it stands alone and so is a number.
+    /// A number whose leading zero may be missing.
+    fn short_number(&mut self, max: i64) -> Option<i64> {
+        self.number(2, max).or_else(|| self.number(1, 9))
+    }
+
+    /// The index of the name that comes next, in full or as its first three letters.
+    fn name(&mut self, names: &[&str]) -> Option<i64> {
+        let mut skip = |name: &str| self.skip(name) || name.get(..3).is_some_and(|short| self.skip(short));
+        (0..).zip(names).find(|(_, name)| skip(name)).map(|(index, _)| index)
+    }
+
+    /// A date, and then its time if it has one.
+    fn date_and_time(&mut self) -> Option<Time> {
+        let day = self.attempt(Self::numeric_date).or_else(|| self.named_date())?;
+        if self.0.is_empty() {
+            return Some(Time { micros: day, is_truncated: false, has_offset: false });
+        }
+        self.one_of(&["t", ", ", " "])?;
+        self.time_of_day().map(|time| Time { micros: day + time.micros, ..time })
+    }
+
+    /// `Sat Mar  1 08:00:00 UTC 2031`, as Java and `date` print it.
+    fn year_last(&mut self) -> Option<Time> {
+        let (month, day) = self.month_and_day()?;
+        self.one_of(&[" "])?;
+        let time = self.time_of_day()?;
+        self.one_of(&[" "])?;
+        Some(Time { micros: midnight(self.number(4, 9999)?, month, day)? + time.micros, ..time })
+    }
+
+    /// `08:00:00Z` or `9:00 AM +0100`, counted from midnight in UTC.
+    fn time_of_day(&mut self) -> Option<Time> {
+        let (mut clock, is_truncated) = self.clock(23)?;
+        if let Some(half) = self.one_of(&[" am", " pm"]) {
+            if !(HOUR..13 * HOUR).contains(&clock) {
+                return None;
+            }
+            clock = clock % (12 * HOUR) + if half == 0 { 0 } else { 12 * HOUR };
+        }
+        let offset = self.attempt(Self::offset).or_else(|| self.attempt(Self::mail_zone));
+        Some(Time { micros: clock - offset.unwrap_or(0), is_truncated, has_offset: offset.is_some() })
+    }
+
+    /// `2031-03-01`, `2031/3/1` or `+002031-03-01`; also `20310301`, unless it stands alone and so is a number.
     fn numeric_date(&mut self) -> Option<i64> {
         let year = match self.sign() {
             Some(sign) => sign * self.number(6, YEAR_MAX)?,
             None => self.number(4, 9999)?,
         };
         let separator = ["-", "/"].into_iter().find(|word| self.skip(word)).unwrap_or_default();
-        let month = self.number(2, 12)?;
+        let part = |text: &mut Self, max| {
+            if separator.is_empty() { text.number(2, max) } else { text.short_number(max) }
+        };
+        let month = part(self, 12)?;
         self.one_of(&[separator])?;
-        let day = self.number(2, 31)?;
+        let day = part(self, 31)?;
         midnight(year, month, day).filter(|_| !separator.is_empty() || !self.0.is_empty())
     }
 
-    /// `Sat, 01 Mar 2031` as in mail and HTTP, or JavaScript's `Sat Mar 01 2031`.
+    /// `Sat, 01 Mar 2031` as in mail and HTTP, JavaScript's `Sat Mar 01 2031`, or `March 1, 2031`.
     fn named_date(&mut self) -> Option<i64> {
-        if self.one_of(&WEEKDAYS).is_some() {
+        let (month, day) = self.month_and_day()?;
+        self.one_of(&[", ", " "])?;
+        midnight(self.number(4, 9999)?, month, day)
+    }
+
+    /// In either order, after an optional weekday.
+    fn month_and_day(&mut self) -> Option<(i64, i64)> {
+        if self.name(&WEEKDAYS).is_some() {
             self.one_of(&[", ", " "])?;
         }
-        let month = |text: &mut Self| (1..).zip(MONTHS).find(|(_, name)| text.skip(name)).map(|(n, _)| n);
-        let leading_month = month(self);
-        self.skip(" ");
-        let day = self.number(2, 31).or_else(|| self.number(1, 9))?;
-        self.skip(" ");
-        let month = leading_month.or_else(|| month(self))?;
-        self.skip(" ");
-        midnight(self.number(4, 9999)?, month, day)
+        let leading_month = self.name(&MONTHS);
+        while self.skip(" ") {}
+        let day = self.short_number(31)?;
+        let month = leading_month.or_else(|| self.one_of(&[" "]).and_then(|_| self.name(&MONTHS)))?;
+        Some((month + 1, day))
     }
 
     /// `09`, `09:00`, `09:00:00` or `09:00:00.5`, with or without the colons, and whether it had digits to spare.
     fn clock(&mut self, hours_max: i64) -> Option<(i64, bool)> {
-        let mut micros = self.number(2, hours_max)? * HOUR;
+        let digits = if self.0.get(1) == Some(&b':') { 1 } else { 2 };
+        let mut micros = self.number(digits, hours_max)? * HOUR;
         let separator = if self.0.starts_with(b":") { ":" } else { "" };
         // 60 is a leap second.
         for (max, unit) in [(59, 60 * SECOND), (60, SECOND)] {
@@ -184,16 +244,21 @@ impl Cursor<'_> {
             Some(sign) => sign * self.clock(25)?.0,
             None => is_utc.then_some(0)?,
         };
-        let is_name = match self.0 {
-            [b'[', .., b']'] | [b' ', b'(', .., b')'] => true,
-            // Not AM, PM or BC.
-            [b' ', name @ ..] => (3..=5).contains(&name.len()) && name.iter().all(u8::is_ascii_uppercase),
-            _ => false,
+        self.0 = match self.0 {
+            [b'[', .., b']'] | [b' ', b'(', .., b')'] => &[],
+            [b' ', rest @ ..] => match rest.iter().take_while(|letter| letter.is_ascii_uppercase()).count() {
+                // Not AM, PM or BC.
+                letters @ 3..=5 => rest.get(letters..)?,
+                _ => self.0,
+            },
+            _ => self.0,
         };
-        if is_name {
-            self.0 = &[];
-        }
         Some(offset)
+    }
+
+    fn mail_zone(&mut self) -> Option<i64> {
+        self.one_of(&[" "])?;
+        MAIL_ZONES.into_iter().find(|(name, _)| self.skip(name)).map(|(_, hours)| hours * HOUR)
     }
 }
 

@@ -27,6 +27,12 @@ fn common_spellings_agree() {
         "Sat, 01 Mar 2031 08:00:00 GMT",
         "1 Mar 2031 09:00 +0100",
         "Sat Mar 01 2031 09:00:00 GMT+0100 (Central European Standard Time)",
+        "Sat, 01 Mar 2031 03:00:00 EST",
+        "Sat Mar 01 08:00:00 GMT 2031",
+        "Sat Mar  1 12:00:00 AM PST 2031",
+        "Saturday, March 1, 2031, 1:30 PM +0530",
+        "2031-03-01 08:00:00 +0000 UTC m=+3600.001",
+        "2031-3-1 8:00:00Z",
     ] {
         assert_eq!(read(text), Some((MORNING, true)), "{text}");
     }
@@ -35,7 +41,9 @@ fn common_spellings_agree() {
         assert!(Time::parse(number).is_none(), "{number}");
     }
     assert_eq!(read("2031-03-01T08:00:00.0000019"), Some((MORNING + 1, false)));
-    assert_eq!(read("2031-03-01"), Some((MORNING - 8 * HOUR, false)));
+    for date in ["2031-03-01", "2031/3/1", "March 1, 2031"] {
+        assert_eq!(read(date), Some((MORNING - 8 * HOUR, false)), "{date}");
+    }
     assert_eq!(read("1969-12-31T23:59:59.5Z"), Some((-SECOND / 2, true)));
 }
 
@@ -61,7 +69,10 @@ fn doubtful_text_is_no_time() {
         "2031-03-01T08:60Z",
         "2031-03-01T08:00:00.Z",
         "2031-03-01T08:00:é0Z",
-        "2031-03-01 08:00 PM",
+        "2031-03-01 13:00 PM",
+        "2031-13-01",
+        "2031-03-32",
+        "Sat Mar 01 08:00:00 GMT",
         "2031-03-01 09:00 CET",
         "2031-03-01T09:00[Europe/Paris]",
         "2031-03-01T09:00+1",
@@ -76,6 +87,7 @@ fn the_last_day_is_never_in_every_unit() {
     let is_never = |text| Time::parse_or_unix(text).unwrap().is_never();
     for text in [
         "infinity",
+        "Infinity",
         "9999-12-31",
         "9999-12-31T00:00:00+14:00",
         "+275760-09-13T00:00:00.000Z",
