@@ -21,7 +21,7 @@ use crate::text;
 
 mod backlogs;
 mod check;
-mod definitions;
+pub(crate) mod definitions;
 mod plan;
 mod read;
 #[cfg(test)]

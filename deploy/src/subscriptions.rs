@@ -1,8 +1,9 @@
 //! `borough subscription create|list|show|seek|redrive|delete`.
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::{Backlog, SubscriptionOptions, SubscriptionStatus, WhenFull};
+use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull};
 
+use crate::apply::definitions::{lost_guarantees, options_of};
 use crate::cli::SubscriptionCommand;
 use crate::collections::line;
 use crate::documents::client;
@@ -28,8 +29,11 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             let admin = admin(&args.target)?;
             let before = admin.subscriptions().await?.into_iter().find(|found| found.name == args.name);
             let shown = admin.put_subscription(&args.name, &options).await?;
-            for loss in before.iter().flat_map(|before| lost_guarantees(before, &shown)) {
-                warn(&format!("subscription {:?} {loss}", args.name));
+            // `create` replaces the options, so leaving out a flag can take a guarantee away.
+            if let Some(before) = before {
+                for loss in lost_guarantees(&options_of(&before)?, &options_of(&shown)?) {
+                    warn(&format!("subscription {:?} {loss}", args.name));
+                }
             }
             if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
                 say("note: consumers are not checked until tokens are required; see `borough auth require`");
@@ -78,22 +82,4 @@ fn count(backlog: &Backlog) -> String {
     let waiting =
         backlog.waiting.map(|jobs| format!(", scheduled jobs: {at_least}{jobs}")).unwrap_or_default();
     format!(" (unacknowledged events: {at_least}{}{waiting})", backlog.events)
-}
-
-/// `create` replaces the options, so leaving out a flag can take a guarantee away.
-fn lost_guarantees(before: &SubscriptionStatus, after: &SubscriptionStatus) -> Vec<&'static str> {
-    let lost = |has: fn(&SubscriptionStatus) -> bool, loss| (has(before) && !has(after)).then_some(loss);
-    let losses = [
-        lost(
-            |it| it.when_full == WhenFull::Refuse,
-            "now drops its oldest events when it is full, instead of refusing writes",
-        ),
-        lost(
-            |it| it.dead_letters.is_some(),
-            "no longer has dead letters, so it retries failing events without end",
-        ),
-        lost(|it| it.consumers.is_some(), "can now be consumed by every token that may read its collection"),
-        lost(|it| it.not_before.is_some(), "now delivers new events at once, whatever their time"),
-    ];
-    losses.into_iter().flatten().collect()
 }

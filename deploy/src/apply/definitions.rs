@@ -86,6 +86,18 @@ fn is_default(member: &str, value: &Value) -> bool {
     }
 }
 
+/// What a subscription no longer promises, given its options before and after a change.
+pub fn lost_guarantees(before: &Members, after: &Members) -> Vec<&'static str> {
+    let losses = [
+        ("whenFull", "now drops its oldest events when it is full, instead of refusing writes"),
+        ("deadLetters", "no longer has dead letters, so it retries failing events without end"),
+        ("consumers", "can now be consumed by every token that may read its collection"),
+        ("notBefore", "now delivers new events at once, whatever their time"),
+    ];
+    let is_lost = |option: &str| set(before, option).is_some() && set(after, option).is_none();
+    losses.into_iter().filter(|(option, _)| is_lost(option)).map(|(_, loss)| loss).collect()
+}
+
 /// The members without those at their defaults, at any depth.
 pub fn short(members: &Members) -> Members {
     fn value(full: &Value) -> Value {

@@ -10,7 +10,7 @@ use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
-use super::definitions::{Collection, Definitions, Members, set, short, short_index, text};
+use super::definitions::{Collection, Definitions, Members, lost_guarantees, set, short, short_index, text};
 use super::usage::Usage;
 use super::write::{assignments, inline};
 
@@ -293,6 +293,7 @@ impl Plan {
         }
         let mut all = current.clone();
         all.extend(wanted);
+        self.warnings.extend(lost_guarantees(current, &all).iter().map(|loss| format!("{subject} {loss}")));
         if !changed.is_empty() {
             self.add(put(&all), format!("change {subject}"), transitions(&changed, current));
         }

@@ -100,7 +100,8 @@ fn false_removes_an_option() {
         "change collection articles: defaultTtl = false (was \"3600s\")\n\
          change subscription mail.v2: deadLetters = false (was \"failed\"), maxAttempts = false (was 3)\n\
          stop recording the changes of collection failed\n\
-         once failed stops recording changes, saved positions in its feed are unusable"
+         once failed stops recording changes, saved positions in its feed are unusable\n\
+         subscription mail.v2 no longer has dead letters, so it retries failing events without end"
     );
 }
 
