@@ -133,6 +133,14 @@ impl Standby<'_> {
                 round.cut,
                 age.as_secs_f64()
             ));
+        } else {
+            // A primary that is backed up every hour looks the same from here as a dead one.
+            self.warn(format!(
+                "cut {} is {} s old, but that does not prove that the primary has stopped; if it is running, stop it, or \
+                 both clusters accept writes",
+                round.cut,
+                age.as_secs()
+            ));
         }
     }
 
