@@ -1,13 +1,14 @@
 //! Requests that take no body. Some callers send one anyway, such as the document that they delete, and that works.
 //! But a condition in it must not be ignored.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
 use borough_proto::index::Expression;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use http::Method;
+use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::call::Call;
@@ -27,13 +28,33 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
         text => text?,
     };
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
-    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(text).unwrap_or_default();
+    let mut members = Members(Vec::new());
+    // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
+    let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);
     let is_read = reads(&call.head.method);
-    let Some((name, _)) = members.iter().find(|(name, value)| matters(name, value.get(), is_read)) else {
+    let Some((name, _)) = members.0.iter().find(|(name, value)| matters(name, value.get(), is_read)) else {
         return Ok(());
     };
     let detail = format!("this request takes no body, so {name:?} would be ignored; {advice}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(name))
+}
+
+/// The members of an object, as far as it could be read.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'a> Visitor<'a> for &mut Members<'a> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(())
+    }
 }
 
 /// What to do instead. `None` if the request has a use for its body, or no condition could apply.

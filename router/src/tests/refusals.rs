@@ -216,6 +216,7 @@ async fn a_condition_in_a_body_that_is_not_used_is_refused() {
     for (method, path, body, field) in [
         ("DELETE", "/v1/users/a", r#"{"if":"holder = 1"}"#, "if"),
         ("DELETE", "/v1/users/a", r#"{"reason":"old","ifMatch":"\"1\""}"#, "ifMatch"),
+        ("DELETE", "/v1/users/a", r#"{"if":"holder = 1",}"#, "if"),
         ("DELETE", "/v1/posts/a/b", r#"{"where":"holder = 1"}"#, "where"),
         ("DELETE", "/admin/v1/collections/users", r#"{"filter":"age > 90"}"#, "filter"),
         ("DELETE", "/admin/v1/subscriptions/s", r#"{"dryRun":true}"#, "dryRun"),
