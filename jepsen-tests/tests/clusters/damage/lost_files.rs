@@ -97,7 +97,8 @@ async fn deleted(cluster: &mut Cluster) -> Result<()> {
     cluster.nodes.iter().try_for_each(|node| remove_at_once(&node.data_dir))?;
     restored(cluster, 3.0).await?;
     Operator::at(cluster.router.http.base()).finds("has restored all lost files").await?;
-    let after = Marked::write(cluster).await?;
+    // Leaders learn from periodic reports that their followers have restored their files.
+    let after = until(HEAL_LIMIT, "writes to resume", || Marked::write(cluster)).await?;
     shown_everywhere(cluster, Kind::FILES_LOST).await?;
     survive_a_kill(cluster, &[before, after]).await
 }
