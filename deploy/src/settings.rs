@@ -316,13 +316,13 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
     let is_size = default.is_some() && leaf.key.contains("bytes");
     let converted = leaf.readings.iter().find_map(Value::as_str).map(|text| {
         if is_size {
-            units::size(text).map(Value::from)
+            units::size(text).map(Value::from).map_err(|expected| format!("{expected}, found {text:?}"))
         } else {
-            units::duration(text).map(|time| format!("{}s {}ns", time.as_secs(), time.subsec_nanos()).into())
+            let time = units::duration(text)?;
+            Ok(format!("{}s {}ns", time.as_secs(), time.subsec_nanos()).into())
         }
     });
-    let mut fault =
-        converted.as_ref().and_then(|size| size.as_ref().err()).filter(|_| is_size).map(ToString::to_string);
+    let mut fault = converted.as_ref().and_then(|size| size.as_ref().err()).filter(|_| is_size).cloned();
     for reading in leaf.readings.iter().chain(converted.iter().flatten()) {
         let mut tree = defaults.clone();
         put(&mut tree, &leaf.key, reading.clone());
