@@ -105,6 +105,13 @@ readme_command() {
 # Every build asks for these packages and features, because any others would compile the dependencies again.
 workspace=(--workspace --all-features --locked)
 
+# Tests that take minutes, of code that rarely changes. `.ci/run` skips them, and `.ci/full heavy` runs them.
+# shellcheck disable=SC2034 # The scripts that source this file use it.
+heavy_tests=(
+  placement::balance::tests:: placement::plan::tests:: checker::linearizable::
+  scan_meets_every_untouched_key_while_others_change preload::fjall_holds_what_it_flushed bounded_disk::
+)
+
 run_tests() {
   echo "\$ cargo test ${workspace[*]} $*"
   cargo test "${workspace[@]}" "$@"
