@@ -1,6 +1,4 @@
-//! The command line: names, options, help. It decides nothing; the modules beside it do.
-
-use std::ffi::OsString;
+//! The command line: names, options, help. It decides nothing; `commands` and `service` do.
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -17,7 +15,6 @@ mod security;
 mod service;
 mod subscriptions;
 pub(crate) mod time;
-mod transfer;
 mod watch;
 
 pub use apply::ApplyArgs;
@@ -27,6 +24,7 @@ pub use backup::{
 };
 pub use bench::BenchArgs;
 pub use borough_proto::secret::Secret;
+pub use borough_transfer::cli::{ColumnType, DecimalMark, ExportArgs, Format, ImportArgs, Target};
 pub use data::{
     CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs,
     QuotaArgs, UpdateArgs, WriteArgs,
@@ -39,7 +37,6 @@ pub use migrate::{MigrateCommand, MigrationArgs};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
-pub use transfer::{ColumnType, DecimalMark, ExportArgs, Format, ImportArgs};
 pub use watch::{SinkCommand, WatchArgs, WatchStart};
 
 /// A sharded, Raft-replicated JSON store with a built-in cache.
@@ -80,21 +77,6 @@ pub struct LogArgs {
 pub enum LogFormat {
     Text,
     Json,
-}
-
-/// Which router a command talks to.
-#[derive(Debug, Clone, Args)]
-pub struct Target {
-    /// Router URL, http:// or https://
-    #[arg(long, env = "BOROUGH_ROUTER", default_value = "http://127.0.0.1:8080", value_name = "URL")]
-    pub router: String,
-    /// Bearer token, if the cluster requires one. Prefer BOROUGH_TOKEN: other users can see command-line
-    /// arguments
-    #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
-    pub token: Option<Secret>,
-    /// PEM file of CA certificates for https:// (default: system roots)
-    #[arg(long, env = "BOROUGH_CA", value_name = "FILE")]
-    pub ca: Option<OsString>,
 }
 
 #[derive(Debug, Subcommand)]

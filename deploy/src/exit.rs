@@ -1,9 +1,10 @@
 //! How a command ends: what it says and which exit code it leaves.
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use borough_client::Error as ClientError;
+use borough_transfer::stdio::StdoutClosed;
+pub use borough_transfer::stdio::{print, say};
 
 use crate::hints::explain;
 use crate::settings::ConfigError;
@@ -69,11 +70,6 @@ fn is_broken_pipe(error: &(dyn std::error::Error + 'static)) -> bool {
     error.downcast_ref::<StdoutClosed>().is_some()
 }
 
-/// Whoever reads stdout has closed it.
-#[derive(Debug, thiserror::Error)]
-#[error("stdout is closed")]
-struct StdoutClosed;
-
 /// Hides the password in a database's URL or libpq settings. After `password=`, it hides all the rest.
 pub fn mask_password(text: &str) -> String {
     let in_url = text.split_once("://").and_then(|(scheme, rest)| {
@@ -90,26 +86,7 @@ pub fn mask_password(text: &str) -> String {
     format!("{}***{}", text.split_at(start).0, text.split_at(end).1)
 }
 
-/// One line for a person on stderr.
-pub fn say(line: &str) {
-    // With stderr closed there is nobody to tell.
-    let _unheard = writeln!(io::stderr().lock(), "{line}");
-}
-
 /// Says what a command has changed that cannot be undone, or that makes the cluster less safe.
 pub(crate) fn warn(change: &str) {
     say(&format!("warning: {change}"));
-}
-
-/// Writes to stdout, where the result of a command goes.
-///
-/// # Errors
-/// When stdout cannot be written.
-pub fn print(text: &str) -> anyhow::Result<()> {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
-        Err(error) => Err(anyhow::Error::new(error).context("cannot write to stdout")),
-    }
 }

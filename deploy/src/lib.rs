@@ -9,54 +9,29 @@ use futures::FutureExt as _;
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 
-mod apply;
-mod backup;
-mod bench;
-mod cert;
-mod check;
 pub mod cli;
-mod cluster;
-mod collections;
-mod dev;
-mod doctor;
-mod documents;
-mod events;
+mod commands;
 pub mod exit;
-mod export;
-mod generate;
 mod hints;
-mod hot_keys;
-mod import;
-mod indexes;
 mod logging;
-#[cfg(feature = "postgres")]
-mod migrate;
-mod open_files;
-mod operations;
-mod pid1;
-mod query;
-mod reload;
-mod rollback;
 mod scheduling;
 mod service;
 pub mod settings;
 mod shutdown;
-mod sink;
-mod status;
-mod subscriptions;
-mod systemd;
-mod telemetry;
 mod terminal;
 #[cfg(test)]
 mod testing;
 mod text;
-mod tokens;
-mod watch;
 
 use borough_launch::plain_http;
 pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
+use commands::{
+    apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events, generate,
+    hot_keys, import, indexes, operations, pid1, query, rollback, sink, status, subscriptions, tokens, watch,
+};
 use exit::Failure;
+use service::{open_files, reload, telemetry};
 
 /// Parses the command line, runs the command and answers the exit code.
 pub fn run() -> ExitCode {
@@ -202,9 +177,9 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Delete(args) => failing(documents::delete(args)),
         Command::List(args) => failing(documents::list(args)),
         Command::Import(args) => failing(import::run(args)),
-        Command::Export(args) => failing(export::run(args)),
+        Command::Export(args) => failing(borough_transfer::export::run(args)),
         #[cfg(feature = "postgres")]
-        Command::Migrate(command) => failing(migrate::run(command)),
+        Command::Migrate(command) => failing(commands::migrate::run(command)),
         #[cfg(not(feature = "postgres"))]
         Command::Migrate(_) => {
             Err(Failure::Usage("migrate needs a build with `--features postgres`".to_owned()))

@@ -11,7 +11,12 @@ use crate::cli::{NodeArgs, RouterArgs};
 use crate::exit::{Failure, print};
 use crate::process::die_with_parent;
 use crate::settings::{self, Flag, Settings, Sources};
-use crate::{open_files, shutdown, systemd};
+use crate::shutdown;
+
+pub mod open_files;
+pub mod reload;
+mod systemd;
+pub mod telemetry;
 
 /// What a node is told by its flags, its environment and its file.
 ///

@@ -1,0 +1,210 @@
+//! Arguments of `borough import` and `borough export`.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use borough_client::{Client, ClientBuilder};
+use borough_proto::secret::Secret;
+use clap::{Args, ValueEnum};
+
+/// Which router a command talks to.
+#[derive(Debug, Clone, Args)]
+pub struct Target {
+    /// Router URL, http:// or https://
+    #[arg(long, env = "BOROUGH_ROUTER", default_value = "http://127.0.0.1:8080", value_name = "URL")]
+    pub router: String,
+    /// Bearer token, if the cluster requires one. Prefer BOROUGH_TOKEN: other users can see command-line
+    /// arguments
+    #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub token: Option<Secret>,
+    /// PEM file of CA certificates for https:// (default: system roots)
+    #[arg(long, env = "BOROUGH_CA", value_name = "FILE")]
+    pub ca: Option<OsString>,
+}
+
+impl Target {
+    /// Starts a client with this router, token and CA.
+    pub fn builder(&self) -> ClientBuilder {
+        let mut builder = Client::builder().router(&self.router);
+        // An empty variable counts as unset.
+        if let Some(path) = self.ca.as_ref().filter(|path| !path.is_empty()) {
+            builder = builder.ca_file(path);
+        }
+        match self.token.as_ref().filter(|token| !token.reveal().is_empty()) {
+            Some(token) => builder.bearer_token(token.reveal()),
+            None => builder,
+        }
+    }
+}
+
+/// Load JSON, CSV or a full export into the cluster
+///
+/// The format, gzip compression and UTF-16 are detected from the content. A missing collection is created. Rows that
+/// cannot be imported are reported and skipped, and the exit code is 1. If several rows have the same key, the last one
+/// wins.
+///
+/// Progress is saved in FILE.borough-import, so the same command resumes an interrupted import.
+#[derive(Debug, Clone, Args)]
+#[command(
+    override_usage = "borough import [OPTIONS] <COLLECTION> <FILE>\n       borough import [OPTIONS] --all <FILE>",
+    after_help = "Example:\n  borough import posts posts.ndjson --id userId --sort id"
+)]
+pub struct ImportArgs {
+    /// Collection to write to (omit it with --all)
+    #[arg(value_name = "COLLECTION")]
+    first: String,
+    /// File to read, or `-` for standard input
+    #[arg(value_name = "FILE", required_unless_present = "all", conflicts_with = "all")]
+    second: Option<PathBuf>,
+    /// Restore every collection in a full export
+    #[arg(long)]
+    pub all: bool,
+    /// Field that holds the id, a string or an integer
+    #[arg(long, default_value = "id", value_name = "FIELD", group = "key")]
+    pub id: String,
+    /// Derive ids from the rows' content, so that a rerun adds no copies. Another LABEL gives other ids
+    #[arg(long, value_name = "LABEL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(group = "key", conflicts_with_all = ["sort", "all"])]
+    pub generate_ids: Option<String>,
+    /// Field that holds the sort key. Keys sort as text ("10" before "9"), so pad numbers with zeros
+    #[arg(long, value_name = "FIELD")]
+    pub sort: Option<String>,
+    /// New name for the rows' own `id` field, with --id or --generate-ids
+    #[arg(long, value_name = "NAME", requires = "key")]
+    pub rename_id: Option<String>,
+    /// Field that holds the expiry time: RFC 3339, Unix seconds or milliseconds, or null for never
+    #[arg(long, value_name = "FIELD")]
+    pub expires: Option<String>,
+    /// Input format [default: detected]
+    #[arg(long)]
+    pub format: Option<Format>,
+    /// CSV column types (text, number, boolean, json), such as age:number,zip:text [default: from indexes, or inferred]
+    #[arg(long, value_name = "NAME:TYPE", value_delimiter = ',', value_parser = column)]
+    pub columns: Vec<(String, ColumnType)>,
+    /// CSV value that means null, such as '\N'
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub null: Option<String>,
+    /// Decimal mark of CSV numbers, which may then have thousands separators
+    #[arg(long, value_name = "MARK")]
+    pub decimal: Option<DecimalMark>,
+    /// Treat quotes in a table as ordinary text, as in TSV from sqlite3
+    #[arg(long)]
+    pub no_quotes: bool,
+    /// Decode backslash escapes and read \N as null, as in PostgreSQL's COPY text format and in MySQL's output
+    #[arg(long)]
+    pub escapes: bool,
+    /// Keep existing documents and write only the missing ones
+    #[arg(long)]
+    pub if_absent: bool,
+    /// Compare the input with the stored documents and write nothing
+    #[arg(long, conflicts_with_all = ["dry_run", "if_absent"])]
+    pub verify: bool,
+    /// Check the whole input and print its first three documents, without contacting the cluster
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Append every error to this file as NDJSON (only the first 20 are printed)
+    #[arg(long, value_name = "FILE")]
+    pub errors: Option<PathBuf>,
+    /// Documents per request
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=100))]
+    pub batch: u16,
+    /// Concurrent requests; lower it to reduce the load on the cluster
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub concurrency: u16,
+    /// Create a missing collection, with a sort key if --sort is given (the default)
+    #[arg(long, overrides_with = "no_create")]
+    pub create: bool,
+    /// Fail if the collection does not exist
+    #[arg(long)]
+    pub no_create: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+impl ImportArgs {
+    /// `None` with `--all`.
+    pub fn collection(&self) -> Option<&str> {
+        (!self.all).then_some(&self.first)
+    }
+
+    pub fn file(&self) -> &Path {
+        self.second.as_deref().unwrap_or(Path::new(&self.first))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// One JSON object per line
+    #[value(alias = "jsonl")]
+    Ndjson,
+    /// An array of objects, or objects that span several lines
+    Json,
+    /// A table with a header, separated by commas, semicolons, tabs or |
+    Csv,
+    /// A table with a header, separated by tabs
+    Tsv,
+    /// One CSV column of JSON objects, as PostgreSQL's COPY writes it
+    JsonCsv,
+    /// Extended JSON from mongoexport
+    Mongodb,
+    /// The output of `borough export --full` or `--all`
+    Full,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ColumnType {
+    Text,
+    Number,
+    Boolean,
+    Json,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum DecimalMark {
+    /// 1,234.5
+    #[value(alias = ".")]
+    Point,
+    /// 1.234,5
+    #[value(alias = ",")]
+    Comma,
+}
+
+fn column(text: &str) -> Result<(String, ColumnType), &'static str> {
+    let expected = "expected NAME:TYPE, where TYPE is text, number, boolean or json";
+    let (name, kind) = text.rsplit_once(':').ok_or(expected)?;
+    Ok((name.trim().to_owned(), ColumnType::from_str(kind.trim(), true).map_err(|_| expected)?))
+}
+
+/// Write a collection, or all collections, to standard output
+///
+/// By default each line is one document, with its key added if the document lacks it. That form omits expiry times,
+/// collection options and indexes. To keep them use --full or --all, which `borough import` restores exactly. No export
+/// contains subscriptions.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough export posts --full > posts.export")]
+pub struct ExportArgs {
+    /// Collection to export
+    #[arg(required_unless_present = "all")]
+    pub collection: Option<String>,
+    /// Include keys, exact bytes, expiry times, collection options and index definitions
+    #[arg(long, conflicts_with_all = ["id", "sort"])]
+    pub full: bool,
+    /// Export every collection; implies --full
+    #[arg(long, conflicts_with_all = ["collection", "partition", "id", "sort"])]
+    pub all: bool,
+    /// Export only the items with this id (sorted collections)
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// Field for the id [default: detected]
+    #[arg(long, value_name = "FIELD")]
+    pub id: Option<String>,
+    /// Field for the sort key [default: detected]
+    #[arg(long, value_name = "FIELD")]
+    pub sort: Option<String>,
+    /// Read from any replica, however far behind. This works without a quorum
+    #[arg(long)]
+    pub stale: bool,
+    #[command(flatten)]
+    pub target: Target,
+}

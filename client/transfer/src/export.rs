@@ -1,0 +1,131 @@
+//! `borough export`: documents as [`plain`] NDJSON, or in the lossless [`mod@format`].
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use borough_client::{Client, Error, Json, Listing};
+use borough_proto::http_api::CollectionDetails;
+use futures::TryStreamExt;
+
+use crate::cli::ExportArgs;
+use crate::stdio::say;
+
+pub(crate) mod format;
+mod omitted;
+mod output;
+mod plain;
+
+use format::{Line, NamedIndex};
+use output::Output;
+pub use plain::one_line;
+
+/// Documents per request.
+const PAGE: u32 = 1000;
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Writes the export to stdout.
+///
+/// # Errors
+/// When a page cannot be read or a key has no field to go in. The output still consists of whole lines.
+pub async fn run(args: ExportArgs) -> Result<()> {
+    let client = args.target.builder().deadline(DEADLINE).build()?;
+    let mut out = Output::new()?;
+    let warnings = match args.collection.as_deref().filter(|_| !args.full) {
+        Some(name) => plain::write(&client, name, &args, &mut out).await,
+        None => write_full(&client, &args, &mut out).await.map(|()| Vec::new()),
+    };
+    out.finish()?;
+    warnings?.iter().for_each(|warning| say(warning));
+    omitted::subscriptions(&client, args.collection.as_deref()).await.iter().for_each(|warning| say(warning));
+    Ok(())
+}
+
+/// All documents of a collection, or of a partition of a sorted one.
+pub fn listing(client: &Client, collection: &str, partition: Option<&str>) -> Listing<Json> {
+    match partition {
+        None => client.raw(collection).list(),
+        Some(id) => client.sorted::<Json>(collection).partition(id),
+    }
+}
+
+fn pages(client: &Client, collection: &str, args: &ExportArgs) -> Listing<Json> {
+    let pages = listing(client, collection, args.partition.as_deref()).page_size(PAGE);
+    if args.stale { pages.max_stale(Duration::MAX) } else { pages }
+}
+
+async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
+    let collections = match &args.collection {
+        None => client.admin().describe_collections().await?,
+        Some(name) => vec![
+            client
+                .admin()
+                .describe_collection(name)
+                .await?
+                .with_context(|| format!("no such collection: {name}"))?,
+        ],
+    };
+    // A standby refuses to list documents, but it may have no collection to ask for.
+    if collections.is_empty()
+        && client.admin().describe_cluster().await.is_ok_and(|status| status.standby.is_some())
+    {
+        anyhow::bail!(borough_proto::standby::NO_COPY);
+    }
+    let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
+    write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
+    let mut documents = 0;
+    for details @ CollectionDetails { base: collection, changes, .. } in &collections {
+        let indexes = indexes(client, &collection.name).await?;
+        write(Line::Collection {
+            name: collection.name.clone(),
+            options: format::options(collection),
+            changes: *changes,
+            quotas: format::Quotas::of(details),
+            indexes,
+        })?;
+        let mut records = pages(client, &collection.name, args).records();
+        while let Some(record) = records.try_next().await.map_err(explain)? {
+            write(Line::Record(record))?;
+            documents += 1;
+        }
+    }
+    write(Line::End { collections: collections.len() as u64, documents })
+}
+
+async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
+    let indexes = client.admin().indexes(collection).await.map_err(|error| {
+        if omitted::is_unknown_route(&error) {
+            anyhow::anyhow!("the router is too old for a full export: upgrade it first")
+        } else {
+            error.into()
+        }
+    })?;
+    for index in indexes.iter().filter(|index| !index.is_ready()) {
+        say(&format!(
+            "warning: index {} of {collection} is not ready; documents that block its build will block it after an import too",
+            index.name
+        ));
+    }
+    Ok(indexes
+        .into_iter()
+        .map(|index| NamedIndex { definition: index.definition(), name: index.name })
+        .collect())
+}
+
+/// Whether a router rejected a request because its version has no `full=true` and no `restore`.
+pub(crate) fn router_lacks_records(error: &Error) -> bool {
+    error.refusal().is_some_and(|refusal| {
+        let (kind, field) = (refusal.problem.problem_type(), refusal.problem.field.as_deref());
+        // Only an unknown kind of write is blamed on the write as a whole.
+        field == Some("full")
+            || (kind == Some(borough_client::ProblemType::MalformedJson) && field == Some("writes[0]"))
+    })
+}
+
+/// Replaces an old router's complaint with what to do about it.
+pub(crate) fn explain(error: Error) -> anyhow::Error {
+    if router_lacks_records(&error) {
+        anyhow::anyhow!("the router is too old to read or restore expiry times: upgrade it first")
+    } else {
+        error.into()
+    }
+}

@@ -1,0 +1,256 @@
+//! Writes, verifies or reads one batch, retrying until every document has a result.
+
+use std::fmt::Display;
+use std::io::{IsTerminal as _, stderr};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use borough_client::{Client, Error, ItemKey, Json, ProblemKind};
+use borough_proto::http_api::Record;
+
+use super::compare::compare;
+use super::rows::{Body, Destination, Document, Item, Status};
+use crate::cli::ImportArgs;
+use crate::export::{explain, router_lacks_records};
+use crate::stdio::say;
+
+/// A batch that makes no progress for this long ends the import.
+pub const STALL_MAX: Duration = Duration::from_secs(120);
+/// After this long without progress, the cause is printed.
+const STALL_QUIET: Duration = Duration::from_secs(3);
+/// Time for a new collection to become known everywhere.
+const CREATED_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PRECONDITION_REQUIRED: Option<u16> = Some(428);
+
+/// Shared by all batches, because they usually stall together.
+static STALLS: Stalls = Stalls(Mutex::new(None));
+
+/// When a stall was last reported.
+struct Stalls(Mutex<Option<Instant>>);
+
+impl Stalls {
+    /// The notice to print, at most once in the time that a stall can last.
+    fn notice(&self, cause: &impl Display, progressed: Instant, now: Instant) -> Option<String> {
+        let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if now - progressed < STALL_QUIET || reported.is_some_and(|reported| now - reported < STALL_MAX) {
+            return None;
+        }
+        *reported = Some(now);
+        Some(format!("waiting, for up to {STALL_MAX:?} without progress: {cause}"))
+    }
+}
+
+pub struct Sender<'a> {
+    pub client: &'a Client,
+    /// Compare instead of writing.
+    pub verify: bool,
+    pub if_absent: bool,
+    pub destination: &'a Destination,
+}
+
+#[derive(Clone, Copy)]
+enum Condition {
+    None,
+    Absent,
+    Present,
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Write,
+    Verify,
+    Read,
+}
+
+struct Task<'a> {
+    item: &'a Item,
+    condition: Condition,
+    status: Option<Status>,
+    stored: Option<Record>,
+}
+
+type Results = Result<Vec<Result<Status, Error>>, Error>;
+
+impl<'a> Sender<'a> {
+    pub fn new(client: &'a Client, args: &ImportArgs, destination: &'a Destination) -> Self {
+        Self { client, verify: args.verify, if_absent: args.if_absent, destination }
+    }
+
+    /// The status of each document, and the error that left some without one.
+    pub async fn send(&self, documents: &[Document]) -> (Vec<Option<Status>>, Result<()>) {
+        let mut tasks = self.tasks(documents);
+        let action = if self.verify { Action::Verify } else { Action::Write };
+        let result = self.complete(action, &mut tasks).await;
+        (tasks.into_iter().map(|task| task.status).collect(), result)
+    }
+
+    /// What is stored under the key of each document.
+    pub async fn stored(&self, documents: &[Document]) -> Result<Vec<Option<Record>>> {
+        let mut tasks = self.tasks(documents);
+        self.complete(Action::Read, &mut tasks).await?;
+        Ok(tasks.into_iter().map(|task| task.stored).collect())
+    }
+
+    fn tasks<'d>(&self, documents: &'d [Document]) -> Vec<Task<'d>> {
+        let condition = if self.if_absent { Condition::Absent } else { Condition::None };
+        documents.iter().map(|row| Task { item: &row.item, condition, status: None, stored: None }).collect()
+    }
+
+    async fn complete(&self, action: Action, tasks: &mut [Task<'_>]) -> Result<()> {
+        let (mut pause, mut progressed, mut batch) = (PAUSE_MIN, Instant::now(), tasks.len());
+        loop {
+            let mut pending: Vec<_> =
+                tasks.iter_mut().filter(|task| task.status.is_none()).take(batch).collect();
+            if pending.is_empty() {
+                return Ok(());
+            }
+            let results = match action {
+                Action::Write => self.write(&pending).await,
+                Action::Verify => self.verify(&pending).await,
+                Action::Read => self.read(&mut pending).await,
+            };
+            let results = match results {
+                Ok(results) => results,
+                Err(error) if router_lacks_records(&error) => return Err(explain(error)),
+                // One document may be the cause, and it must not keep the others out.
+                Err(Error::Invalid(_)) if pending.len() > 1 => {
+                    batch = 1;
+                    continue;
+                }
+                Err(error) if is_transient(&error) || matches!(error, Error::Invalid(_)) => vec![Err(error)],
+                Err(error) => return Err(error.into()),
+            };
+            let mut fault = None;
+            for (task, result) in pending.iter_mut().zip(results) {
+                fault = self.settle(task, result).or(fault);
+            }
+            if pending.iter().any(|task| task.status.is_some()) {
+                (pause, progressed) = (PAUSE_MIN, Instant::now());
+            }
+            let Some(fault) = fault else { continue };
+            if is_collection_full(&fault) {
+                return Err(fault.into());
+            }
+            let limit = if matches!(fault, Error::CollectionNotFound(_)) { CREATED_MAX } else { STALL_MAX };
+            if progressed.elapsed() > limit {
+                return Err(anyhow::Error::new(fault).context(format!("no progress for {limit:?}")));
+            }
+            if limit == STALL_MAX
+                && let Some(notice) = STALLS.notice(&fault, progressed, Instant::now())
+            {
+                // On a terminal, erase the progress bar. It is drawn again on the next line.
+                say(&format!("{}{notice}", if stderr().is_terminal() { "\r\x1b[2K" } else { "" }));
+            }
+            tokio::time::sleep(fault.retry_after().unwrap_or_default().max(pause)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Applies one result to its task. Returns the error if the next attempt should wait.
+    fn settle(&self, task: &mut Task<'_>, result: Result<Status, Error>) -> Option<Error> {
+        match result {
+            Ok(status) => task.status = Some(status),
+            Err(error) if is_transient(&error) || is_collection_full(&error) => return Some(error),
+            Err(Error::AlreadyExists { .. }) if self.if_absent => task.status = Some(Status::Kept),
+            // Where preconditions are required, a restore tries to create and then to replace.
+            Err(error) if error.status() == PRECONDITION_REQUIRED && self.destination.restore => {
+                task.condition = Condition::Absent
+            }
+            Err(Error::AlreadyExists { .. }) => task.condition = Condition::Present,
+            Err(error @ Error::PreconditionFailed { .. }) => {
+                task.condition = Condition::Absent;
+                return Some(error);
+            }
+            Err(error) if error.status() == PRECONDITION_REQUIRED => {
+                let reason = format!("{} requires preconditions: use --if-absent", self.destination.name);
+                task.status = Some(Status::Rejected(reason));
+            }
+            Err(error @ Error::Taken { .. }) => task.status = Some(Status::Taken(error.to_string())),
+            Err(error) => {
+                let mistyped = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::INDEX_VALUE);
+                let hint =
+                    if mistyped && !self.destination.restore { "; in CSV, --columns sets types" } else { "" };
+                task.status = Some(Status::Rejected(format!("{error}{hint}")));
+            }
+        }
+        None
+    }
+
+    async fn write(&self, tasks: &[&mut Task<'_>]) -> Results {
+        let mut batch = self.client.raw(&self.destination.name).batch_write();
+        for task in tasks {
+            let Item { id, sort, body } = task.item;
+            batch = match (body, sort) {
+                (Body::Plain(json), None) => batch.put(id.as_str(), json),
+                (Body::Plain(json), Some(sort)) => batch.put(ItemKey::from((id, sort)), json),
+                (Body::Timed { text, expires_ms }, _) => {
+                    batch.restore(Record::new(id.clone(), sort.clone(), text.clone(), *expires_ms))
+                }
+            };
+            batch = match task.condition {
+                Condition::None => batch,
+                Condition::Absent => batch.if_absent(),
+                Condition::Present => batch.if_match("*"),
+            };
+        }
+        let status = |created| if created { Status::Created } else { Status::Replaced };
+        Ok(batch.await?.into_iter().map(|result| result.map(|written| status(written.created))).collect())
+    }
+
+    async fn verify(&self, tasks: &[&mut Task<'_>]) -> Results {
+        let results = tasks.iter().zip(self.records(tasks).await?);
+        let exact = self.destination.restore;
+        Ok(results.map(|(task, stored)| stored.map(|stored| compare(task.item, stored, exact))).collect())
+    }
+
+    async fn read(&self, tasks: &mut [&mut Task<'_>]) -> Results {
+        let mut results = Vec::new();
+        for (stored, task) in self.records(tasks).await?.into_iter().zip(tasks.iter_mut()) {
+            results.push(stored.map(|stored| task.stored = stored).map(|()| Status::Valid));
+        }
+        Ok(results)
+    }
+
+    async fn records(&self, tasks: &[&mut Task<'_>]) -> Result<Vec<Result<Option<Record>, Error>>, Error> {
+        let Destination { name, options, .. } = self.destination;
+        let items = || tasks.iter().map(|task| task.item);
+        let request = if options.sort_key {
+            let keys = items().map(|item| (&item.id, item.sort.as_deref().unwrap_or_default()));
+            self.client.sorted::<Json>(name).batch_get(keys)
+        } else {
+            self.client.raw(name).batch_get(items().map(|item| &item.id))
+        };
+        request.records().await
+    }
+}
+
+/// It would reject every further row too, so the import stops where it can be resumed.
+pub fn is_collection_full(error: &Error) -> bool {
+    error.problem().and_then(ProblemKind::of) == Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED)
+}
+
+/// Includes a missing collection, because a new one may not be known everywhere yet.
+fn is_transient(error: &Error) -> bool {
+    error.is_retryable() || matches!(error, Error::CollectionNotFound(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_stall_is_explained_once_after_a_few_seconds() {
+        let (stalls, start) = (Stalls(Mutex::new(None)), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let notice = |progressed, now| stalls.notice(&"mailer is full", at(progressed), at(now));
+        assert_eq!(notice(0, 1), None);
+        assert!(notice(0, 4).unwrap().ends_with("mailer is full"));
+        assert_eq!(notice(1, 5), None, "another batch");
+        assert_eq!(notice(0, 119), None);
+        assert_eq!(notice(300, 301), None);
+        assert!(notice(300, 304).is_some());
+    }
+}

@@ -1,0 +1,108 @@
+//! `borough migrate`: moves tables from a running PostgreSQL. `borough_postgres::migration` has that side.
+//!
+//! One [`worker`] at a time follows the slot, and in between continues a [`scan`] that copies or verifies a table.
+//! Changed rows go through [`sync`], and all writes through the [`lease`]. The [`state`] is saved before the slot advances,
+//! so any step can be repeated.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use borough_client::Client;
+use borough_postgres::connection::Database;
+pub use borough_postgres::migration::plan::Plan;
+use borough_postgres::migration::propose::propose;
+use borough_postgres::migration::source::{Lock, Source};
+use indicatif::ProgressBar;
+use tokio::time::sleep;
+
+use crate::cli::Target;
+use crate::import::REQUEST_DEADLINE;
+use crate::stdio::{print, say};
+
+mod abort;
+mod cutover;
+mod follow;
+mod lease;
+mod scan;
+mod state;
+mod status;
+mod sync;
+mod worker;
+
+pub use abort::run as abort;
+pub use cutover::run as cutover;
+pub use follow::run as follow;
+pub use status::run as status;
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Time for another command to release its lock.
+const STEP_BACK_MAX: Duration = Duration::from_secs(5);
+/// Requests in flight.
+const CONCURRENCY: usize = 32;
+
+/// Prints a [`Plan`] for the database at `from`, after testing `rows` rows of each table.
+///
+/// # Errors
+/// When the database cannot be read.
+pub async fn plan(from: &str, name: Option<String>, rows: usize) -> Result<()> {
+    let proposal = Box::pin(propose(&Database::parse(from)?, name, rows)).await?;
+    proposal.warnings.iter().for_each(|warning| say(warning));
+    print(&proposal.text)
+}
+
+/// A plan with its two ends, which every step takes.
+pub struct Migration {
+    plan: Plan,
+    database: Database,
+    client: Client,
+    /// Hidden until a worker starts.
+    bar: ProgressBar,
+}
+
+impl Migration {
+    /// # Errors
+    /// When the router's or the database's address is invalid.
+    pub fn new(plan: Plan, target: &Target) -> Result<Self> {
+        // Without idempotency keys, the client never resends a write that may still be applied.
+        let client = target.builder().deadline(REQUEST_DEADLINE).idempotency_keys(false).build()?;
+        Ok(Self { database: Database::parse(&plan.from)?, plan, client, bar: ProgressBar::hidden() })
+    }
+
+    fn note(&self, text: &str) {
+        self.bar.suspend(|| say(text));
+    }
+
+    async fn connect(&self) -> Result<Source> {
+        Source::connect(&self.database, &self.plan.name).await
+    }
+
+    /// Takes the work over from `run`. Returns the session for the work, and one that keeps all other commands away.
+    async fn take_over(&self) -> Result<(Source, Source)> {
+        let (source, guard, started) = (self.connect().await?, self.connect().await?, Instant::now());
+        while !guard.try_lock(Lock::Priority).await? {
+            ensure!(started.elapsed() < STEP_BACK_MAX, "another cutover or abort is running");
+            sleep(POLL_EVERY).await;
+        }
+        while !source.try_lock(Lock::Work).await? {
+            if started.elapsed() > STEP_BACK_MAX {
+                source.evict_worker().await?;
+            }
+            sleep(POLL_EVERY).await;
+        }
+        Ok((source, guard))
+    }
+
+    async fn way_back_problems(&self, source: &Source) -> Result<Vec<String>> {
+        if !self.plan.way_back {
+            return Ok(Vec::new());
+        }
+        source.way_back_problems(self.plan.collections.values().map(|mapping| &mapping.table)).await
+    }
+
+    /// Fails with the remedies if the server or the role cannot replicate, or cannot keep the way back.
+    async fn check_source(&self, source: &Source) -> Result<()> {
+        let problems = [source.problems().await?, self.way_back_problems(source).await?].concat();
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! `borough migrate status`, and what stands in the way of a cutover.
+
+use anyhow::{Result, ensure};
+use borough_client::Error;
+use borough_postgres::migration::slot;
+use borough_postgres::migration::source::{Lock, Source};
+use borough_postgres::migration::table::Table;
+use borough_proto::http_api::parse_time;
+use indicatif::HumanBytes;
+
+use super::Migration;
+use super::state::{Phase, Stage, State};
+use crate::import::rows::counted;
+use crate::stdio::print;
+
+const LAG_SECONDS_MAX: f64 = 5.0;
+pub const NO_SINK: &str = "Without a sink, Borough refuses the application's writes once a backlog is full. \
+    To give up the way back, run `borough subscription delete` for each subscription";
+
+pub async fn run(migration: &Migration) -> Result<()> {
+    let source = migration.connect().await?;
+    let slot = slot::status(&source).await?;
+    // First, because it matters most when all else fails.
+    if let Some(bytes) = slot.retained_bytes {
+        print(&format!("retained WAL: {}\n", HumanBytes(bytes)))?;
+    }
+    let state = State::load_started(migration, &source).await?;
+    ensure!(state.stage != Stage::Aborting, "an abort is unfinished; repeat `borough migrate abort`");
+    if state.stage == Stage::Switched {
+        ensure!(
+            slot.history.is_none(),
+            "switched, but the slot may remain; repeat `borough migrate cutover`"
+        );
+        print("switched to Borough\n")?;
+        return way_back(migration, &state, source.now().await?).await;
+    }
+    let (now, tables) = (source.now().await?, Table::load(&source, &migration.plan).await?);
+    let mut obstacles = row_obstacles(&state);
+    if let Some(lag) = state.followed_until.map(|time| now - time) {
+        print(&format!("lag: {lag:.1} s\n"))?;
+        obstacles.extend((lag > LAG_SECONDS_MAX).then(|| format!("the lag is above {LAG_SECONDS_MAX} s")));
+    }
+    for table in &tables {
+        match state
+            .collections
+            .get(&table.collection)
+            .filter(|progress| progress.fingerprint == table.fingerprint())
+        {
+            Some(progress) => print(&format!(
+                "{}: {}, {}\n",
+                table.collection,
+                progress.phase.name(),
+                counted(progress.rows, "row")
+            ))?,
+            None => obstacles.push(format!("{} or its plan has changed", table.mapping.table)),
+        }
+    }
+    warn_of_other_tables(migration, &source).await?;
+    obstacles.extend(index_obstacles(migration).await?);
+    obstacles.extend(migration.way_back_problems(&source).await?);
+    if !slot.continues(state.history.as_deref(), &tables) {
+        obstacles.push("the slot is missing, lost or out of date".to_owned());
+    }
+    if !source.is_held_by_another(Lock::Work).await? {
+        obstacles.push("`borough migrate run` is not running".to_owned());
+    }
+    require_none(&obstacles)?;
+    if migration.plan.way_back {
+        migration.note(
+            "warning: from the cutover on, `borough sink run` must run, or Borough refuses the application's writes \
+             once a backlog is full. If it will not, set way-back = false in the plan",
+        );
+    }
+    print("ready to cut over\n")
+}
+
+/// Shows the backlogs, and fails if no sink keeps up with them.
+async fn way_back(migration: &Migration, state: &State, now: f64) -> Result<()> {
+    let mut late = Vec::new();
+    for name in &state.subscriptions {
+        let backlog = match migration.client.admin().subscription(name).await {
+            Err(Error::NotFound(_)) => continue,
+            found => found?.backlog.unwrap_or_default(),
+        };
+        print(&format!("{name}: {} for the sink\n", counted(backlog.events, "change")))?;
+        let oldest_ms = backlog.oldest.as_deref().and_then(parse_time);
+        if oldest_ms.is_some_and(|oldest_ms| now - oldest_ms as f64 / 1000.0 > LAG_SECONDS_MAX) {
+            late.push(name.as_str());
+        }
+    }
+    ensure!(
+        late.is_empty(),
+        "changes have waited for over {LAG_SECONDS_MAX} s in {}; start `borough sink run`, or read its log. {NO_SINK}",
+        late.join(", ")
+    );
+    Ok(())
+}
+
+pub fn require_none(obstacles: &[String]) -> Result<()> {
+    ensure!(obstacles.is_empty(), "not ready to cut over:\n  {}", obstacles.join("\n  "));
+    Ok(())
+}
+
+pub fn row_obstacles(state: &State) -> Vec<String> {
+    let unverified =
+        state.collections.iter().filter(|(_, progress)| progress.phase != Phase::Done || progress.incomplete);
+    unverified
+        .map(|(name, _)| format!("{name} is not complete"))
+        .chain(state.failures.iter().cloned())
+        .collect()
+}
+
+pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
+    let (admin, mut obstacles) = (migration.client.admin(), Vec::new());
+    for (collection, mapping) in &migration.plan.collections {
+        for name in mapping.indexes.keys() {
+            let reason = match admin.index(collection, name).await {
+                Ok(index) if index.is_ready() => continue,
+                Ok(index) => admin.operation(&index.operation).await?.waits.unwrap_or(index.state),
+                Err(Error::NotFound(_) | Error::CollectionNotFound(_)) => "not created yet".to_owned(),
+                Err(error) => return Err(error.into()),
+            };
+            obstacles.push(format!("index {name} of {collection}: {reason}"));
+        }
+    }
+    Ok(obstacles)
+}
+
+pub async fn warn_of_other_tables(migration: &Migration, source: &Source) -> Result<()> {
+    for table in source.tables().await? {
+        if !migration.plan.collections.values().any(|mapping| mapping.table == table) {
+            migration.note(&format!("warning: {table} is not in the plan"));
+        }
+    }
+    Ok(())
+}

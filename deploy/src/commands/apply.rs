@@ -1,0 +1,187 @@
+//! `borough apply`: makes a cluster's collections, indexes and subscriptions match a file.
+//!
+//! Every step can be repeated, so several runs may overlap, and a failed run can be started again.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use borough_client::{Admin, Error};
+use borough_proto::http_api::{CollectionOptions, CollectionPatch};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use self::definitions::{Definitions, Members};
+use self::plan::{Action, Plan};
+use self::usage::Usage;
+use crate::cli::ApplyArgs;
+use crate::commands::client;
+use crate::commands::operations::{admin, follow};
+use crate::exit::{print, say, warn};
+use crate::text;
+
+mod backlogs;
+mod check;
+pub(crate) mod definitions;
+mod plan;
+mod read;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod write;
+
+/// Runs the command.
+///
+/// # Errors
+/// When the file is invalid or needs a change that cannot be made in place, or the cluster refuses a step.
+pub async fn run(args: ApplyArgs) -> Result<()> {
+    let (admin, prefix) = (admin(&args.target)?, args.prefix.as_deref().unwrap_or_default());
+    let Some(path) = &args.file else {
+        let own = load(&admin, |name| name.starts_with(prefix)).await?.0.without_prefix(prefix);
+        return print(&if args.json { write::json(&own) } else { write::toml(&own) });
+    };
+    let wanted = read_file(path)?.with_prefix(prefix);
+    let (current, mut usage) = load(&admin, |name| wanted.mentions(name)).await?;
+    if args.prune {
+        usage.inspect_unlisted(&client(&args.target)?, &wanted, &current).await?;
+    }
+    let plan = plan::make(&wanted, &current, &usage, args.prune)?;
+    let discarded = backlogs::discarded(&admin, &plan.steps).await;
+    ensure!(
+        !args.keep_backlogs || discarded.is_empty(),
+        "nothing was changed:\n  {}\n{}",
+        discarded.join("\n  "),
+        backlogs::HINT
+    );
+    plan.warnings.iter().chain(&discarded).for_each(|warning| warn(warning));
+    let (lines, changes) = (plan.to_string(), plan.steps.len());
+    let changes = match changes {
+        0 => "no changes".to_owned(),
+        1 => "1 change".to_owned(),
+        many => format!("{many} changes"),
+    };
+    if args.dry_run {
+        return print(&format!("{lines}dry run: {changes}\n"));
+    }
+    // A closed stdout would otherwise end the command with success before it has changed anything.
+    let _unread = print(&lines);
+    carry_out(&admin, &plan, &wanted, args.keep_backlogs, &discarded).await?;
+    print(&format!("done: {changes}\n"))
+}
+
+fn read_file(path: &Path) -> Result<Definitions> {
+    let (name, text) = if path == Path::new("-") {
+        ("the input".to_owned(), text::read(std::io::stdin().lock())?)
+    } else {
+        (path.display().to_string(), text::read_file(path)?)
+    };
+    let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+    read::parse(&text, is_json).with_context(|| format!("cannot use {name}"))
+}
+
+/// The cluster's definitions, with the indexes of the collections that `matters` selects.
+async fn load(admin: &Admin, matters: impl Fn(&str) -> bool) -> Result<(Definitions, Usage)> {
+    let (mut found, mut usage) = (Definitions::default(), Usage::default());
+    // Subscriptions come first, so that the collections of those that are being created now are listed too.
+    for status in admin.subscriptions().await? {
+        found.subscriptions.insert(status.name.clone(), definitions::options_of(&status)?);
+    }
+    for details in admin.describe_collections().await? {
+        let name = &details.base.name;
+        let indexes = match if matters(name) { admin.indexes(name).await } else { Ok(Vec::new()) } {
+            Err(Error::CollectionNotFound(_)) => continue,
+            indexes => indexes?,
+        };
+        let building = indexes.iter().filter(|index| !index.is_ready());
+        usage.building.extend(building.map(|index| (name.clone(), index.name.clone())));
+        let indexes = indexes.iter().map(|index| (index.name.clone(), index.definition())).collect();
+        let options = definitions::options_of(&details)?;
+        found.collections.insert(name.clone(), definitions::Collection { options, indexes });
+    }
+    Ok((found, usage))
+}
+
+/// `announced` are the warnings about backlogs that were printed with the plan.
+async fn carry_out(
+    admin: &Admin,
+    plan: &Plan,
+    wanted: &Definitions,
+    keep_backlogs: bool,
+    announced: &[String],
+) -> Result<()> {
+    // An old index serves queries and guards values until its successor is ready.
+    let (removals, additions): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| step.action.removes());
+    for step in additions {
+        act(admin, &step.action).await.with_context(|| step.failure())?;
+    }
+    for (collection, definition) in &wanted.collections {
+        for name in definition.indexes.keys() {
+            wait_for(admin, collection, name).await?;
+        }
+    }
+    for step in removals {
+        // Events may have arrived during the builds.
+        for discarded in backlogs::discarded(admin, std::slice::from_ref(step)).await {
+            ensure!(!keep_backlogs, "{}: {discarded}\n{}", step.failure(), backlogs::HINT);
+            if !announced.contains(&discarded) {
+                warn(&discarded);
+            }
+        }
+        act(admin, &step.action).await.with_context(|| step.failure())?;
+    }
+    Ok(())
+}
+
+async fn act(admin: &Admin, action: &Action) -> Result<()> {
+    match action {
+        Action::CreateCollection { name, options } => {
+            let patch: CollectionPatch = typed(options)?;
+            let first = CollectionOptions {
+                sort_key: patch.sort_key.unwrap_or_default(),
+                default_ttl: patch.default_ttl.clone().flatten(),
+                require_preconditions: patch.require_preconditions.unwrap_or_default(),
+            };
+            let created = definitions::options_of(&admin.put_collection(name, &first).await?)?;
+            if options.keys().any(|member| !created.contains_key(member)) {
+                admin.patch_collection(name, &patch).await?;
+            }
+        }
+        Action::PatchCollection { name, options } => {
+            admin.patch_collection(name, &typed(options)?).await?;
+        }
+        Action::StopChanges { collection } => {
+            admin.set_changes(collection, None).await?;
+        }
+        Action::PutSubscription { name, options } => {
+            admin.put_subscription(name, &typed(options)?).await?;
+        }
+        Action::DeleteSubscription { name } => {
+            admin.delete_subscription(name).await?;
+        }
+        Action::CreateIndex { collection, name, definition } => {
+            admin.put_index(collection, name, definition).await?;
+        }
+        Action::DeleteIndex { collection, name } => {
+            admin.delete_index(collection, name).await?;
+        }
+    }
+    Ok(())
+}
+
+fn typed<T: DeserializeOwned>(members: &Members) -> Result<T> {
+    Ok(serde_json::from_value(Value::Object(members.clone()))?)
+}
+
+async fn wait_for(admin: &Admin, collection: &str, name: &str) -> Result<()> {
+    let index = admin.index(collection, name).await?;
+    if index.is_ready() {
+        return Ok(());
+    }
+    say(&format!("waiting for index {collection}/{name}"));
+    let build = follow(admin, admin.operation(&index.operation).await?).await?;
+    ensure!(
+        build.state == "done",
+        "the build of index {collection}/{name} did not complete: {}",
+        build.state
+    );
+    Ok(admin.wait_for_index(collection, name).await?)
+}

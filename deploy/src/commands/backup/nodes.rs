@@ -1,0 +1,67 @@
+//! Finds the nodes, and explains a wrong address or certificate before any work starts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use borough_backup::Connection;
+use borough_proto::exchange::channel::cluster_client;
+use borough_proto::wire;
+use futures::future::select_ok;
+
+use crate::cli::NodeAccess;
+use crate::commands::client;
+use crate::commands::cluster::{cause, channel};
+
+/// How long each call retries, for example through a failover.
+const PATIENCE: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub async fn connect(args: &NodeAccess) -> Result<Connection> {
+    let bare =
+        |addr: &String| addr.rsplit("://").next().unwrap_or(addr).trim().trim_end_matches('/').to_owned();
+    let mut nodes: Vec<_> = args.nodes.iter().map(bare).filter(|addr| !addr.is_empty()).collect();
+    if args.nodes.is_empty() {
+        let status = client(&args.target)?.admin().status().await?;
+        nodes.extend(status.nodes.into_iter().filter(|node| node.state != "removed").map(|node| node.addr));
+    }
+    ensure!(!nodes.is_empty(), "no node addresses; check --nodes");
+    let probes = nodes.iter().map(|addr| Box::pin(probe(addr, args.certs.path())));
+    select_ok(probes).await.map(drop).map_err(|error| {
+        anyhow!(
+            "{error:#}\nhint: this command connects to the nodes' gRPC ports; if they use TLS, pass the admin \
+             certificate with --cert-dir or BOROUGH_CERT_DIR"
+        )
+    })?;
+    let token = args.target.token.as_ref().map(|token| token.reveal().trim().to_owned());
+    let token = token.filter(|token| !token.is_empty()).map(Into::into);
+    borough_backup::connect(nodes, args.certs.path(), token, PATIENCE)
+}
+
+/// Whether the cluster knows of an earlier backup, to any location.
+pub async fn records_backup(connection: &Connection, args: &NodeAccess) -> bool {
+    let Ok(map) = connection.client.map().await else { return false };
+    // The map lists only chains that still record changes. The status also has one-off and expired ones.
+    if !map.wire().backup_chains.is_empty() {
+        return true;
+    }
+    let calls: Vec<_> =
+        map.wire().nodes.iter().map(|node| Box::pin(status(&node.addr, args.certs.path()))).collect();
+    !calls.is_empty()
+        && select_ok(calls)
+            .await
+            .is_ok_and(|(status, _)| status.get("backup").is_some_and(serde_json::Value::is_object))
+}
+
+async fn status(addr: &str, cert_dir: Option<&Path>) -> Result<serde_json::Value> {
+    let mut node = cluster_client(channel(addr, cert_dir)?);
+    let reply = tokio::time::timeout(PROBE_TIMEOUT, node.status(wire::StatusRequest::default())).await??;
+    Ok(serde_json::from_str(&reply.into_inner().json)?)
+}
+
+async fn probe(addr: &str, cert_dir: Option<&Path>) -> Result<()> {
+    let mut node = cluster_client(channel(addr, cert_dir)?);
+    let reply = tokio::time::timeout(PROBE_TIMEOUT, node.watch(wire::WatchRequest::default())).await;
+    let reply = reply.with_context(|| format!("no response from node {addr}"))?;
+    reply.map(drop).map_err(|status| anyhow!("cannot connect to node {addr}: {}", cause(&status)))
+}

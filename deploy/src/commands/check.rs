@@ -1,0 +1,317 @@
+//! `borough cluster check`: verifies that the replicas of each shard hold the same data.
+//!
+//! Hashes are comparable only at the same applied index, which the caller cannot choose. Every shard is hashed
+//! once. Those that could not be compared are then retried in turn until one shared deadline.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use borough_proto::http_api::{ClusterStatus, NodeStatus};
+use borough_proto::replicas::{ContentHash, ReplicaList, Role};
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use crate::cli::CheckArgs;
+use crate::commands::client;
+use crate::exit::print;
+use crate::plain_http::Http;
+use crate::terminal::{self, new_table};
+
+mod indexes;
+
+/// For a node to tell where its replicas stand.
+const LIST_LIMIT: Duration = Duration::from_secs(5);
+/// For a node to hash one replica: it reads all of it.
+const HASH_LIMIT: Duration = Duration::from_secs(600);
+/// Between two questions about a replica that stood elsewhere than its peers, or a node that was busy.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// Interval between liveness probes while a node is hashing.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+
+const REACH_ADMIN_PORTS: &str = "this command must reach the admin port of every node; start stopped nodes, \
+    check admin-listen, or run it where those addresses are reachable, such as in a router's container";
+
+/// The voters of each shard; `None` is the catalog.
+type Shards = BTreeMap<Option<u32>, Vec<Replica>>;
+
+/// A replica that is to be compared.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    node: u64,
+    id: u64,
+    admin: String,
+}
+
+/// What was found of a shard (`None`: the catalog).
+#[derive(Debug)]
+struct Found {
+    shard: Option<u32>,
+    verdict: Verdict,
+    /// The last hash of each node that told one.
+    hashes: BTreeMap<u64, ContentHash>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Same,
+    Different,
+    /// There is only one voter.
+    Alone,
+    /// And why.
+    NotCompared(String),
+}
+
+/// Compares all replicas and prints what was found.
+///
+/// # Errors
+/// When replicas differ, or some could not be compared.
+pub async fn check(args: CheckArgs) -> Result<()> {
+    if args.indexes {
+        return indexes::check(&args).await;
+    }
+    let (found, silent) = survey(&args).await?;
+    print(&table(&found))?;
+    conclude(&found, &silent)
+}
+
+/// Returns the verdict for each shard, and the errors of nodes that could not be checked.
+async fn survey(args: &CheckArgs) -> Result<(Vec<Found>, Vec<String>)> {
+    let status = client(&args.target)?.admin().status().await?;
+    let http = Http::new();
+    let (shards, silent) = replicas(&http, &status).await?;
+    let mut hasher = Hasher { http, unresponsive: BTreeMap::new() };
+    let mut found = Vec::new();
+    for (&shard, replicas) in &shards {
+        found.push(hasher.compare(shard, replicas).await);
+    }
+    // At the deadline, each shard keeps its last verdict.
+    let _expired = timeout(Duration::from_secs(args.wait_seconds), hasher.retry(&shards, &mut found)).await;
+    Ok((found, silent))
+}
+
+/// The voters of each shard, and what was said of nodes that did not answer.
+async fn replicas(http: &Http, status: &ClusterStatus) -> Result<(Shards, Vec<String>)> {
+    let nodes = status.nodes.iter().filter(|node| node.state != "removed");
+    let asked = join_all(nodes.map(|node| async move { (node.id, list(http, node).await) })).await;
+    // Shards that no node told of must not pass for checked.
+    let mut shards: BTreeMap<_, Vec<Replica>> =
+        status.shards.iter().map(|shard| (Some(shard.id), Vec::new())).collect();
+    let mut silent = Vec::new();
+    for (node, answer) in asked {
+        match answer {
+            Ok((admin, list)) => {
+                let voters = list.replicas.iter().filter(|replica| replica.role == Role::Voter);
+                for replica in voters {
+                    let replica_of = Replica { node, id: replica.replica, admin: admin.clone() };
+                    shards.entry(replica.shard).or_default().push(replica_of);
+                }
+            }
+            Err(error) => silent.push(format!("node {node}: {error:#}")),
+        }
+    }
+    ensure!(!shards.is_empty(), "no node reported any replicas: {}", silent.join("; "));
+    Ok((shards, silent))
+}
+
+async fn list(http: &Http, node: &NodeStatus) -> Result<(String, ReplicaList)> {
+    let admin = admin_address(node)?;
+    let list = ask(http, &admin, "", LIST_LIMIT)
+        .await
+        .with_context(|| format!("cannot reach its admin port {admin}"))?;
+    // Nodes on different machines may all report the same loopback address.
+    ensure!(list.node == node.id, "{admin} leads to node {}; check admin-listen", list.node);
+    Ok((admin, list))
+}
+
+/// Where a node's admin pages are: a node that listens on all addresses is reached at the one it advertises.
+fn admin_address(node: &NodeStatus) -> Result<String> {
+    let (host, port) = node.admin_addr.rsplit_once(':').context("its admin address is not known")?;
+    if !matches!(host, "0.0.0.0" | "[::]") {
+        return Ok(node.admin_addr.clone());
+    }
+    let (host, _) =
+        node.addr.rsplit_once(':').with_context(|| format!("{} is not a valid address", node.addr))?;
+    Ok(format!("{host}:{port}"))
+}
+
+async fn ask(http: &Http, admin: &str, query: &str, limit: Duration) -> Result<ReplicaList> {
+    let body = http.get(&format!("http://{admin}/debug/replicas{query}"), limit).await?;
+    serde_json::from_slice(&body).with_context(|| format!("{admin} is not a node's admin address"))
+}
+
+/// Collects hashes from the nodes.
+struct Hasher {
+    http: Http,
+    /// Nodes that stopped responding, with the error. They are skipped for the rest of a pass.
+    unresponsive: BTreeMap<u64, Unresponsive>,
+}
+
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+struct Unresponsive(String);
+
+impl Hasher {
+    /// Repeats inconclusive comparisons until none is left.
+    async fn retry(&mut self, shards: &Shards, found: &mut [Found]) {
+        loop {
+            let mut pending: Vec<_> = found.iter_mut().zip(shards.values()).collect();
+            pending.retain(|(one, replicas)| {
+                matches!(one.verdict, Verdict::NotCompared(_)) && !replicas.is_empty()
+            });
+            if pending.is_empty() {
+                return;
+            }
+            sleep(ASK_AGAIN).await;
+            self.unresponsive.clear();
+            for (one, replicas) in pending {
+                *one = self.compare(one.shard, replicas).await;
+            }
+        }
+    }
+
+    async fn compare(&mut self, shard: Option<u32>, replicas: &[Replica]) -> Found {
+        let mut hashes = BTreeMap::new();
+        let verdict = match replicas {
+            [] => Verdict::NotCompared("no node with a replica was reached".to_owned()),
+            [_] => Verdict::Alone,
+            [..] => {
+                let answers = join_all(replicas.iter().map(|replica| self.hash(replica))).await;
+                let answers: Vec<_> = replicas.iter().map(|replica| replica.node).zip(answers).collect();
+                self.unresponsive.extend(answers.iter().filter_map(|(node, answer)| {
+                    Some((*node, answer.as_ref().err()?.downcast_ref::<Unresponsive>()?.clone()))
+                }));
+                judge(answers, &mut hashes)
+            }
+        };
+        Found { shard, verdict, hashes }
+    }
+
+    /// Hashing a large replica takes minutes, so the node is probed meanwhile to tell slow from hung.
+    async fn hash(&self, replica: &Replica) -> Result<ContentHash> {
+        let Replica { node, id, admin } = replica;
+        if let Some(error) = self.unresponsive.get(node) {
+            return Err(error.clone().into());
+        }
+        let probe = async {
+            loop {
+                sleep(PROBE_EVERY).await;
+                if let Err(error) = ask(&self.http, admin, "", LIST_LIMIT).await {
+                    return Unresponsive(format!("{error:#}"));
+                }
+            }
+        };
+        let query = format!("?hash=true&replica={id}");
+        let list = tokio::select! {
+            list = ask(&self.http, admin, &query, HASH_LIMIT) => list?,
+            error = probe => return Err(error.into()),
+        };
+        let content = list.replicas.into_iter().find_map(|found| found.content);
+        content.with_context(|| format!("{admin} returned no hash for replica {id}"))
+    }
+}
+
+fn judge(answers: Vec<(u64, Result<ContentHash>)>, hashes: &mut BTreeMap<u64, ContentHash>) -> Verdict {
+    hashes.clear();
+    let mut failures = Vec::new();
+    for (node, answer) in answers {
+        match answer {
+            Ok(hash) => {
+                hashes.insert(node, hash);
+            }
+            Err(error) => failures.push(format!("node {node}: {error:#}")),
+        }
+    }
+    // Those at one index are compared whatever the others do: a difference is one.
+    let mut by_index: BTreeMap<u64, Vec<&ContentHash>> = BTreeMap::new();
+    for hash in hashes.values() {
+        by_index.entry(hash.applied_index).or_default().push(hash);
+    }
+    let differ =
+        |same_index: &Vec<&ContentHash>| same_index.iter().any(|hash| Some(hash) != same_index.first());
+    if by_index.values().any(differ) {
+        return Verdict::Different;
+    }
+    if !failures.is_empty() {
+        return Verdict::NotCompared(failures.join("; "));
+    }
+    match by_index.keys().collect::<Vec<_>>().as_slice() {
+        [_] => Verdict::Same,
+        indexes => Verdict::NotCompared(format!("they stand at {indexes:?}: it is being written")),
+    }
+}
+
+fn name(shard: Option<u32>) -> String {
+    shard.map_or_else(|| "catalog".to_owned(), |shard| shard.to_string())
+}
+
+/// Nodes by what they hold, such as `1 2: 3f…` and `3: 90…`.
+fn told(hashes: &BTreeMap<u64, ContentHash>) -> Vec<(String, &ContentHash)> {
+    let mut by_content: Vec<(Vec<u64>, &ContentHash)> = Vec::new();
+    for (&node, hash) in hashes {
+        match by_content.iter_mut().find(|(_, held)| *held == hash) {
+            Some((nodes, _)) => nodes.push(node),
+            None => by_content.push((vec![node], hash)),
+        }
+    }
+    let names = |nodes: Vec<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+    by_content.into_iter().map(|(nodes, hash)| (names(nodes), hash)).collect()
+}
+
+fn table(found: &[Found]) -> String {
+    let window = terminal::size();
+    let mut table = new_table(&["shard", "nodes", "index", "records", "hash", "found"], 2..4);
+    for one in found {
+        let verdict = match &one.verdict {
+            Verdict::Same => "the same".to_owned(),
+            Verdict::Different => "DIFFERENT".to_owned(),
+            Verdict::Alone => "one replica alone".to_owned(),
+            Verdict::NotCompared(reason) => format!("not compared: {reason}"),
+        };
+        let rows = told(&one.hashes);
+        if rows.is_empty() {
+            table.add_row(vec![
+                name(one.shard),
+                String::new(),
+                String::new(),
+                String::new(),
+                String::new(),
+                verdict.clone(),
+            ]);
+        }
+        for (nodes, hash) in rows {
+            let index = format!("{}.{}", hash.applied_term, hash.applied_index);
+            let records = hash.records.to_string();
+            let digits = if window.is_some() { format!("{:.12}", hash.hash) } else { hash.hash.clone() };
+            table.add_row(vec![name(one.shard), nodes, index, records, digits, verdict.clone()]);
+        }
+    }
+    match window {
+        Some(size) => terminal::fit(table, size.columns),
+        None => format!("{table}\n"),
+    }
+}
+
+/// Fails unless everything was found the same.
+fn conclude(found: &[Found], silent: &[String]) -> Result<()> {
+    let of = |wanted: fn(&Verdict) -> bool| {
+        found.iter().filter(|one| wanted(&one.verdict)).map(|one| name(one.shard)).collect::<Vec<_>>()
+    };
+    let different = of(|verdict| *verdict == Verdict::Different);
+    if !different.is_empty() {
+        bail!("replicas differ in shards: {}", different.join(", "));
+    }
+    let unknown = of(|verdict| matches!(verdict, Verdict::NotCompared(_)));
+    let mut problems = Vec::new();
+    if !unknown.is_empty() {
+        problems.push(format!("shards not compared: {}", unknown.join(", ")));
+    }
+    if !silent.is_empty() {
+        problems.push(format!("nodes not checked: {}\nhint: {REACH_ADMIN_PORTS}", silent.join("; ")));
+    }
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! `borough cluster check --indexes`: each shard's leader compares its index rows, claims and counts with its documents.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use borough_proto::http_api::NodeStatus;
+use borough_proto::replicas::{IndexCheck, ShardIndexCheck};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{HASH_LIMIT, PROBE_EVERY, list};
+use crate::cli::CheckArgs;
+use crate::commands::client;
+use crate::exit::print;
+use crate::plain_http::Http;
+use crate::terminal::{self, new_table};
+
+/// `None` until a leader has reported on the shard.
+type Results = BTreeMap<u32, Option<ShardIndexCheck>>;
+
+pub async fn check(args: &CheckArgs) -> Result<()> {
+    let status = client(&args.target)?.admin().status().await?;
+    let http = Http::new();
+    let mut results: Results = status.shards.iter().map(|shard| (shard.id, None)).collect();
+    let mut errors = ask_all(&http, &status.nodes, &mut results).await;
+    let retrying = Instant::now();
+    while results.values().any(Option::is_none) && retrying.elapsed() < Duration::from_secs(args.wait_seconds)
+    {
+        sleep(PROBE_EVERY).await;
+        errors = ask_all(&http, &status.nodes, &mut results).await;
+    }
+    print(&table(&results))?;
+    conclude(&results, &errors)
+}
+
+/// Returns the errors of nodes that did not report.
+async fn ask_all(http: &Http, nodes: &[NodeStatus], results: &mut Results) -> Vec<String> {
+    let members = nodes.iter().filter(|node| node.state != "removed");
+    let mut errors = Vec::new();
+    for (node, answer) in join_all(members.map(async |node| (node.id, ask(http, node).await))).await {
+        match answer {
+            Ok(check) => {
+                for shard in check.shards {
+                    results.entry(shard.shard).or_default().get_or_insert(shard);
+                }
+            }
+            Err(error) => errors.push(format!("; node {node}: {error:#}")),
+        }
+    }
+    errors
+}
+
+async fn ask(http: &Http, node: &NodeStatus) -> Result<IndexCheck> {
+    let (admin, _) = list(http, node).await?;
+    let body = http.get(&format!("http://{admin}/debug/indexes"), HASH_LIMIT).await?;
+    serde_json::from_slice(&body).with_context(|| format!("{admin} sent an invalid report"))
+}
+
+fn table(results: &Results) -> String {
+    let mut table = new_table(&["shard", "documents", "rows", "result"], 1..3);
+    for (shard, result) in results {
+        table.add_row(match result {
+            None => [shard.to_string(), String::new(), String::new(), "not checked".to_owned()],
+            Some(ShardIndexCheck { documents, rows, problems, .. }) => {
+                let verdict = if problems.is_empty() { "consistent".to_owned() } else { problems.join("\n") };
+                [shard.to_string(), documents.to_string(), rows.to_string(), verdict]
+            }
+        });
+    }
+    match terminal::size() {
+        Some(size) => terminal::fit(table, size.columns),
+        None => format!("{table}\n"),
+    }
+}
+
+fn conclude(results: &Results, errors: &[String]) -> Result<()> {
+    let broken = results.values().flatten().filter(|check| !check.problems.is_empty());
+    let broken: Vec<_> = broken.map(|check| check.shard.to_string()).collect();
+    ensure!(broken.is_empty(), "indexes differ from the documents in shards: {}", broken.join(", "));
+    let missing: Vec<_> =
+        results.iter().filter(|(_, result)| result.is_none()).map(|(shard, _)| shard.to_string()).collect();
+    ensure!(missing.is_empty(), "shards not checked: {}{}", missing.join(", "), errors.concat());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_or_an_unchecked_shard_fails_the_check() {
+        let mut results = Results::from([(0, Some(ShardIndexCheck::default())), (1, None)]);
+        assert_eq!(conclude(&results, &[]).unwrap_err().to_string(), "shards not checked: 1");
+        results.insert(
+            1,
+            Some(ShardIndexCheck {
+                shard: 1,
+                problems: vec!["a row is missing".to_owned()],
+                ..Default::default()
+            }),
+        );
+        assert!(conclude(&results, &[]).unwrap_err().to_string().ends_with("documents in shards: 1"));
+        assert!(table(&results).contains("a row is missing"));
+    }
+}

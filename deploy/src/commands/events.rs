@@ -1,0 +1,33 @@
+//! `borough cluster events`: what has happened in the cluster recently.
+
+use anyhow::{Result, bail};
+use borough_proto::http_api::{ClusterEvent, format_time};
+
+use crate::cli::EventsArgs;
+use crate::commands::client;
+use crate::exit::{print, say};
+
+/// Prints one line for each event, the newest last, or JSON.
+///
+/// # Errors
+/// When the router does not respond or is too old.
+pub async fn run(args: EventsArgs) -> Result<()> {
+    let list = match client(&args.target)?.admin().events().await {
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            bail!("the router is too old for this command, or --router has a wrong path: {error}")
+        }
+        result => result?,
+    };
+    if args.json {
+        return print(&format!("{}\n", serde_json::to_string(&list)?));
+    }
+    for node in &list.unreachable {
+        say(&format!("warning: node {node} did not respond or runs an older version; events may be missing"));
+    }
+    print(&list.items.iter().rev().map(line).collect::<String>())
+}
+
+fn line(event: &ClusterEvent) -> String {
+    let level = event.severity.map_or("info", |severity| severity.name());
+    format!("{}  {level:7}  {}\n", format_time(event.time_ms), event.message)
+}

@@ -1,0 +1,72 @@
+//! `borough query`: prints the matches of any filter with their keys and ETags.
+
+use anyhow::Result;
+use borough_client::{Client, Doc, Json, Search};
+use borough_proto::index::filter::Criteria;
+use borough_proto::limits::PAGE_SIZE_MAX;
+use borough_transfer::export::one_line;
+use futures::TryStreamExt as _;
+use serde_json::Value;
+
+use crate::cli::QueryArgs;
+use crate::commands::client;
+use crate::commands::documents::COUNT_DEADLINE;
+use crate::exit::print;
+
+/// The total and the plan of each page go to standard error.
+///
+/// # Errors
+/// When no index narrows the filter, or a page cannot be read.
+pub async fn run(args: QueryArgs) -> Result<()> {
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    let page_size = u32::try_from(left).unwrap_or(PAGE_SIZE_MAX).clamp(1, PAGE_SIZE_MAX);
+    let mut pages = search(&client(&args.target)?, &args)?.page_size(page_size).pages();
+    while let Some(page) = pages.try_next().await? {
+        if let Some(total) = page.total_size {
+            eprintln!("total: {total}");
+        }
+        if let Some(plan) = &page.plan {
+            eprintln!("plan: {}", serde_json::to_string(plan)?);
+        }
+        for item in page.items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+            print(&line(item))?;
+            left -= 1;
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
+    let search = match &args.partition {
+        None => client.raw(&args.collection).search(),
+        Some(id) => client.sorted(&args.collection).search_partition(id),
+    };
+    let mut search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
+    for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
+        search =
+            if key.descending { search.order_by_descending(&key.field) } else { search.order_by(&key.field) };
+    }
+    if let Some(fields) = &args.fields {
+        search = search.fields(fields);
+    }
+    if args.total_size {
+        search = search.total_size();
+    }
+    if args.scan {
+        search = search.scan();
+    }
+    if args.explain {
+        search = search.explain();
+    }
+    Ok(search.skip(args.skip))
+}
+
+fn line(item: &Doc<Json>) -> String {
+    let [id, etag] = [item.id.as_str(), item.etag.as_str()].map(Value::from);
+    let sort =
+        item.sort.as_deref().map(|sort| format!(",\"sort\":{}", Value::from(sort))).unwrap_or_default();
+    format!("{{\"id\":{id}{sort},\"etag\":{etag},\"document\":{}}}\n", one_line(item.value.get()))
+}

@@ -1,0 +1,123 @@
+//! `borough cluster status`: a summary on a terminal, full tables or JSON elsewhere.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use borough_client::Admin;
+use borough_proto::conditions::Severity;
+use borough_proto::http_api::ClusterDetails;
+
+use crate::cli::StatusArgs;
+use crate::commands::client;
+use crate::exit::{print, say};
+use crate::hints::explain;
+use crate::terminal::{self, CLEAR, Size};
+
+mod compact;
+mod full;
+
+const REFRESH: Duration = Duration::from_secs(1);
+const VIEW_MAX: Duration = Duration::from_secs(5);
+
+/// Prints the status once, or keeps refreshing it.
+///
+/// # Errors
+/// When the router or the meta leader does not respond. `--watch` shows that error and continues.
+pub async fn run(args: StatusArgs) -> Result<()> {
+    let admin = client(&args.target)?.admin();
+    let window = || terminal::size().filter(|_| !args.json);
+    if !args.watch {
+        let json = match admin.get("cluster").await {
+            Ok(json) => json,
+            Err(error) => {
+                say_lines(&outage(&admin, &error).await);
+                return Err(error.into());
+            }
+        };
+        print(&render(&json, &args, window())?)?;
+        if window().is_none() && !args.json {
+            // Scripts parse the tables on stdout.
+            let status = parse(&json)?;
+            status.standby.iter().for_each(|standby| say(&standby.to_string()));
+            say_lines(&conditions(&status));
+        }
+        return Ok(());
+    }
+    if window().is_some() {
+        print(CLEAR)?;
+    }
+    loop {
+        let response = admin.get("cluster").await;
+        let window = window();
+        let text = match (response, window) {
+            (Ok(json), _) => render(&json, &args, window)?,
+            (Err(error), Some(size)) => {
+                let outage = outage(&admin, &error).await;
+                terminal::wrap(&(outage + &explain(&error.into())), size.columns)
+            }
+            (Err(error), None) => format!("{:#}\n", anyhow::Error::from(error)),
+        };
+        print(&match window {
+            Some(size) => terminal::frame(&text, size),
+            None if args.json => text,
+            None => format!("{CLEAR}{text}"),
+        })?;
+        tokio::time::sleep(REFRESH).await;
+    }
+}
+
+fn say_lines(text: &str) {
+    text.lines().for_each(say);
+}
+
+/// The conditions that the router sees, if `error` may mean that there is no meta leader.
+async fn outage(admin: &Admin, error: &borough_client::Error) -> String {
+    let timed_out = matches!(error, borough_client::Error::DeadlineExceeded { .. });
+    if !timed_out && error.problem().is_none_or(|problem| problem.status < 500) {
+        return String::new();
+    }
+    let admin = admin.clone().deadline(VIEW_MAX);
+    let view = admin.get("cluster?source=router").await.ok().and_then(|json| parse(&json).ok());
+    view.map(|view| conditions(&view)).unwrap_or_default()
+}
+
+fn parse(json: &[u8]) -> Result<ClusterDetails> {
+    serde_json::from_slice(json).context("cannot parse the cluster status")
+}
+
+fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String> {
+    if args.json {
+        return Ok(format!("{}\n", String::from_utf8_lossy(json).trim_end()));
+    }
+    let status = parse(json)?;
+    let Some(size) = window else { return Ok(full::render(&status.base)) };
+    let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
+    let tables = role.unwrap_or_default()
+        + &compact::render(&status.base, args.shards, size.columns)
+        + &last_backup(&status);
+    let conditions = conditions(&status);
+    if conditions.is_empty() {
+        return Ok(tables);
+    }
+    let conditions = terminal::wrap(&conditions, size.columns);
+    // `--watch` shows only the lines that fit the window, so errors must not come last there.
+    let is_urgent = raised(&status).iter().any(|found| found.severity == Severity::Error);
+    Ok(if args.watch && is_urgent { [conditions, tables] } else { [tables, conditions] }.join("\n"))
+}
+
+fn raised(status: &ClusterDetails) -> Vec<borough_client::Condition> {
+    status.conditions_at(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+}
+
+fn conditions(status: &ClusterDetails) -> String {
+    let lines = raised(status)
+        .into_iter()
+        .map(|found| format!("{}: {}\n  fix: {}\n", found.severity.name(), found.message, found.remedy));
+    lines.collect()
+}
+
+fn last_backup(status: &ClusterDetails) -> String {
+    let Some(backup) = &status.backup else { return String::new() };
+    let age = indicatif::HumanDuration(borough_backup::age(backup.time_ms));
+    format!("backup: {age} ago (cut {})\n", backup.cut)
+}

@@ -1,0 +1,85 @@
+//! `borough subscription create|list|show|seek|redrive|delete`.
+
+use anyhow::{Result, ensure};
+use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull};
+
+use crate::cli::SubscriptionCommand;
+use crate::commands::apply::definitions::{lost_guarantees, options_of};
+use crate::commands::client;
+use crate::commands::collections::line;
+use crate::commands::operations::admin;
+use crate::exit::{say, warn};
+
+/// Runs the command. Subscriptions are printed as JSON, one per line.
+///
+/// # Errors
+/// When the cluster refuses.
+pub async fn run(command: SubscriptionCommand) -> Result<()> {
+    match command {
+        SubscriptionCommand::Create(args) => {
+            let mut options = SubscriptionOptions::new(args.collection);
+            options.types = args.types;
+            options.dead_letters = args.dead_letters;
+            options.max_attempts = args.max_attempts;
+            options.retry_delay = args.retry_delay;
+            options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
+            let named = Some(args.consumers).filter(|names| !names.is_empty());
+            options.consumers = (named.is_some() || args.any_consumer).then_some(named);
+            options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);
+            let admin = admin(&args.target)?;
+            let before = admin.subscriptions().await?.into_iter().find(|found| found.name == args.name);
+            let shown = admin.put_subscription(&args.name, &options).await?;
+            // `create` replaces the options, so leaving out a flag can take a guarantee away.
+            if let Some(before) = before {
+                for loss in lost_guarantees(&options_of(&before)?, &options_of(&shown)?) {
+                    warn(&format!("subscription {:?} {loss}", args.name));
+                }
+            }
+            if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
+                say("note: consumers are not checked until tokens are required; see `borough auth require`");
+            }
+            line(&shown)
+        }
+        SubscriptionCommand::List { target } => {
+            client(&target)?.admin().subscriptions().await?.iter().try_for_each(line)
+        }
+        SubscriptionCommand::Show { name, target } => {
+            line(&client(&target)?.admin().subscription(&name).await?)
+        }
+        SubscriptionCommand::Seek { name, time, target } => {
+            let shown = admin(&target)?.seek_subscription(&name, time.as_deref()).await?;
+            if let Some(time) = time.filter(|time| !time.eq_ignore_ascii_case("oldest")) {
+                warn(&format!("subscription {name:?} discards its unacknowledged events from before {time}"));
+            }
+            line(&shown)
+        }
+        SubscriptionCommand::Redrive { name, target } => {
+            let result = admin(&target)?.redrive_subscription(&name).await?;
+            line(&result)?;
+            ensure!(
+                result.skipped == 0,
+                "{} dead letters stay, because they are locked or no longer hold their event",
+                result.skipped
+            );
+            Ok(())
+        }
+        SubscriptionCommand::Delete { name, target } => {
+            // A backlog that cannot be counted must not prevent the deletion.
+            let backlog =
+                client(&target)?.admin().subscription(&name).await.ok().and_then(|found| found.backlog);
+            ensure!(admin(&target)?.delete_subscription(&name).await?, "there is no subscription {name:?}");
+            let backlog = backlog.as_ref().map(count).unwrap_or_default();
+            warn(&format!(
+                "subscription {name:?} is deleted with its backlog{backlog}; later changes are not queued for it"
+            ));
+            Ok(())
+        }
+    }
+}
+
+fn count(backlog: &Backlog) -> String {
+    let at_least = if backlog.unavailable_shards > 0 { "at least " } else { "" };
+    let waiting =
+        backlog.waiting.map(|jobs| format!(", scheduled jobs: {at_least}{jobs}")).unwrap_or_default();
+    format!(" (unacknowledged events: {at_least}{}{waiting})", backlog.events)
+}
