@@ -7,19 +7,13 @@ use std::time::Duration;
 use borough_proto::exchange::admission;
 use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
 use borough_proto::tls::{self, ClusterTlsConfig};
+use borough_storage::config::at_least;
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
 pub mod memory;
 
-/// Which storage engine keeps the documents. A cluster may mix them, so it can change over node by node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum EngineKind {
-    #[default]
-    Sled,
-    Fjall,
-}
+pub use borough_storage::config::{EngineKind, LogConfig};
 
 /// Settings of `borough node`.
 #[derive(Debug, Clone, Serialize, Deserialize, Validate)]
@@ -123,25 +117,6 @@ pub struct PlacementConfig {
     pub keep_replaced: Duration,
 }
 
-/// The write-ahead log.
-#[derive(Debug, Clone, Serialize, Deserialize, Validate)]
-#[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
-pub struct LogConfig {
-    /// Size of a segment file, in bytes.
-    #[garde(range(min = 1 << 20, max = 1 << 30))]
-    pub segment_bytes: u64,
-    /// Log bytes of one shard after which its engine is flushed and its log purged. One that rests is purged sooner.
-    #[garde(range(min = 1 << 16))]
-    pub purge_after_bytes: u64,
-    /// Recent entries kept in memory, over all shards, in bytes.
-    #[garde(range(min = 1 << 20))]
-    pub cache_bytes: u64,
-    /// A flush that takes longer ends the process: a disk that hangs must not hold leases (I1).
-    #[serde(with = "humantime_serde")]
-    #[garde(custom(at_least::<1000>))]
-    pub flush_deadline: Duration,
-}
-
 /// Timing of the Raft groups.
 #[derive(Debug, Clone, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
@@ -240,17 +215,6 @@ impl Default for Config {
             placement: PlacementConfig::default(),
             limits: LimitsConfig::default(),
             take_identity: false,
-        }
-    }
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 32 << 20,
-            purge_after_bytes: 8 << 20,
-            cache_bytes: 64 << 20,
-            flush_deadline: Duration::from_secs(20),
         }
     }
 }
@@ -412,9 +376,4 @@ mod zero_duration_is_auto {
             value => Ok(value.unwrap_or_default()),
         }
     }
-}
-
-fn at_least<const MILLIS: u64>(duration: &Duration, (): &()) -> garde::Result {
-    let min = Duration::from_millis(MILLIS);
-    if *duration < min { Err(garde::Error::new(format!("must be at least {min:?}"))) } else { Ok(()) }
 }

@@ -1,7 +1,8 @@
 //! The storage-and-cache node of Borough.
 //!
 //! Dependencies point one way: `lifecycle → {rpc, background} → {transactions, control} → node → {placement, shard} → raft →
-//! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft and only `store/sled.rs` names sled.
+//! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft. `wal` and `store` are in the crate
+//! `borough-storage`, and `state` is the crate `borough-state`.
 
 pub mod background;
 pub mod backup;
@@ -11,7 +12,6 @@ mod cache_shares;
 pub mod clock;
 pub mod config;
 pub mod control;
-pub mod disk;
 mod disk_trend;
 pub mod environment;
 mod fault;
@@ -20,8 +20,6 @@ pub mod fencing;
 pub mod fuzzing;
 pub mod health;
 mod idempotency;
-pub mod identity;
-mod keeper;
 pub mod lifecycle;
 pub mod map;
 pub mod node;
@@ -35,13 +33,14 @@ pub mod registry;
 pub mod reshard;
 pub mod rpc;
 pub mod shard;
-pub mod state;
-pub mod store;
 mod subscriptions;
 pub mod traffic;
 pub mod transactions;
-pub mod wal;
 
+use borough_storage::keeper;
+
+pub use borough_state as state;
+pub use borough_storage::{disk, identity, store, wal};
 pub use config::Config;
 pub use environment::Environment;
 pub use lifecycle::{RunError, exit_on_panic, run, run_in};

@@ -51,10 +51,3 @@ pub async fn stale_read(
     let item = |key| wire::ReadItem { document: get(key), cache_hit: false };
     wire::ReadReply { items: read.keys.iter().map(item).collect() }
 }
-
-/// The change records of a unit that wrongly survive its rollback.
-pub fn leaked_records<E>(
-    records: impl FnOnce() -> Result<Vec<wire::ChangeRecord>, E>,
-) -> Vec<wire::ChangeRecord> {
-    if has(Defect::TellAborted) { records().unwrap_or_default() } else { Vec::new() }
-}

@@ -125,7 +125,7 @@ async fn a_closed_collection_is_neither_read_nor_written() {
         ]
     };
     assert_eq!(served().await, [true; 5]);
-    shard.group.propose(proposal(&crate::state::closed::tests::close(1, 2))).await.unwrap();
+    shard.group.propose(proposal(&crate::state::tests::close(1, 2))).await.unwrap();
     assert_eq!(served().await, [false; 5]);
     alone.end().await;
 }

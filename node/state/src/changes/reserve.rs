@@ -1,0 +1,192 @@
+//! Shares a shard's size limit for change records among its recorded collections. Format 3.
+//!
+//! The log is trimmed from its oldest end, whoever filled it. But a record whose collection is within an equal share of
+//! the limit moves to that collection's **reserve**, where reads of the one collection still find it. Reserves count
+//! towards the limit. Splits and merges do not copy them.
+
+use std::collections::BTreeMap;
+
+use borough_proto::wire::{self, ChangeFilter};
+use bytes::Bytes;
+use prost::Message;
+
+use super::read::page_of;
+use super::retention::Outline;
+use super::{Query, Rules, decode, record_range};
+use crate::apply::bytes_u64;
+use crate::store::{KeyRange, StoreError};
+use crate::{Apply, Header, View, keys};
+
+/// A position and its time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(super) struct Mark {
+    #[prost(uint64, tag = "1")]
+    pub position: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Reserves {
+    /// Up to here, the log was trimmed without regard to shares.
+    #[prost(message, required, tag = "1")]
+    pub floor: Mark,
+    #[prost(btree_map = "uint32, message", tag = "2")]
+    collections: BTreeMap<u32, Reserve>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Reserve {
+    /// Of its records, counted as in the log.
+    #[prost(uint64, tag = "1")]
+    bytes: u64,
+    /// The newest record of the collection that is lost.
+    #[prost(message, required, tag = "2")]
+    dropped: Mark,
+    /// No record is left up to this position. Scans start there, past the engine's tombstones.
+    #[prost(uint64, tag = "3")]
+    cleared: u64,
+}
+
+/// The key in a collection's reserve for the log's key `key`.
+fn reserved_key(collection: u32, key: &[u8]) -> Bytes {
+    keys::scoped(keys::RESERVED_CHANGE, collection, key)
+}
+
+fn reserved_range(collection: u32, after: u64, through: u64) -> KeyRange {
+    let (from, to) = record_range(after, through);
+    (from.map(|key| reserved_key(collection, &key)), to.map(|key| reserved_key(collection, &key)))
+}
+
+impl Rules {
+    /// The bytes of all reserves.
+    #[doc(hidden)]
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserves.iter().flat_map(|reserves| reserves.collections.values()).map(|own| own.bytes).sum()
+    }
+
+    /// These rules with the state that reserves have in `newer`.
+    #[doc(hidden)]
+    pub fn with_reserves_of(&self, newer: &Self) -> Self {
+        let mut rules = Self { reserves: newer.reserves.clone(), ..self.clone() };
+        // The reserve of a collection that is no longer recorded is removed without a trace.
+        rules
+            .collections
+            .retain(|id, rule| newer.collections.get(id).is_some_and(|new| new.since <= rule.since));
+        rules
+    }
+
+    /// If a read with `filter` can use a reserve: the position after which nothing is missing, and its time.
+    pub(super) fn reserve_start(&self, filter: &ChangeFilter) -> Option<(u64, u64)> {
+        let (reserves, collection) = self.reserves.as_ref().zip(filter.collection.filter(|_| !filter.all))?;
+        let dropped = reserves.collections.get(&collection).map(|own| own.dropped).unwrap_or_default();
+        let start = dropped.max(reserves.floor);
+        Some((start.position, start.time_ms))
+    }
+
+    /// What each recorded collection keeps at least.
+    fn share(&self) -> u64 {
+        self.limits.map_or(0, |limits| limits.bytes_max) / bytes_u64(self.collections.len().max(1))
+    }
+}
+
+/// The page that comes before the one in the log, if `query` starts in a reserve and finds records there.
+///
+/// Records move while scans run. So read the log first, and load `header` and `rules` after that.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn read_reserve<V: View + ?Sized>(
+    view: &V,
+    header: &Header,
+    rules: &Rules,
+    query: &Query,
+    end: u64,
+) -> Result<Option<wire::ChangesPage>, StoreError> {
+    let Some(collection) = rules.reserve_start(&query.filter).and(query.filter.collection) else {
+        return Ok(None);
+    };
+    let scan = |after, through| {
+        view.scan(reserved_range(collection, after, through), false).map(|entry| decode(entry?.1))
+    };
+    let page = page_of(rules, query, end.min(header.changes_trimmed), scan)?;
+    Ok((page.more || !page.records.is_empty()).then_some(wire::ChangesPage { more: true, ..page }))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Called for each record of format 3 that enters or leaves the log.
+    pub(super) fn count_change(&mut self, collection: u32, bytes: i64) {
+        if self.header.format >= borough_proto::format::V3 {
+            let usage = self.sizes.edit(collection);
+            usage.changes_bytes = usage.changes_bytes.saturating_add_signed(bytes);
+        }
+    }
+
+    /// Whether records that the size limit removes go to reserves. Those from before a merge are in no common order.
+    pub(super) fn shares_limit(&self) -> bool {
+        self.header.format >= borough_proto::format::V3
+            && self.rules.collections.len() > 1
+            && self.rules.history.is_none()
+    }
+
+    /// Takes the oldest record of the log as it is trimmed. Returns whether it is kept.
+    pub(super) fn offer(
+        &mut self,
+        reserves: &mut Option<Reserves>,
+        (key, value): (&Bytes, &Bytes),
+        record: &Outline,
+    ) -> bool {
+        let floor = Mark { position: self.header.changes_trimmed, time_ms: self.header.changes_trimmed_ms };
+        let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
+        if !self.rules.collections.contains_key(&record.collection) {
+            return false;
+        }
+        let (own, bytes) =
+            (reserves.collections.entry(record.collection).or_default(), bytes_u64(key.len() + value.len()));
+        let fits = self.sizes.of(record.collection).changes_bytes + bytes <= self.rules.share();
+        if fits {
+            own.bytes += bytes;
+            self.overlay.put(reserved_key(record.collection, key), Bytes::copy_from_slice(value));
+        } else {
+            own.dropped = record.mark();
+        }
+        fits
+    }
+
+    /// Removes the reserved records that are too old, unreadable or beyond their share, until `budget` bytes are gone.
+    pub(super) fn trim_reserves(
+        &mut self,
+        reserves: &mut Reserves,
+        before_ms: u64,
+        mut budget: u64,
+    ) -> Result<(), StoreError> {
+        let mut removed = Vec::new();
+        for (&id, own) in reserves.collections.iter_mut().filter(|(_, own)| own.bytes > 0) {
+            let share = if self.rules.collections.contains_key(&id) { self.rules.share() } else { 0 };
+            let room = share.saturating_sub(self.sizes.of(id).changes_bytes);
+            for entry in self.overlay.scan(reserved_range(id, own.cleared, u64::MAX)) {
+                let (key, value) = entry?;
+                let (bytes, mark) =
+                    (bytes_u64(keys::unscoped(&key).len() + value.len()), decode::<Outline>(value)?.mark());
+                let counter = match mark {
+                    _ if budget == 0 => break,
+                    _ if mark.time_ms < before_ms || mark <= reserves.floor => &mut self.swept.changes_aged,
+                    _ if own.bytes > room || mark <= own.dropped => &mut self.swept.changes_evicted,
+                    _ => break,
+                };
+                *counter += 1;
+                budget = budget.saturating_sub(bytes);
+                *own = Reserve {
+                    bytes: own.bytes.saturating_sub(bytes),
+                    dropped: own.dropped.max(mark),
+                    cleared: mark.position,
+                };
+                removed.push(key);
+            }
+        }
+        removed.into_iter().for_each(|key| self.overlay.remove(key));
+        // Recording that starts again has a later start of its own.
+        reserves.collections.retain(|id, own| own.bytes > 0 || self.rules.collections.contains_key(id));
+        Ok(())
+    }
+}

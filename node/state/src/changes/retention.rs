@@ -1,0 +1,251 @@
+//! Holds, and the trimming of change records (I8).
+//!
+//! Writes trim as they add, so the size limits hold at any write rate. The leader proposes only what time makes due.
+//! Scans start at `Header::changes_trimmed` and never visit the tombstones before it.
+
+use borough_proto::wire::hold_change::Action;
+use borough_proto::wire::{self, Hold};
+use bytes::Bytes;
+use prost::Message;
+
+use super::reserve::{Mark, Reserves};
+use super::{Rules, decode, record_range};
+use crate::apply::{Apply, bytes_u64, subtract};
+use crate::overlay::Overlay;
+use crate::store::StoreError;
+use crate::{Header, View, begin, keys};
+
+// All replicas must agree on these two: they are part of the log's meaning.
+/// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
+const STEP_BYTES_MAX: u64 = 64 << 10;
+/// The most bytes that one trim entry removes.
+const TRIM_BYTES_MAX: u64 = 512 << 10;
+
+/// The fields of a `ChangeRecord` that trimming needs.
+#[derive(Message)]
+pub(super) struct Outline {
+    #[prost(uint64, tag = "1")]
+    position: u64,
+    #[prost(uint64, tag = "2")]
+    stamp_ms: u64,
+    #[prost(uint32, tag = "4")]
+    pub collection: u32,
+    #[prost(uint64, tag = "14")]
+    unit: u64,
+    /// Set in the records of format 3 whose collection was recorded.
+    #[prost(int32, optional, tag = "110")]
+    pub images: Option<i32>,
+}
+
+impl Outline {
+    pub fn mark(&self) -> Mark {
+        Mark { position: self.position, time_ms: self.stamp_ms }
+    }
+}
+
+/// A record that has to leave the log.
+struct Due {
+    key: Bytes,
+    value: Bytes,
+    record: Outline,
+    why: Why,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Why {
+    /// It is too old, or has no reader.
+    Age,
+    Size,
+    /// The log exceeds even the limit for held records.
+    Held,
+}
+
+fn hold_key(name: &str) -> Bytes {
+    [&[keys::HOLD], name.as_bytes()].concat().into()
+}
+
+fn holds_in<V: View + ?Sized>(overlay: &Overlay<'_, V>) -> Result<Vec<(String, Hold)>, StoreError> {
+    overlay.first(keys::prefixed(&[keys::HOLD]), usize::MAX, |key, value| {
+        Ok((String::from_utf8_lossy(&key.slice(1..)).into_owned(), decode(value)?))
+    })
+}
+
+/// The shard's holds, by name.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreError> {
+    holds_in(&Overlay::new(view))
+}
+
+/// Whether an entry with `trim_before_ms` would remove a hold or a record at the time of `header`.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
+    let mut trial = begin(view, header);
+    trial.rules = Rules::load(view, &header)?;
+    let reserved = trial.rules.reserved_bytes();
+    trial.trim(before_ms, 1)?;
+    Ok(trial.header != header
+        || trial.rules.reserved_bytes() != reserved
+        || holds(view)?.iter().any(|(_, hold)| hold.until_ms <= header.time_ms))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Creates or replaces a hold.
+    pub(crate) fn put_hold(&mut self, name: &str, hold: Hold) {
+        self.header.has_changes = true;
+        self.overlay.put(hold_key(name), hold.encode_to_vec().into());
+        if hold.record_all {
+            self.set_record_all(true);
+        }
+    }
+
+    pub(crate) fn drop_hold(&mut self, name: &str) -> Result<(), StoreError> {
+        self.overlay.remove(hold_key(name));
+        if self.rules.all.is_some() {
+            let wanted = holds_in(&self.overlay)?.iter().any(|(_, hold)| hold.record_all);
+            self.set_record_all(wanted);
+        }
+        Ok(())
+    }
+
+    pub(super) fn change_hold(&mut self, change: &wire::HoldChange) -> Result<(), StoreError> {
+        let now = self.header.end_of(self.entry);
+        let old = self.overlay.get(&hold_key(&change.name))?.map(decode::<Hold>).transpose()?;
+        let moved = old.map(|hold| Hold { position: hold.position.max(change.position.min(now)), ..hold });
+        let intact = moved.filter(|hold| hold.position >= self.header.changes_trimmed);
+        let hold = match (change.action(), intact) {
+            (Action::Release, _) | (Action::Renew, None) => return self.drop_hold(&change.name),
+            (_, Some(hold)) if hold.record_all || !change.record_all => hold,
+            _ => {
+                self.drop_hold(&change.name)?;
+                Hold { position: now, until_ms: 0, record_all: change.record_all }
+            }
+        };
+        self.put_hold(
+            &change.name,
+            Hold { until_ms: self.header.time_ms.saturating_add(change.ttl_ms), ..hold },
+        );
+        Ok(())
+    }
+
+    pub(super) fn enforce_retention(&mut self, before_ms: u64) -> Result<(), StoreError> {
+        for (name, hold) in holds_in(&self.overlay)? {
+            if hold.until_ms <= self.header.time_ms {
+                self.drop_hold(&name)?;
+            }
+        }
+        self.trim(before_ms, TRIM_BYTES_MAX)
+    }
+
+    /// Called after every entry, with the size of the records before it.
+    pub(crate) fn trim_as_written(&mut self, bytes_before: u64) -> Result<(), StoreError> {
+        let bytes = self.header.changes_bytes;
+        let exceeded = |limits: &wire::ChangeLimits| {
+            bytes > bytes_before && bytes + self.rules.reserved_bytes() > limits.bytes_max
+        };
+        let Some(limits) = self.rules.limits.filter(exceeded) else {
+            return Ok(());
+        };
+        let step = (limits.bytes_max / 16).clamp(1, STEP_BYTES_MAX);
+        if bytes / step == bytes_before / step {
+            return Ok(());
+        }
+        // Trim more than was added, so that an existing excess shrinks too.
+        self.trim(0, (bytes - bytes_before + step) * 2)
+    }
+
+    /// Removes the oldest records that are due, until `budget` bytes are gone.
+    fn trim(&mut self, before_ms: u64, budget: u64) -> Result<(), StoreError> {
+        if let Some(mut reserves) = self.rules.reserves.clone() {
+            self.trim_reserves(&mut reserves, before_ms, budget)?;
+            self.store_reserves(Some(reserves));
+        }
+        let header = self.header;
+        let Some(limits) = self.rules.limits.filter(|_| header.changes_last > header.changes_trimmed) else {
+            return Ok(());
+        };
+        let (mut reserves, shares_limit) = (self.rules.reserves.clone(), self.shares_limit());
+        let due = self.due_records(limits, before_ms, budget)?;
+        for Due { key, value, record, why } in &due {
+            let bytes = bytes_u64(key.len() + value.len());
+            if record.images.is_some() {
+                self.count_change(record.collection, -bytes.cast_signed());
+            }
+            let mut kept = false;
+            if shares_limit && *why != Why::Age {
+                kept = self.offer(&mut reserves, (key, value), record);
+            } else if let Some(reserves) = &mut reserves {
+                reserves.floor = record.mark();
+            }
+            match why {
+                Why::Age => self.swept.changes_aged += 1,
+                Why::Size => self.swept.changes_evicted += u64::from(!kept),
+                Why::Held => self.swept.changes_held += 1,
+            }
+            self.header.changes_bytes = subtract(self.header.changes_bytes, bytes);
+            (self.header.changes_trimmed, self.header.changes_trimmed_ms) =
+                (record.position, record.stamp_ms);
+        }
+        self.store_reserves(reserves);
+        if self.rules.history.as_ref().is_some_and(|history| history.position <= self.header.changes_trimmed)
+        {
+            self.edit_rules(|rules| rules.history = None);
+        }
+        for Due { key, value, .. } in due {
+            self.overlay.remove(key);
+            self.keep_unacknowledged(&value)?;
+        }
+        Ok(())
+    }
+
+    fn store_reserves(&mut self, reserves: Option<Reserves>) {
+        if reserves != self.rules.reserves {
+            self.edit_rules(|rules| rules.reserves = reserves);
+        }
+    }
+
+    fn due_records(
+        &self,
+        limits: wire::ChangeLimits,
+        before_ms: u64,
+        budget: u64,
+    ) -> Result<Vec<Due>, StoreError> {
+        let held_after =
+            holds_in(&self.overlay)?.iter().map(|(_, hold)| hold.position).min().unwrap_or(u64::MAX);
+        // Without a recorded collection, only holders can read.
+        let bytes_max = if self.rules.collections.is_empty() { 0 } else { limits.bytes_max };
+        let (reserved, shares_limit) = (self.rules.reserved_bytes(), self.shares_limit());
+        let (mut due, mut left) = (Vec::<Due>::new(), self.header.changes_bytes);
+        for entry in self.overlay.scan(record_range(self.header.changes_trimmed, u64::MAX)) {
+            let (key, value) = entry?;
+            let record: Outline = decode(value.clone())?;
+            // Positions from before a merge are not comparable, so none is removed until all are due.
+            let history = self.rules.history.as_ref().filter(|history| record.position <= history.position);
+            let too_old = history.map_or(record.stamp_ms, |history| history.time_ms) < before_ms;
+            let inherited_bytes = history.map_or(0, |history| history.bytes);
+            let (is_due, why) = if record.position > held_after {
+                (left > limits.held_bytes_max, Why::Held)
+            } else if too_old || bytes_max == 0 {
+                (true, Why::Age)
+            } else {
+                let limit =
+                    bytes_max.saturating_add(inherited_bytes).min(limits.held_bytes_max).max(bytes_max);
+                (left + reserved > limit, Why::Size)
+            };
+            // Records with the same position are removed together, and so are those of a unit that a reserve may keep.
+            let belongs = due.last().is_some_and(|Due { record: last, .. }| {
+                last.position == record.position
+                    || (shares_limit && why == Why::Size && last.unit == record.unit)
+            });
+            if !belongs && (!is_due || self.header.changes_bytes - left >= budget) {
+                break;
+            }
+            left = left.saturating_sub(bytes_u64(key.len() + value.len()));
+            due.push(Due { key, value, record, why });
+        }
+        Ok(due)
+    }
+}

@@ -1,0 +1,77 @@
+//! Deletes the documents of one id, as many as one entry may. Each gets its own position, and all are one unit.
+//!
+//! It waits for every transaction that has a lock among them, so none is applied in part or after a `done`.
+
+use borough_proto::wire::{self, ChangeKind, OpStatus, op::Action};
+use bytes::Bytes;
+
+use super::changes::Change;
+use super::record::Record;
+use super::txn::Table;
+use super::{Apply, View, keys, status};
+use crate::store::{KeyRange, StoreError};
+
+/// A step ends after this many documents, or once it has passed this many bytes. All replicas must agree on both.
+const STEP_DOCUMENTS_MAX: usize = 1000;
+const STEP_BYTES_MAX: usize = 4 << 20;
+
+fn range(collection: u32, id: &str) -> KeyRange {
+    keys::prefixed(&keys::partition(collection, id, 0))
+}
+
+/// The locked documents that `op` has to wait for, if it deletes a partition.
+pub fn locked_for(table: &Table, op: &wire::Op) -> Vec<Bytes> {
+    if table.lock_count() == 0 || !matches!(op.action, Some(Action::DeleteAll(_))) {
+        return Vec::new();
+    }
+    op.collections().flat_map(|collection| table.locked_in(range(collection, &op.id))).cloned().collect()
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn delete_all(
+        &mut self,
+        op: &wire::Op,
+        all: &wire::DeleteAll,
+    ) -> Result<wire::OpReply, StoreError> {
+        if !locked_for(&self.transactions, op).is_empty() {
+            return Ok(status(OpStatus::Blocked));
+        }
+        let now_ms = self.header.time_ms;
+        for &collection in &all.protected {
+            let (found, more) = self.first_documents(&[collection], &op.id)?;
+            if more || found.iter().any(|(_, record)| record.is_visible(now_ms)) {
+                return Ok(wire::OpReply { index: collection, ..status(OpStatus::Protected) });
+            }
+        }
+        let (found, more) = self.first_documents(&all.collections, &op.id)?;
+        let (mut slot, mut deleted) = (self.position, 0);
+        for (key, old) in found {
+            let visible = old.is_visible(now_ms);
+            let kind = if visible { ChangeKind::Deleted } else { ChangeKind::Expired };
+            self.record_change(slot, &Change { kind, key: &key, old: Some(&old), new: None });
+            self.replace(key, Some(&old), None)?;
+            slot += 1;
+            deleted += u32::from(visible);
+        }
+        self.position = slot;
+        Ok(wire::OpReply { deleted, more, ..status(OpStatus::Deleted) })
+    }
+
+    /// The documents of one step, expired ones included, and whether there are more.
+    fn first_documents(
+        &self,
+        collections: &[u32],
+        id: &str,
+    ) -> Result<(Vec<(Bytes, Record)>, bool), StoreError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for entry in collections.iter().flat_map(|&collection| self.overlay.scan(range(collection, id))) {
+            let (key, record) = entry?;
+            if found.len() == STEP_DOCUMENTS_MAX || bytes >= STEP_BYTES_MAX {
+                return Ok((found, true));
+            }
+            bytes += record.len();
+            found.push((key, Record::decode(&record)?));
+        }
+        Ok((found, false))
+    }
+}

@@ -1,0 +1,148 @@
+//! A shard's indexes and document counts. Definitions are part of its state, so that apply never reads the map (I5).
+
+pub mod audit;
+mod misfits;
+mod query;
+mod rows;
+mod select;
+mod tally;
+mod tasks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use borough_proto::wire;
+use bytes::Bytes;
+use prost::Message;
+
+pub use query::Cursor;
+#[doc(hidden)]
+pub use select::{Merge, Selector};
+#[doc(hidden)]
+pub use tally::Tallies;
+pub use tasks::{next_backfill, progress, released_claims, violations};
+
+use super::closed::Closed;
+use super::{View, damaged, keys, load_all};
+use crate::store::StoreError;
+
+/// One shard's state of an index.
+#[derive(Clone, PartialEq, Message)]
+pub struct Index {
+    #[prost(message, required, tag = "1")]
+    pub info: wire::IndexInfo,
+    /// The log index from which writes maintain it, or from which they had to fit in the latest even round.
+    #[prost(uint64, tag = "2")]
+    pub defined_at: u64,
+    /// The storage key that the backfill has reached.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: Bytes,
+    #[prost(bool, tag = "4")]
+    pub built: bool,
+    /// Bytes of documents that the backfill has read.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// Documents that wait for repair.
+    #[prost(uint64, tag = "6")]
+    pub violations: u64,
+    /// Its rows are being removed.
+    #[prost(bool, tag = "7")]
+    pub dropped: bool,
+}
+
+impl Index {
+    /// The definition that maintains a collection's document count.
+    pub fn counter(collection: u32) -> wire::IndexInfo {
+        wire::IndexInfo { id: collection, collection, ..Default::default() }
+    }
+
+    pub fn is_counter(&self) -> bool {
+        self.info.fields.is_empty()
+    }
+}
+
+/// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
+#[derive(Debug, Clone, Default)]
+pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>, Closed);
+
+impl Indexes {
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    pub fn load<V: View + ?Sized>(view: &V) -> Result<Self, StoreError> {
+        let mut indexes = Self(BTreeMap::new(), Closed::load(view)?);
+        for index in load_all(view, keys::INDEX, "index definition") {
+            indexes.insert(index?);
+        }
+        Ok(indexes)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Includes dropped ones.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Index>> {
+        self.0.values()
+    }
+
+    /// The indexes that writes to `collection` maintain.
+    pub fn of(&self, collection: u32) -> impl Iterator<Item = &Arc<Index>> {
+        self.0
+            .range((collection, 0)..=(collection, u32::MAX))
+            .map(|(_, index)| index)
+            .filter(|index| !index.dropped)
+    }
+
+    /// One of [`Self::of`].
+    pub fn get(&self, collection: u32, id: u32) -> Option<&Arc<Index>> {
+        self.0.get(&(collection, id)).filter(|index| !index.dropped)
+    }
+
+    /// Whether the index covers all documents.
+    pub fn is_built(&self, collection: u32, id: u32) -> bool {
+        self.get(collection, id).is_some_and(|index| index.built && !index.may_lack_documents())
+    }
+
+    /// The index with this id, if it is global and not closed.
+    pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
+        let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
+        self.all().map(Arc::as_ref).find(|index| index.info.id == id).filter(is_open)
+    }
+
+    #[doc(hidden)]
+    pub fn closed(&self) -> &Closed {
+        &self.1
+    }
+
+    pub(super) fn set_closed(&mut self, closed: Closed) {
+        self.1 = closed;
+    }
+
+    /// Whether the scan's collection and index are open, and that index is built.
+    fn can_scan(&self, scan: &wire::IndexScan) -> bool {
+        !self.1.contains(scan.collection)
+            && !self.1.contains(scan.index)
+            && (scan.index == 0 || self.is_built(scan.collection, scan.index))
+    }
+
+    fn insert(&mut self, index: Index) {
+        self.0.insert((index.info.collection, index.info.id), Arc::new(index));
+    }
+}
+
+/// Whether this storage key is that of an index row.
+#[doc(hidden)]
+pub fn is_row(key: &[u8]) -> bool {
+    key.first() == Some(&keys::ROW)
+}
+
+/// The id of the collection or index, if this is the storage key of a document or claim, or a long enough prefix of one.
+#[doc(hidden)]
+pub fn collection_of(key: &[u8]) -> Option<u32> {
+    keys::parse_collection(key)
+}
+
+/// Decodes a count or a log index. A missing one is 0.
+fn number(value: Option<Bytes>) -> Result<u64, StoreError> {
+    value.map_or(Ok(0), |bytes| u64::decode(bytes).map_err(|error| damaged("stored number", &error)))
+}

@@ -1,0 +1,101 @@
+//! Compares index rows and counts with the documents, in one pass over a shard and in constant memory.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use borough_proto::wire::{self, value_change::Kind};
+use bytes::Bytes;
+
+use super::rows::ParsedKey;
+use super::{Indexes, number};
+use crate::keys;
+use crate::record::Record;
+use crate::store::StoreError;
+
+/// A set of rows, summarised regardless of their order.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Digest {
+    count: u64,
+    sum: u64,
+}
+
+impl Digest {
+    fn add(&mut self, row: &(Bytes, Bytes)) {
+        let mut hasher = DefaultHasher::new();
+        row.hash(&mut hasher);
+        *self = Self { count: self.count + 1, sum: self.sum.wrapping_add(hasher.finish()) };
+    }
+}
+
+/// Checks a shard's indexes. Feed it all of the shard's records as of one point in time.
+#[derive(Debug, Default)]
+pub struct Audit {
+    indexes: Arc<Indexes>,
+    expected: BTreeMap<u32, Digest>,
+    found: BTreeMap<u32, Digest>,
+    pub documents: u64,
+    pub rows: u64,
+    /// The claims that the documents so far need. The caller checks and removes them.
+    pub claims: Vec<wire::ValueChange>,
+}
+
+impl Audit {
+    /// Checks those of `indexes` that are built.
+    pub fn new(indexes: Arc<Indexes>) -> Self {
+        Self { indexes, ..Self::default() }
+    }
+
+    /// # Errors
+    /// `Damaged` for a record that cannot be read.
+    pub fn add(&mut self, entry: &(Bytes, Bytes)) -> Result<(), StoreError> {
+        let Some(&[prefix, ref id @ ..]) = entry.0.first_chunk::<{ keys::SCOPE_BYTES }>() else {
+            return Ok(());
+        };
+        let id = u32::from_be_bytes(*id);
+        match prefix {
+            keys::DOCUMENT if self.indexes.of(id).next().is_some() => self.add_document(entry)?,
+            keys::ROW => {
+                self.rows += 1;
+                self.found.entry(id).or_default().add(entry);
+            }
+            keys::COUNT => self.found.entry(id).or_default().count = number(Some(entry.1.clone()))?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add_document(&mut self, (key, record): &(Bytes, Bytes)) -> Result<(), StoreError> {
+        let (subject, record) = (ParsedKey::parse(key)?, Record::decode(record)?);
+        self.documents += 1;
+        for index in self.indexes.of(subject.collection).filter(|index| index.built) {
+            let expected = self.expected.entry(index.info.id).or_default();
+            if index.is_counter() {
+                expected.count += 1;
+                continue;
+            }
+            for row in subject.rows(&index.info, &record).unwrap_or_default() {
+                expected.add(&subject.entry(&index.info, &row, record.expires_ms));
+                if index.violations == 0 {
+                    self.claims.extend(subject.changes(&index.info, &row, Kind::Kept));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What differs, for each index or count.
+    pub fn differences(&self) -> Vec<(wire::IndexInfo, String)> {
+        let built = self.indexes.all().filter(|index| index.built && !index.dropped);
+        let differences = built.filter_map(|index| {
+            let [expected, found] = [&self.expected, &self.found]
+                .map(|digests| digests.get(&index.info.id).copied().unwrap_or_default());
+            let what =
+                if index.is_counter() { "the count is wrong" } else { "the rows do not match the documents" };
+            (expected != found).then(|| {
+                (index.info.clone(), format!("{what} (found {}, expected {})", found.count, expected.count))
+            })
+        });
+        differences.collect()
+    }
+}

@@ -1,0 +1,107 @@
+//! Misfits: documents whose values have the wrong type or size for an index that is not ready.
+//!
+//! A build alternates between two kinds of rounds. In an odd one, a shard accepts misfits and lists them. When no shard
+//! lists any, the catalog starts an even round, in which such writes wait. A shard that has no misfit then cannot gain
+//! one, so the index becomes ready once all have said so. Otherwise the next odd round lets the writes through.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use borough_proto::wire::{self, IndexState};
+
+use super::Index;
+use super::rows::ParsedKey;
+use super::tasks::BAD_VALUE;
+use crate::store::StoreError;
+use crate::{Apply, View, keys};
+
+/// What happens to the write of a misfit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    Accept,
+    Hold,
+    Refuse,
+}
+
+impl Index {
+    pub(super) fn rule(&self) -> Rule {
+        if self.info.round == 0 || self.info.state() == IndexState::Ready {
+            Rule::Refuse
+        } else if self.info.round.is_multiple_of(2) {
+            Rule::Hold
+        } else {
+            Rule::Accept
+        }
+    }
+
+    /// A replica that lags can still be in such a state when the map says that the index is ready.
+    pub(super) fn may_lack_documents(&self) -> bool {
+        match self.rule() {
+            Rule::Accept => true,
+            Rule::Hold => self.violations > 0 || self.info.awaits_prepares,
+            Rule::Refuse => false,
+        }
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Rounds only rise, because the leader's map may be older than its predecessor's.
+    pub(super) fn enter_round(&mut self, mut index: Index, next: &wire::IndexRound) {
+        if index.dropped || index.info.state() == IndexState::Ready || next.round < index.info.round {
+            return;
+        }
+        let is_new = std::mem::replace(&mut index.info.round, next.round) < next.round;
+        if next.ready {
+            index.info.set_state(IndexState::Ready);
+        }
+        let holds = index.rule() == Rule::Hold;
+        if holds && is_new {
+            index.defined_at = self.entry;
+        }
+        index.info.awaits_prepares =
+            holds && self.transactions.prepared.values().any(|prepared| prepared.entry < index.defined_at);
+        self.store_index(index);
+    }
+
+    /// Lists a document that the backfill has passed as a misfit, or ends that.
+    pub(super) fn list_misfit(
+        &mut self,
+        index: &Index,
+        document: &[u8],
+        is_misfit: bool,
+    ) -> Result<(), StoreError> {
+        if index.rule() == Rule::Refuse || !(index.built || *document <= *index.cursor) {
+            return Ok(());
+        }
+        let key = keys::scoped(keys::VIOLATION, index.info.id, document);
+        let was_listed = self.overlay.get(&key)?.is_some();
+        if is_misfit {
+            self.overlay.put(key, BAD_VALUE);
+        } else if was_listed {
+            self.overlay.remove(key);
+        }
+        if was_listed != is_misfit {
+            if self.overlay.in_unit {
+                self.indexes_before.get_or_insert_with(|| Arc::clone(&self.indexes));
+            }
+            let violations = index.violations.saturating_add_signed(if is_misfit { 1 } else { -1 });
+            self.store_index(Index { violations, ..index.clone() });
+        }
+        Ok(())
+    }
+
+    /// Whether a document that the leader has found repaired may have become a misfit since.
+    pub(super) fn may_be_misfit(&self, index: &Index, document: &[u8]) -> Result<bool, StoreError> {
+        if index.rule() == Rule::Refuse {
+            return Ok(false);
+        }
+        // A prepared transaction can keep a document that has expired meanwhile.
+        let is_locked = self.transactions.conflicts(document, false);
+        match self.stored(document)?.filter(|record| is_locked || record.is_visible(self.header.time_ms)) {
+            Some(record) => Ok(ParsedKey::parse(document)?.rows(&index.info, &record).is_err()),
+            None => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Keeps index rows and counts equal to the documents, in the batch that changes them (I13).
+
+use std::sync::Arc;
+
+use borough_proto::index::path::find;
+use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows};
+use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
+use bytes::Bytes;
+use prost::Message;
+
+use super::misfits::Rule;
+use super::{Index, number};
+use crate::fault::defect::{self, Defect};
+use crate::record::Record;
+use crate::store::StoreError;
+use crate::{Apply, View, damaged, keys, status};
+
+/// The value of a row.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct RowRecord {
+    /// Where the document's hash starts in the row's key.
+    #[prost(uint32, tag = "1")]
+    pub document_at: u32,
+    /// The document's deadline, so that counts need not read it.
+    #[prost(uint64, optional, tag = "2")]
+    pub expires_ms: Option<u64>,
+}
+
+/// A document's parsed storage key.
+pub(super) struct ParsedKey<'a> {
+    key: &'a [u8],
+    pub collection: u32,
+    id: &'a str,
+    sort: Option<&'a str>,
+}
+
+impl<'a> ParsedKey<'a> {
+    pub fn parse(key: &'a [u8]) -> Result<Self, StoreError> {
+        let parsed = keys::parse_collection(key).zip(keys::parse_document_key(key));
+        let (collection, (id, sort)) =
+            parsed.ok_or_else(|| damaged("document key", &"missing document id"))?;
+        Ok(Self { key, collection, id, sort })
+    }
+
+    pub fn rows(&self, index: &IndexInfo, record: &Record) -> Result<Vec<Placed>, BadValue> {
+        rows(index, Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body })
+    }
+
+    /// The key and value under which `row` is stored.
+    pub fn entry(&self, index: &IndexInfo, row: &Placed, expires_ms: Option<u64>) -> (Bytes, Bytes) {
+        let partition = if index.partition_scope { partition_prefix(self.id) } else { Vec::new() };
+        let document = keys::unscoped(self.key);
+        let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, row.values(), document].concat();
+        let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
+        (key.into(), RowRecord { document_at, expires_ms }.encode_to_vec().into())
+    }
+
+    /// The changes of the claims that `row` needs.
+    pub fn changes(&self, index: &IndexInfo, row: &Placed, kind: Kind) -> Vec<wire::ValueChange> {
+        let change = |claim| wire::ValueChange {
+            claim: Some(claim),
+            owner: keys::parse_key(self.key),
+            kind: kind.into(),
+        };
+        claims_of_row(index, self.id, self.sort, row).map(change).collect()
+    }
+}
+
+fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
+    wire::OpReply { index: index.id, field, ..status(OpStatus::BadValue) }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Returns a refusal if a value that changes does not fit an index, unless that accepts misfits.
+    pub(crate) fn update_indexes(
+        &mut self,
+        key: &Bytes,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.indexes));
+        let mut refusal = None;
+        for index in indexes.of(subject.collection) {
+            if !index.is_counter() {
+                let violation = self.update_row(index, &subject, old, new)?;
+                // A deleted index refuses nothing, although it is maintained until every shard has closed it.
+                refusal = refusal.or(violation.filter(|_| !indexes.closed().contains(index.info.id)));
+            } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
+                self.add_to_count(index.info.id, if new.is_some() { 1 } else { -1 })?;
+            }
+        }
+        Ok(refusal)
+    }
+
+    fn update_row(
+        &mut self,
+        state: &Index,
+        subject: &ParsedKey<'_>,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let index = &state.info;
+        // An expired document has released its values, although its row stays until it is swept.
+        let live =
+            old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
+        let [before, computed] =
+            [old, new].map(|record| record.map_or(Ok(Vec::new()), |record| subject.rows(index, record)));
+        if before.is_err() || computed.is_err() {
+            self.list_misfit(state, subject.key, computed.is_err())?;
+        }
+        let (before, after) = (before.unwrap_or_default(), computed.as_deref().unwrap_or_default());
+        for row in before.iter().filter(|row| !after.contains(row)) {
+            self.remove_row(index, subject, row);
+        }
+        let Some(new) = new else { return Ok(None) };
+        for row in after {
+            let same = before.contains(row);
+            if !same || old.is_some_and(|old| old.expires_ms != new.expires_ms) {
+                let (key, value) = subject.entry(index, row, new.expires_ms);
+                self.overlay.put(key, value);
+            }
+            let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
+            self.changes.extend(subject.changes(index, row, kind));
+        }
+        // A document that is older than the index stays writable until it is repaired.
+        let untouched = |old: &Record| {
+            index.fields.iter().all(|field| find(&old.body, &field.path) == find(&new.body, &field.path))
+        };
+        Ok(computed.err().and_then(|bad| match state.rule() {
+            Rule::Accept => None,
+            Rule::Hold | Rule::Refuse if live.is_some_and(untouched) => None,
+            Rule::Hold => Some(wire::OpReply { index: index.id, ..status(OpStatus::Blocked) }),
+            Rule::Refuse => Some(bad_value(index, bad)),
+        }))
+    }
+
+    fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Placed) {
+        if !defect::has(Defect::RowLeftBehind) {
+            self.overlay.remove(subject.entry(index, row, None).0);
+        }
+        let changes = subject.changes(index, row, Kind::Released);
+        for claim in changes.iter().flat_map(|change| &change.claim) {
+            self.overlay.put(keys::released(&keys::stored_key(claim)), self.entry.encode_to_vec().into());
+        }
+        self.changes.extend(changes);
+    }
+
+    pub(super) fn add_to_count(&mut self, counter: u32, documents: i64) -> Result<(), StoreError> {
+        let key = keys::scoped(keys::COUNT, counter, &[]);
+        let count = number(self.overlay.get(&key)?)?.saturating_add_signed(documents);
+        self.overlay.put(key, count.encode_to_vec().into());
+        Ok(())
+    }
+
+    /// Treats the document's current value as new, so that it is validated and claimed.
+    pub(crate) fn reindex(
+        &mut self,
+        id: u32,
+        key: &[u8],
+        record: &Record,
+    ) -> Result<wire::OpReply, StoreError> {
+        let subject = ParsedKey::parse(key)?;
+        if let Some(index) = self.indexes.get(subject.collection, id) {
+            match subject.rows(&index.info, record) {
+                Ok(rows) => {
+                    self.changes
+                        .extend(rows.iter().flat_map(|row| subject.changes(&index.info, row, Kind::Gained)));
+                }
+                Err(bad) => return Ok(bad_value(&index.info, bad)),
+            }
+        }
+        Ok(status(OpStatus::Checked))
+    }
+}

@@ -1,0 +1,361 @@
+//! A node's part of a query: merges ranges of rows from one or more shards by rank, tests the filter and cuts out the fields.
+//!
+//! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
+//! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use borough_proto::index::row::invert;
+use borough_proto::index::search::Refinement;
+use borough_proto::index::{Invalid, global};
+use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
+use borough_proto::wire;
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::rows::RowRecord;
+use super::{Index, Indexes};
+use crate::apply::bytes_u64;
+use crate::fault::defect::{self, Defect};
+use crate::record::Record;
+use crate::store::{KeyRange, Scan, StoreError};
+use crate::txn::Table;
+use crate::{View, damaged, decode_document, keys, read};
+
+/// Searching this many bytes of a document counts as one more step of a chunk.
+const STEP_BYTES: u64 = 256;
+
+/// A request that was checked.
+#[derive(Debug)]
+pub struct Selector {
+    pub scan: wire::IndexScan,
+    select: wire::Select,
+    refinement: Refinement,
+    runs: Vec<Run>,
+    /// The request had no `select`. Its work is not bounded, and its reply has `more` in place of `resume`.
+    is_range: bool,
+}
+
+/// The rows that start with one combination of the choices.
+#[derive(Debug)]
+struct Run {
+    prefix: Vec<u8>,
+    /// Takes the place of the prefix in a row's rank.
+    rank: Vec<u8>,
+    range: KeyRange,
+    /// Its rows are global, so what follows the prefix is a sort key.
+    is_global: bool,
+}
+
+impl Selector {
+    /// # Errors
+    /// When `select` is malformed or past the limits.
+    pub fn new(scan: wire::IndexScan, mut select: wire::Select) -> Result<Self, Invalid> {
+        let mut combinations: Vec<Vec<(&wire::Choice, &Bytes)>> = vec![Vec::new()];
+        for choice in &select.choices {
+            if combinations.len().saturating_mul(choice.values.len()) > IN_VALUES_MAX {
+                return Err(Invalid::new(
+                    "filter",
+                    format!("names more than {IN_VALUES_MAX} ranges of the index"),
+                ));
+            }
+            let mut longer = Vec::new();
+            for earlier in &combinations {
+                longer.extend(
+                    choice.values.iter().map(|value| [earlier.as_slice(), &[(choice, value)]].concat()),
+                );
+            }
+            combinations = longer;
+        }
+        let runs = combinations
+            .into_iter()
+            .filter_map(|chosen| Run::new(&scan, chosen, select.after.as_ref()))
+            .collect();
+        select.rows_max = select.rows_max.min(QUERY_ROWS_MAX);
+        select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
+        Ok(Self { refinement: Refinement::new(&select)?, scan, select, runs, is_range: false })
+    }
+
+    /// A page of the rows from `scan.start` to `scan.end`.
+    pub fn of_range(scan: wire::IndexScan) -> Self {
+        let runs = Run::new(&scan, Vec::new(), None).into_iter().collect();
+        let select = wire::Select { rows_max: u32::MAX, bytes_max: u32::MAX, ..Default::default() };
+        Self { scan, select, refinement: Refinement::default(), runs, is_range: true }
+    }
+
+    /// The number of ranges in each shard.
+    pub fn ranges(&self) -> usize {
+        self.runs.len()
+    }
+
+    /// Whether its first steps are few and short enough for a thread of the runtime.
+    pub fn is_light(&self) -> bool {
+        self.runs.len() <= 128 && self.refinement.tested_fields() <= 4
+    }
+
+    /// Whether a replica with these indexes can answer.
+    pub fn is_served_by(&self, indexes: &Indexes) -> bool {
+        let wire::IndexScan { collection, index, global, .. } = self.scan;
+        let is_open = |index: &Arc<Index>| index.info.global && !index.info.closed;
+        indexes.can_scan(&self.scan) && (!global || indexes.get(collection, index).is_some_and(is_open))
+    }
+
+    /// The transactions that lock what it may read, and whether they write.
+    pub fn holders(&self, table: &Table) -> Vec<(wire::Txn, bool)> {
+        if !self.scan.global {
+            return table.holders_in(keys::collection_range(self.scan.collection));
+        }
+        let runs = self.runs.iter().filter(|_| !defect::has(Defect::ReadPastGlobalRow));
+        runs.flat_map(|run| table.holders_in(run.range.clone())).collect()
+    }
+}
+
+impl Run {
+    /// `None` if nothing of it is left `after` that rank.
+    fn new(
+        scan: &wire::IndexScan,
+        mut chosen: Vec<(&wire::Choice, &Bytes)>,
+        after: Option<&Bytes>,
+    ) -> Option<Self> {
+        let (is_global, mut values) = (scan.global, chosen.iter().map(|&(_, value)| value));
+        let mut prefix: Vec<u8> = match scan.index {
+            index if is_global => keys::partition(index, &global::id_of(values.next()?)?, 0).into(),
+            0 => keys::collection(scan.collection).into(),
+            index => keys::scoped(keys::ROW, index, &[]).into(),
+        };
+        values.for_each(|value| prefix.extend_from_slice(&stored(value, is_global)));
+        chosen.retain(|(choice, _)| choice.rank.is_some());
+        chosen.sort_by_key(|(choice, _)| choice.rank);
+        let mut rank: Vec<u8> = Vec::new();
+        for (choice, value) in chosen {
+            let mut value = value.to_vec();
+            if choice.inverted {
+                invert(&mut value);
+            }
+            rank.extend(value);
+        }
+        let key = |rest: &[u8]| Bytes::from([&prefix[..], &stored(rest, is_global)[..]].concat());
+        let (mut start, mut end) = (scan.start.to_vec(), (!scan.end.is_empty()).then(|| scan.end.to_vec()));
+        if let Some(after) = after {
+            match after.strip_prefix(rank.as_slice()) {
+                Some(rest) if scan.reverse => {
+                    end = Some(end.filter(|end| end.as_slice() < rest).unwrap_or_else(|| rest.to_vec()))
+                }
+                Some(rest) => start = start.max([rest, &[0]].concat()),
+                None if (rank.as_slice() > &after[..]) == scan.reverse => return None,
+                None => {}
+            }
+        }
+        let end = end.map_or_else(|| keys::after_prefix(&prefix), |end| Bound::Excluded(key(&end)));
+        let range = (Bound::Included(key(&start)), end);
+        (!read::is_empty(&range)).then_some(Self { prefix, rank, range, is_global })
+    }
+
+    fn rank_of(&self, key: &Bytes) -> Bytes {
+        let rest = key.slice(self.prefix.len().min(key.len())..);
+        let rest = if self.is_global { Bytes::from(global::from_sort(&rest)) } else { rest };
+        if self.rank.is_empty() { rest } else { [&self.rank[..], &rest[..]].concat().into() }
+    }
+
+    /// The part of the range that starts with the row of this rank.
+    fn range_from(&self, rank: &[u8], reverse: bool) -> KeyRange {
+        let rest = stored(rank.get(self.rank.len()..).unwrap_or_default(), self.is_global);
+        let key = Bound::Included([&self.prefix[..], &rest[..]].concat().into());
+        if reverse { (self.range.0.clone(), key) } else { (key, self.range.1.clone()) }
+    }
+}
+
+/// A part of a position as it appears in a row's key.
+fn stored(position: &[u8], is_global: bool) -> Cow<'_, [u8]> {
+    if is_global { Cow::Owned(global::to_sort(position).into_bytes()) } else { Cow::Borrowed(position) }
+}
+
+/// A run in one shard: their numbers.
+type Source = (usize, usize);
+
+/// The sources that the current chunk has read from, each with its next row.
+type Open<'a> = BTreeMap<Source, ((Bytes, Bytes), Scan<'a>)>;
+
+/// The rank of a source's next row. The greatest is the first in the order of the scan.
+#[derive(Debug, PartialEq, Eq)]
+struct Head {
+    rank: Bytes,
+    source: Source,
+    reverse: bool,
+}
+
+impl Ord for Head {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let order = self.rank.cmp(&other.rank).then_with(|| self.source.cmp(&other.source));
+        if self.reverse { order } else { order.reverse() }
+    }
+}
+
+impl PartialOrd for Head {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// One shard's part in a merge.
+#[derive(Debug, Default)]
+pub struct Part {
+    now_ms: u64,
+    /// Its items in the reply.
+    pub items: u64,
+    /// The latest deadline among the expired documents that were skipped, or 0.
+    pub newest_deadline: u64,
+}
+
+/// A selection in progress.
+#[derive(Debug)]
+pub struct Merge {
+    pub selector: Arc<Selector>,
+    pub parts: Vec<Part>,
+    /// The number of sources whose first row was read.
+    started: usize,
+    heads: BinaryHeap<Head>,
+    /// The rank of the last row that was taken.
+    last: Option<Bytes>,
+    reply_bytes: u64,
+    pub reply: wire::IndexScanReply,
+}
+
+impl Merge {
+    /// Over as many shards as there are `times`, at each of which that shard is read.
+    pub fn new(selector: Arc<Selector>, times: impl IntoIterator<Item = u64>) -> Self {
+        let parts = times.into_iter().map(|now_ms| Part { now_ms, ..Part::default() }).collect();
+        let reply = wire::IndexScanReply { selected: !selector.is_range, ..Default::default() };
+        Self { selector, parts, started: 0, heads: BinaryHeap::new(), last: None, reply_bytes: 0, reply }
+    }
+
+    /// Reads from one view for each shard while `may_go_on` accepts the number of steps taken, and says whether the
+    /// reply is complete.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    pub fn advance<V: View + ?Sized>(
+        &mut self,
+        views: &[&V],
+        may_go_on: impl Fn(u64) -> bool,
+    ) -> Result<bool, StoreError> {
+        let (selector, mut open) = (Arc::clone(&self.selector), Open::new());
+        let (reverse, bytes_before) = (selector.scan.reverse, self.reply.bytes_read);
+        let (runs, mut taken) = (selector.runs.len().max(1), 0);
+        while may_go_on(taken + (self.reply.bytes_read - bytes_before) / STEP_BYTES) {
+            taken += 1;
+            let next = (self.started / runs, self.started % runs);
+            if let Some((&view, run)) = views.get(next.0).zip(selector.runs.get(next.1)) {
+                self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
+                self.started += 1;
+                continue;
+            }
+            let Some(Head { rank, source, .. }) = self.heads.pop() else { return Ok(true) };
+            let Some((&view, run)) = views.get(source.0).zip(selector.runs.get(source.1)) else { continue };
+            let Some(((key, value), rest)) = open.remove(&source) else {
+                self.follow(source, view.scan(run.range_from(&rank, reverse), reverse), &mut open)?;
+                continue;
+            };
+            // The rows of one document's elements have the same rank.
+            if self.last.as_ref() != Some(&rank) {
+                if !selector.is_range && self.last.is_some() && self.is_full() {
+                    self.reply.resume = self.last.take();
+                    return Ok(true);
+                }
+                self.take((source.0, view), &rank, &key, value)?;
+                if self.reply.more {
+                    return Ok(true);
+                }
+                self.last = Some(rank);
+            }
+            self.reply.rows_read += 1;
+            self.follow(source, rest, &mut open)?;
+        }
+        Ok(false)
+    }
+
+    /// Enters the next of `rows` into the merge.
+    fn follow<'a>(
+        &mut self,
+        source: Source,
+        mut rows: Scan<'a>,
+        open: &mut Open<'a>,
+    ) -> Result<(), StoreError> {
+        if let Some((row, run)) = rows.next().transpose()?.zip(self.selector.runs.get(source.1)) {
+            self.heads.push(Head { rank: run.rank_of(&row.0), source, reverse: self.selector.scan.reverse });
+            open.insert(source, (row, rows));
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        let Selector { scan, select, .. } = &*self.selector;
+        let (items_max, bytes_max) = read::page_limits(scan.limit, scan.limit_bytes);
+        let items_max = if select.ranks_only { scan.limit as usize } else { items_max };
+        self.reply.rows_read >= u64::from(select.rows_max)
+            || self.reply.bytes_read >= u64::from(select.bytes_max)
+            || (!scan.count && (self.reply.items.len() >= items_max || self.reply_bytes > bytes_max))
+    }
+
+    /// Adds a row to the reply if its document matches.
+    fn take<V: View + ?Sized>(
+        &mut self,
+        (shard, view): (usize, &V),
+        rank: &Bytes,
+        key: &Bytes,
+        value: Bytes,
+    ) -> Result<(), StoreError> {
+        let is_full = self.selector.is_range && self.is_full();
+        let Selector { scan, select, refinement, .. } = &*self.selector;
+        let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
+        let (row, record) = if scan.index == 0 || scan.global {
+            let expires_ms = Record::decode(&value)?.expires_ms;
+            (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms }, Some(value))
+        } else {
+            (RowRecord::decode(value).map_err(|error| damaged("index row", &error))?, None)
+        };
+        let rest = key.get(row.document_at as usize..).unwrap_or_default();
+        if scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash)) {
+            return Ok(());
+        }
+        if let Some(deadline) = row.expires_ms.filter(|&deadline| deadline <= part.now_ms) {
+            part.newest_deadline = part.newest_deadline.max(deadline);
+            return Ok(());
+        }
+        if is_full {
+            self.reply.more = true;
+            return Ok(());
+        }
+        let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
+        let (mut document, mut owner) = (None, Bytes::new());
+        if let Some(claim) = record.as_ref().filter(|_| scan.global) {
+            owner = Record::decode(claim)?.body;
+        } else if tested > 0 || is_sent || record.is_some() {
+            let stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
+            let record = match record {
+                Some(record) => record,
+                None => view.get(&stored)?.ok_or_else(|| damaged("index row", &"its document is missing"))?,
+            };
+            self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
+            let whole = decode_document(&stored, &record)?;
+            if !refinement.matches(&whole) {
+                return Ok(());
+            }
+            document = is_sent.then(|| refinement.project(whole));
+        }
+        if scan.count {
+            self.reply.count += 1;
+        } else {
+            self.reply_bytes += bytes_u64(
+                rank.len() + owner.len() + document.as_ref().map_or(0, |document| document.body.len()),
+            );
+            part.items += 1;
+            self.reply.items.push(wire::IndexItem { position: rank.clone(), document, owner });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,252 @@
+//! Defining, backfilling and dropping indexes. These entries share the log with writes, so no write can slip past a build.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use borough_proto::index::row::Placed;
+use borough_proto::key::hash_id;
+use borough_proto::wire::{self, index_task::Task};
+use bytes::Bytes;
+use prost::Message;
+
+use super::rows::ParsedKey;
+use super::{Index, number};
+use crate::apply::bytes_u64;
+use crate::record::Record;
+use crate::store::{KeyRange, StoreError};
+use crate::{Apply, View, keys, read};
+
+/// Records that one entry removes of a dropped index. All replicas must agree on it.
+const DROP_KEYS_MAX: usize = 1000;
+/// Bytes of documents after which the leader ends a backfill step.
+const STEP_BYTES_MAX: usize = 2 << 20;
+/// Violations that a shard reports by name.
+const EXAMPLES_MAX: usize = 100;
+/// Values of `w` records.
+const DUPLICATE: Bytes = Bytes::from_static(b"d");
+pub(super) const BAD_VALUE: Bytes = Bytes::from_static(b"v");
+
+impl Index {
+    /// The documents that the backfill has yet to read.
+    fn remaining(&self) -> KeyRange {
+        let (first, end) = keys::collection_range(self.info.collection);
+        (if self.cursor.is_empty() { first } else { Bound::Excluded(self.cursor.clone()) }, end)
+    }
+}
+
+/// The next backfill step, and the keys of its documents: at most `limit`.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn next_backfill<V: View + ?Sized>(
+    view: &V,
+    index: &Index,
+    limit: usize,
+) -> Result<(wire::Backfill, Vec<Bytes>), StoreError> {
+    let mut step = wire::Backfill { index: index.info.id, after: index.cursor.clone(), ..Default::default() };
+    let (mut documents, mut bytes) = (Vec::new(), 0);
+    // Each document has many rows.
+    let limit = if index.info.fields.iter().any(|field| field.array) { limit.div_ceil(5) } else { limit };
+    for entry in view.scan(index.remaining(), false) {
+        if documents.len() >= limit || bytes >= STEP_BYTES_MAX {
+            step.through = documents.last().cloned();
+            break;
+        }
+        let (key, record) = entry?;
+        bytes += record.len();
+        documents.push(key);
+    }
+    Ok((step, documents))
+}
+
+/// Up to `limit` documents after the key `after` that violate an index, each with whether it is a duplicate.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn violations<V: View + ?Sized>(
+    view: &V,
+    index: u32,
+    after: &[u8],
+    limit: usize,
+) -> Result<Vec<(Bytes, bool)>, StoreError> {
+    let key = |rest| keys::scoped(keys::VIOLATION, index, rest);
+    let entries = view.scan((Bound::Excluded(key(after)), keys::after_prefix(&key(&[]))), false).take(limit);
+    entries.map(|entry| entry.map(|(key, why)| (key.slice(keys::SCOPE_BYTES..), why == DUPLICATE))).collect()
+}
+
+/// The keys of up to `limit` claims of an index whose values were released in this shard.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn released_claims<V: View + ?Sized>(
+    view: &V,
+    index: u32,
+    limit: usize,
+) -> Result<Vec<Bytes>, StoreError> {
+    let entries = view.scan(keys::prefixed(&keys::released(&keys::collection(index))), false);
+    entries.take(limit).map(|entry| Ok(entry?.0.slice(1..))).collect()
+}
+
+/// The report on `index` in `shard`.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn progress<V: View + ?Sized>(
+    view: &V,
+    index: &Index,
+    shard: &wire::ShardInfo,
+) -> Result<wire::IndexProgress, StoreError> {
+    // Documents are read in hash order, so the cursor's hash says which part is done.
+    let reached = keys::parse_document_key(&index.cursor).map_or(shard.last, |(id, _)| hash_id(id));
+    let width = |last: u64| u128::from(last.saturating_sub(shard.first)) + 1;
+    let mut progress = wire::IndexProgress {
+        index: index.info.id,
+        built: index.built,
+        bytes_done: index.bytes,
+        bytes_total: u64::try_from(u128::from(index.bytes) * width(shard.last) / width(reached))
+            .unwrap_or(index.bytes),
+        violations: index.violations,
+        round: index.info.round.saturating_sub(index.info.awaits_prepares.into()),
+        ..Default::default()
+    };
+    for (key, duplicate) in violations(view, index.info.id, &[], EXAMPLES_MAX)? {
+        let Some((id, sort)) = keys::parse_document_key(&key) else { continue };
+        let list = if duplicate { &mut progress.duplicates } else { &mut progress.bad_values };
+        list.push(sort.map_or_else(|| id.to_owned(), |sort| format!("{id}/{sort}")));
+    }
+    Ok(progress)
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(crate) fn index_task(&mut self, task: &Task) -> Result<(), StoreError> {
+        let find = |id| self.indexes.all().find(|index| index.info.id == id).map(|index| Index::clone(index));
+        match task {
+            Task::Define(info) => {
+                if find(info.id).is_none() {
+                    self.store_index(Index {
+                        info: info.clone(),
+                        defined_at: self.entry,
+                        ..Index::default()
+                    });
+                }
+                Ok(())
+            }
+            Task::Backfill(step) => find(step.index).map_or(Ok(()), |index| self.backfill(index, step)),
+            Task::Repaired(repaired) => {
+                find(repaired.index).map_or(Ok(()), |index| self.clear_violations(index, &repaired.documents))
+            }
+            Task::Round(next) => {
+                if let Some(index) = find(next.index) {
+                    self.enter_round(index, next);
+                }
+                Ok(())
+            }
+            Task::Drop(id) => find(*id).map_or(Ok(()), |index| self.drop_index(index)),
+            Task::ClaimsCleaned(cleaned) => cleaned.claims.iter().try_for_each(|claim| {
+                let key = keys::released(claim);
+                if number(self.overlay.get(&key)?)? <= cleaned.checked_at {
+                    self.overlay.remove(key);
+                }
+                Ok(())
+            }),
+        }
+    }
+
+    pub(crate) fn store_index(&mut self, index: Index) {
+        self.header.has_tables = true;
+        self.overlay.put(keys::scoped(keys::INDEX, index.info.id, &[]), index.encode_to_vec().into());
+        Arc::make_mut(&mut self.indexes).insert(index);
+    }
+
+    /// Stops serving the global rows of a deleted index.
+    pub(crate) fn close_index(&mut self, id: u32) {
+        if let Some(mut index) = self.indexes.serving_global_rows(id).cloned() {
+            index.info.closed = true;
+            self.store_index(index);
+        }
+    }
+
+    fn backfill(&mut self, mut index: Index, step: &wire::Backfill) -> Result<(), StoreError> {
+        let (start, end) = index.remaining();
+        let range = (start, step.through.clone().map_or(end, Bound::Included));
+        let within = step
+            .through
+            .as_ref()
+            .is_none_or(|key| keys::parse_collection(key) == Some(index.info.collection));
+        if index.built || index.dropped || index.cursor != step.after || !within || read::is_empty(&range) {
+            return Ok(());
+        }
+        let rows = self.overlay.first(range, usize::MAX, |key, record| {
+            let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
+            index.bytes += bytes_u64(record.body.len());
+            let entries = |rows: Vec<Placed>| {
+                rows.iter().map(|row| subject.entry(&index.info, row, record.expires_ms)).collect::<Vec<_>>()
+            };
+            let entry = subject.rows(&index.info, &record).map(entries);
+            Ok((key, entry))
+        })?;
+        if index.is_counter() {
+            self.add_to_count(index.info.id, i64::try_from(rows.len()).unwrap_or(i64::MAX))?;
+        }
+        let duplicates: BTreeSet<_> = step.duplicates.iter().collect();
+        for (document, entry) in rows {
+            if entry.is_err() || duplicates.contains(&document) {
+                let why = if entry.is_err() { BAD_VALUE } else { DUPLICATE };
+                self.overlay.put(keys::scoped(keys::VIOLATION, index.info.id, &document), why);
+                index.violations += 1;
+            }
+            for (key, value) in entry.unwrap_or_default() {
+                self.overlay.put(key, value);
+            }
+        }
+        self.store_index(Index {
+            cursor: step.through.clone().unwrap_or_default(),
+            built: step.through.is_none(),
+            ..index
+        });
+        Ok(())
+    }
+
+    fn clear_violations(&mut self, mut index: Index, documents: &[Bytes]) -> Result<(), StoreError> {
+        for document in documents {
+            let key = keys::scoped(keys::VIOLATION, index.info.id, document);
+            if self.overlay.get(&key)?.is_some() && !self.may_be_misfit(&index, document)? {
+                self.overlay.remove(key);
+                index.violations = index.violations.saturating_sub(1);
+            }
+        }
+        self.store_index(index);
+        Ok(())
+    }
+
+    /// Claims are left to the sweep of deleted collections.
+    fn drop_index(&mut self, index: Index) -> Result<(), StoreError> {
+        let id = index.info.id;
+        let scoped = |prefix| keys::scoped(prefix, id, &[]);
+        // In key order. The cursor lets each step skip the tombstones of the earlier ones.
+        let prefixes = [
+            keys::released(&keys::collection(id)),
+            scoped(keys::ROW),
+            scoped(keys::VIOLATION),
+            scoped(keys::COUNT),
+        ];
+        let cursor = if index.dropped { index.cursor.clone() } else { Bytes::new() };
+        let mut to_remove = Vec::new();
+        for prefix in prefixes {
+            let range = (Bound::Included(cursor.clone().max(prefix.clone())), keys::after_prefix(&prefix));
+            if !read::is_empty(&range) {
+                to_remove
+                    .extend(self.overlay.first(range, DROP_KEYS_MAX - to_remove.len(), |key, _| Ok(key))?);
+            }
+        }
+        if let Some(last) = to_remove.get(DROP_KEYS_MAX - 1) {
+            self.store_index(Index { dropped: true, cursor: last.clone(), ..index });
+        } else {
+            self.overlay.remove(scoped(keys::INDEX));
+            Arc::make_mut(&mut self.indexes).0.remove(&(index.info.collection, id));
+        }
+        to_remove.into_iter().for_each(|key| self.overlay.remove(key));
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! A target of a split or merge: installs pages, with their cursor in the same batch (I4), and inherits the rest.
+
+use borough_proto::wire;
+use bytes::Bytes;
+use prost::Message;
+
+use super::Phase;
+use crate::fault::defect::{self, Defect};
+use crate::index::Index;
+use crate::record::Record;
+use crate::store::StoreError;
+use crate::{Apply, View, keys};
+
+fn cursor_key(source: u32) -> Bytes {
+    keys::scoped(keys::COPY_CURSOR, source, &[])
+}
+
+/// How far the target has copied `source`.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn cursor<V: View + ?Sized>(view: &V, source: u32) -> Result<Bytes, StoreError> {
+    Ok(view.get(&cursor_key(source))?.unwrap_or_default())
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn create_target(&mut self, id: u64, create: &wire::CreateTarget) {
+        self.header.reshard = id;
+        self.header.set_phase(Phase::Filling);
+        for info in &create.indexes {
+            self.store_index(Index {
+                info: info.clone(),
+                defined_at: self.entry,
+                built: true,
+                ..Index::default()
+            });
+        }
+    }
+
+    /// A page that was read for an earlier cursor may hold older values than the target has.
+    pub(super) fn install_page(&mut self, page: &wire::CopyPage) -> Result<(), StoreError> {
+        let key = cursor_key(page.source);
+        if self.overlay.get(&key)?.unwrap_or_default() != page.after && !defect::has(Defect::InstallOldPage) {
+            return Ok(());
+        }
+        // Copies, so that the engine's buffer does not keep the whole entry in memory.
+        self.overlay.put(key, Bytes::copy_from_slice(&page.next));
+        for (number, record) in (0..).zip(&page.records) {
+            self.install_record(number, Bytes::copy_from_slice(&record.key), record.value.as_ref())?;
+        }
+        self.changes.clear();
+        Ok(())
+    }
+
+    fn install_record(&mut self, number: u32, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
+        match (key.first().copied(), value) {
+            (Some(keys::DOCUMENT), _) => {
+                let (old, new) = (self.stored(&key)?, value.map(Record::decode).transpose()?);
+                if old != new {
+                    self.replace(key, old.as_ref(), new.as_ref())?;
+                }
+            }
+            (Some(keys::CHANGE), _) => self.install_change(key, value)?,
+            (Some(keys::SUBSCRIPTION), _) => self.install_event(key, value)?,
+            // The target removes these two kinds by itself.
+            (Some(keys::IDEMPOTENCY), Some(value)) => self.install_key(number, key, value.clone(), true)?,
+            (Some(keys::RELEASED), Some(_)) => self.overlay.put(key, self.entry.encode_to_vec().into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish_target(&mut self, finish: &wire::FinishTarget) -> Result<(), StoreError> {
+        for source in &finish.sources {
+            if !defect::has(Defect::ReuseVersions) {
+                self.lift_above(source.position);
+            }
+            self.header.time_ms = self.header.time_ms.max(source.time_ms);
+            self.header.format = self.header.format.max(source.format);
+            self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(source.keys_evicted_ms);
+            self.close_deleted(&source.closed);
+        }
+        let hashes = finish.hashes.unwrap_or_default();
+        self.inherit_changes(hashes, &finish.sources)?;
+        self.inherit_queues(hashes, &finish.sources)?;
+        self.header.set_phase(Phase::Idle);
+        Ok(())
+    }
+}

@@ -1,0 +1,291 @@
+//! The sizes of collections and partitions, kept in the batch that changes their documents. Format 3.
+//!
+//! Collections are counted in memory and stored once per batch. Documents from before format 3 are added in key order,
+//! by entries that the leader proposes. A partition has a record only once a quota has needed its size. Splits and
+//! merges copy neither kind: a target counts documents as it installs them, and measures partitions again.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use borough_proto::format;
+use bytes::Bytes;
+use prost::Message;
+
+use super::apply::{Apply, bytes_u64};
+use super::overlay::Overlay;
+use super::record::{CLAIM, Record};
+use super::{Header, View, damaged, keys};
+use crate::store::StoreError;
+
+// All replicas must agree on these: they are part of the log's meaning.
+/// What one entry reads to measure collections, and to measure partitions.
+const COLLECTIONS_STEP_BYTES: u64 = 512 << 10;
+pub(super) const PARTITIONS_STEP_BYTES: u64 = 8 << 20;
+/// Reading a document costs as much as this many of its bytes.
+const READ_OVERHEAD_BYTES: u64 = 1 << 10;
+
+/// What a collection has in a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Usage {
+    /// Includes expired documents that no sweep has removed yet.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// Its partitions that have a record. Without any, writes do not look for one.
+    #[prost(uint64, tag = "2")]
+    partitions: u64,
+    /// Its change records of format 3 that are not trimmed yet.
+    #[prost(uint64, tag = "3")]
+    pub changes_bytes: u64,
+}
+
+/// The record of a partition.
+#[derive(Clone, PartialEq, Message)]
+struct PartitionSize {
+    #[prost(uint64, tag = "1")]
+    bytes: u64,
+    /// While it is being measured: the last document key that `bytes` includes.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    through: Option<Bytes>,
+}
+
+/// The decoded `S` and `T` records.
+#[derive(Debug, Default)]
+pub struct Sizes {
+    collections: BTreeMap<u32, Usage>,
+    /// Until [`Header::measured`]: the last document key that they include.
+    through: Bytes,
+    /// The collections that this batch has changed.
+    changed: Vec<u32>,
+    /// What the current unit has replaced, oldest first.
+    undo_log: Vec<(u32, Usage)>,
+    in_unit: bool,
+}
+
+impl Sizes {
+    pub fn load<V: View + ?Sized>(view: &V, header: &Header) -> Result<Self, StoreError> {
+        let mut sizes = Self::default();
+        if header.format < format::V3 {
+            return Ok(sizes);
+        }
+        for entry in view.scan(keys::prefixed(&[keys::COLLECTION_SIZE]), false) {
+            let (key, value) = entry?;
+            let id = key.last_chunk().ok_or_else(|| damaged("size record", &"missing collection id"))?;
+            sizes.collections.insert(u32::from_be_bytes(*id), decode(value)?);
+        }
+        sizes.through = view.get(&keys::MEASURED_THROUGH)?.unwrap_or_default();
+        Ok(sizes)
+    }
+
+    /// Each collection with its size.
+    pub fn all(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.collections.iter().map(|(&id, usage)| (id, usage.bytes))
+    }
+
+    pub(super) fn changed(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.changed.iter().map(|&id| (id, self.of(id).bytes))
+    }
+
+    pub(super) fn of(&self, collection: u32) -> Usage {
+        self.collections.get(&collection).copied().unwrap_or_default()
+    }
+
+    pub(super) fn edit(&mut self, collection: u32) -> &mut Usage {
+        if !self.changed.contains(&collection) {
+            self.changed.push(collection);
+        }
+        let usage = self.collections.entry(collection).or_default();
+        if self.in_unit {
+            self.undo_log.push((collection, *usage));
+        }
+        usage
+    }
+
+    pub(super) fn begin_unit(&mut self) {
+        self.in_unit = true;
+    }
+
+    pub(super) fn end_unit(&mut self, keep: bool) {
+        if !keep {
+            self.collections.extend(self.undo_log.iter().rev().copied());
+        }
+        self.undo_log.clear();
+        self.in_unit = false;
+    }
+
+    pub(super) fn write_back<V: View + ?Sized>(&mut self, overlay: &mut Overlay<'_, V>) {
+        for &id in &self.changed {
+            let (key, usage) = (collection_key(id), self.of(id));
+            if usage == Usage::default() {
+                self.collections.remove(&id);
+                overlay.remove(key);
+            } else {
+                overlay.put(key, usage.encode_to_vec().into());
+            }
+        }
+    }
+
+    pub(super) fn for_next_batch(mut self) -> Self {
+        self.changed.clear();
+        self
+    }
+}
+
+fn decode<M: Message + Default>(value: Bytes) -> Result<M, StoreError> {
+    M::decode(value).map_err(|error| damaged("size record", &error))
+}
+
+fn collection_key(collection: u32) -> Bytes {
+    keys::scoped(keys::COLLECTION_SIZE, collection, &[])
+}
+
+fn partition_key(partition: &[u8]) -> Bytes {
+    keys::with_prefix(keys::PARTITION_SIZE, partition)
+}
+
+/// Bytes of a document's id, sort key and body.
+pub(super) fn document_bytes(key: &[u8], body_bytes: usize) -> u64 {
+    bytes_u64(key.len().saturating_sub(keys::BEFORE_ID) + body_bytes)
+}
+
+/// What `record` adds to the size of its collection. Signed, because callers take differences.
+pub(super) fn size_of_record(key: &[u8], record: Option<&Record>) -> i64 {
+    let document = record.filter(|record| record.flags & CLAIM == 0);
+    document.map_or(0, |document| document_bytes(key, document.body.len()).cast_signed())
+}
+
+/// The recorded size of a collection or of the [`keys::partition`] within it, if it is complete.
+pub(super) fn recorded<V: View + ?Sized>(
+    view: &V,
+    collection: u32,
+    partition: Option<&[u8]>,
+) -> Result<Option<u64>, StoreError> {
+    if let Some(partition) = partition {
+        let size = view.get(&partition_key(partition))?.map(decode::<PartitionSize>).transpose()?;
+        return Ok(size.filter(|size| size.through.is_none()).map(|size| size.bytes));
+    }
+    if !super::load_header(view)?.measured {
+        return Ok(None);
+    }
+    decode::<Usage>(view.get(&collection_key(collection))?.unwrap_or_default()).map(|usage| Some(usage.bytes))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Called for each change of the document under `key`.
+    pub(super) fn resize(&mut self, key: &[u8], growth: i64) -> Result<(), StoreError> {
+        if growth == 0 || self.header.format < format::V3 {
+            return Ok(());
+        }
+        let Some(collection) = keys::parse_collection(key) else { return Ok(()) };
+        let is_counted = self.header.measured || *key <= *self.sizes.through;
+        let usage = self.sizes.edit(collection);
+        if is_counted {
+            usage.bytes = usage.bytes.saturating_add_signed(growth);
+        }
+        if usage.partitions == 0 {
+            return Ok(());
+        }
+        let partition = keys::partition_of(key);
+        if let Some(mut size) = self.partition_size(partition)?
+            && size.through.as_ref().is_none_or(|through| *key <= **through)
+        {
+            size.bytes = size.bytes.saturating_add_signed(growth);
+            self.store_partition_size(collection, partition, true, &size);
+        }
+        Ok(())
+    }
+
+    fn partition_size(&self, partition: &[u8]) -> Result<Option<PartitionSize>, StoreError> {
+        self.overlay.get(&partition_key(partition))?.map(decode).transpose()
+    }
+
+    /// An empty partition has no record, so none outlives its documents.
+    fn store_partition_size(
+        &mut self,
+        collection: u32,
+        partition: &[u8],
+        existed: bool,
+        size: &PartitionSize,
+    ) {
+        let exists = size.bytes > 0;
+        if exists {
+            self.overlay.put(partition_key(partition), size.encode_to_vec().into());
+        } else if existed {
+            self.overlay.remove(partition_key(partition));
+        }
+        if exists != existed {
+            let usage = self.sizes.edit(collection);
+            usage.partitions = usage.partitions.saturating_add_signed(if exists { 1 } else { -1 });
+        }
+    }
+
+    /// The size of a partition. `None` if `budget` ends before it is known; the next call continues there.
+    pub(super) fn measure_partition(
+        &mut self,
+        collection: u32,
+        partition: &[u8],
+        budget: &mut u64,
+    ) -> Result<Option<u64>, StoreError> {
+        let stored = self.partition_size(partition)?;
+        let existed = stored.is_some();
+        let (mut bytes, after) = match stored {
+            Some(PartitionSize { bytes, through: None }) => return Ok(Some(bytes)),
+            _ if *budget == 0 => return Ok(None),
+            Some(PartitionSize { bytes, through }) => (bytes, through),
+            None => (0, None),
+        };
+        let through = self.read_sizes(partition, after, budget, |_, size| bytes += size)?;
+        let size = PartitionSize { bytes, through };
+        self.store_partition_size(collection, partition, existed, &size);
+        Ok(size.through.is_none().then_some(bytes))
+    }
+
+    pub(super) fn skip_measuring_if_empty(&mut self) {
+        self.header.measured |= self.header.format >= format::V3
+            && self.header.document_bytes == 0
+            && self.sizes.through.is_empty();
+    }
+
+    /// Adds the next documents to the sizes of their collections.
+    pub(super) fn measure_collections(&mut self) -> Result<(), StoreError> {
+        if self.header.measured || self.header.format < format::V3 {
+            return Ok(());
+        }
+        let after = Some(self.sizes.through.clone()).filter(|through| !through.is_empty());
+        let (mut found, mut budget) = (BTreeMap::<u32, u64>::new(), COLLECTIONS_STEP_BYTES);
+        let through = self.read_sizes(&[keys::DOCUMENT], after, &mut budget, |key, size| {
+            *found.entry(keys::parse_collection(key).unwrap_or_default()).or_default() += size;
+        })?;
+        for (collection, bytes) in found {
+            self.sizes.edit(collection).bytes += bytes;
+        }
+        let key = Bytes::from_static(&keys::MEASURED_THROUGH);
+        match &through {
+            Some(through) => self.overlay.put(key, through.clone()),
+            None => self.overlay.remove(key),
+        }
+        self.header.measured = through.is_none();
+        self.sizes.through = through.unwrap_or_default();
+        Ok(())
+    }
+
+    /// Passes the documents under `prefix` to `add`. Returns the last one's key if `budget` ended the scan.
+    fn read_sizes(
+        &self,
+        prefix: &[u8],
+        after: Option<Bytes>,
+        budget: &mut u64,
+        mut add: impl FnMut(&[u8], u64),
+    ) -> Result<Option<Bytes>, StoreError> {
+        let (first, end) = keys::prefixed(prefix);
+        for entry in self.overlay.scan((after.map_or(first, Bound::Excluded), end)) {
+            let (key, value) = entry?;
+            let size = size_of_record(&key, Some(&Record::decode(&value)?)).unsigned_abs();
+            add(&key, size);
+            *budget = budget.saturating_sub(size + READ_OVERHEAD_BYTES);
+            if *budget == 0 {
+                return Ok(Some(Bytes::copy_from_slice(&key)));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,91 @@
+//! The last checks before a job goes to a worker or to the dead letters. Format 4.
+//!
+//! A change of a document reaches its job in the same batch. But a transaction is acknowledged before all of its shards
+//! have resolved it, and a document expires before the sweep removes it.
+
+use std::collections::BTreeSet;
+
+use borough_proto::format;
+use borough_proto::subscription::job;
+use borough_proto::time::Time;
+use borough_proto::wire::{self, ChangeRecord};
+
+use super::jobs::{document_key, source};
+use super::{COPY, Entry, Queue, key};
+use crate::apply::bytes_u64;
+use crate::store::StoreError;
+use crate::txn::Table;
+use crate::{Apply, View, changes, keys};
+
+/// The jobs whose documents a prepared transaction writes. It may have cancelled or postponed them already.
+#[derive(Debug, Default)]
+pub struct LockedJobs(BTreeSet<(u64, u64)>);
+
+impl LockedJobs {
+    pub fn new(transactions: &Table, queue: &Queue) -> Self {
+        if queue.queued_jobs == 0 {
+            return Self::default();
+        }
+        let locked = transactions.locked_in(keys::collection_range(queue.info.collection));
+        let written = locked.filter(|key| transactions.conflicts(key, false));
+        let jobs =
+            written.filter_map(|key| keys::parse_key(key)).map(|wire::DocumentKey { id, sort, .. }| {
+                let record = ChangeRecord { id, sort, ..Default::default() };
+                (record.id_hash(), job::digest(&record))
+            });
+        Self(jobs.collect())
+    }
+
+    pub(super) fn contains(&self, entry: &Entry) -> bool {
+        entry.job.is_some_and(|digest| self.0.contains(&(entry.hash, digest)))
+    }
+}
+
+/// What to do with an event that is next in line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Deliver,
+    /// Its document has expired.
+    Cancel,
+    /// It was queued at format 3, which could not read its time.
+    WaitUntil(u64),
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn locked_jobs(&self, queue: &Queue) -> LockedJobs {
+        if self.header.format < format::V4 {
+            return LockedJobs::default();
+        }
+        LockedJobs::new(&self.transactions, queue)
+    }
+
+    /// Judges an entry that is not locked, and adds the size of its document to `read_bytes`.
+    pub(super) fn verdict(
+        &self,
+        queue: &Queue,
+        entry: &Entry,
+        read_bytes: &mut u64,
+    ) -> Result<Verdict, StoreError> {
+        if self.header.format < format::V4 || entry.job.is_none() {
+            return Ok(Verdict::Deliver);
+        }
+        let Some(copy) = self.overlay.get(&key(COPY, queue.info.id, entry.event, entry.hash))? else {
+            return Ok(Verdict::Deliver);
+        };
+        let (record, now_ms) = (changes::decode::<ChangeRecord>(copy)?, self.header.time_ms);
+        let stored = self.stored(&document_key(&record))?;
+        *read_bytes += stored.as_ref().map_or(0, |stored| bytes_u64(stored.body.len()));
+        // A worker's own write changes the deadline, but not the job.
+        let expires_ms = stored.as_ref().map_or(record.expires_ms, |stored| stored.expires_ms);
+        if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+            return Ok(Verdict::Cancel);
+        }
+        let unread_ms = || {
+            let path = queue.info.not_before.as_deref().filter(|_| record.scheduled_ms.is_none())?;
+            let document = source(&record, record.after.as_ref().or(stored.as_ref().map(|it| &it.body))?);
+            let text = job::field_text(document, path).filter(|_| job::due_ms(document, path).is_none())?;
+            Time::parse_or_unix(&text).map(Time::unix_ms_ceil)
+        };
+        Ok(unread_ms().filter(|&due_ms| due_ms > now_ms).map_or(Verdict::Deliver, Verdict::WaitUntil))
+    }
+}

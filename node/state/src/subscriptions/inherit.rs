@@ -1,0 +1,89 @@
+//! The backlogs that a shard inherits in a split or merge.
+
+use borough_proto::format;
+use borough_proto::wire::{self, HashRange};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{ENTRY, Entry, Queue, Queues, WAITING, parse_key};
+use crate::store::StoreError;
+use crate::{Apply, View, changes, damaged};
+
+impl Queues {
+    /// A stored record as a target gets it: without a lease from before the last seek, whose position it will not know.
+    ///
+    /// # Errors
+    /// `Damaged`.
+    pub fn for_copy(&self, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+        match parse_key(key).filter(|(kind, ..)| *kind == ENTRY).and_then(|(_, id, ..)| self.get(id)) {
+            Some(queue) => Ok(queue.decode_entry(value)?.encode_to_vec().into()),
+            None => Ok(value),
+        }
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Installs or removes an entry, the copy of its record, or a waiting job. Until the end, a queue has only its id
+    /// and counters.
+    pub(crate) fn install_event(&mut self, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
+        if let Some((ENTRY, id, ..)) = parse_key(&key) {
+            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            queue.info.id = id;
+            if let Some(old) = self.overlay.get(&key)? {
+                let old = queue.decode_entry(old)?;
+                self.take_entry(&mut queue, &old)?;
+            }
+            if let Some(value) = value {
+                let entry = queue.decode_entry(value.clone())?;
+                self.add_entry(&mut queue, &Entry { listed: self.header.format >= format::V3, ..entry });
+            }
+            self.store_queue(queue);
+            return Ok(());
+        }
+        if let Some((WAITING, id, ..)) = parse_key(&key) {
+            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            queue.info.id = id;
+            self.install_waiting(&mut queue, key, value.cloned().map(changes::decode).transpose()?)?;
+            self.store_queue(queue);
+            return Ok(());
+        }
+        match value {
+            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
+            None => self.overlay.remove(key),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn inherit_queues(
+        &mut self,
+        hashes: HashRange,
+        sources: &[wire::SealedSource],
+    ) -> Result<(), StoreError> {
+        for source in sources {
+            for stored in &source.queues {
+                let from = Queue::decode(stored.clone()).map_err(|error| damaged("subscription", &error))?;
+                let mut queue =
+                    self.queues.get(from.info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+                // The older definition, so that the leader applies the newer one to all hashes.
+                if queue.info.revision == 0 || from.info.revision < queue.info.revision {
+                    queue.info = from.info;
+                }
+                if source.hashes.is_some_and(|own| hashes.contains(own.first)) {
+                    queue.missing += from.missing;
+                    queue.unreadable_times += from.unreadable_times;
+                    queue.unreadable_at_ms = queue.unreadable_at_ms.max(from.unreadable_at_ms);
+                }
+                queue.used_ms = queue.used_ms.max(from.used_ms);
+                queue.removed |= from.removed;
+                queue.installed |= from.installed;
+                if self.header.format >= format::V3 {
+                    // Each source of a merge had the whole limit to itself.
+                    queue.extra_bytes =
+                        if sources.len() > 1 { queue.bytes } else { from.extra_bytes.min(queue.bytes) };
+                }
+                self.store_queue(queue);
+            }
+        }
+        Ok(())
+    }
+}

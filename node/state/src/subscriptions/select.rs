@@ -1,0 +1,149 @@
+//! Chooses the events of a pull. The leader runs this before a pull is proposed, and apply runs it again.
+
+use std::collections::BTreeSet;
+
+use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
+use borough_proto::wire;
+
+use super::{Entry, LockedJobs, Queue, WINDOW, oldest_listed_ms};
+use crate::View;
+use crate::fault::defect::{self, Defect};
+use crate::store::StoreError;
+
+/// Dead letters in one log entry.
+const DEAD_LETTERS_MAX: usize = 100;
+/// When to look at a locked job again. An abort does not change the queue, so it wakes no waiting pull.
+const LOCKED_RETRY_MS: u64 = 50;
+
+/// What a pull finds.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// In order, each with the number of its next attempt.
+    pub ready: Vec<Entry>,
+    pub ready_bytes: u64,
+    /// Events that have failed their last attempt.
+    pub exhausted: Vec<Entry>,
+    /// Jobs that were cancelled during a lease that has ended.
+    pub cancelled: Vec<wire::Lease>,
+    pub leased: u64,
+    /// When the next lease or retry delay ends.
+    pub retry_at_ms: Option<u64>,
+    pub oldest_ms: Option<u64>,
+    pub(super) first: u64,
+}
+
+/// What `pull` would find at `now_ms` if no document were locked or expired.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn peek<V: View + ?Sized>(
+    view: &V,
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+) -> Result<Selection, StoreError> {
+    peek_unlocked(view, queue, pull, now_ms, &LockedJobs::default())
+}
+
+/// The same without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
+pub fn peek_unlocked<V: View + ?Sized>(
+    view: &V,
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+    locked: &LockedJobs,
+) -> Result<Selection, StoreError> {
+    let found = select(queue, pull, now_ms, locked, |limit| {
+        view.scan(queue.range(), false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
+    })?;
+    let oldest_ms = found.oldest_ms.into_iter().chain(oldest_listed_ms(view, queue)?).min();
+    Ok(Selection { oldest_ms, ..found })
+}
+
+/// Reads the whole window only if its start lacks a lease or enough ready events.
+pub(super) fn select(
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+    locked: &LockedJobs,
+    oldest: impl Fn(usize) -> Result<Vec<Entry>, StoreError>,
+) -> Result<Selection, StoreError> {
+    let limit = (queue.delivered as usize).saturating_add(pull.max as usize).clamp(1, WINDOW);
+    let entries = oldest(limit)?;
+    let selection = select_among(&entries, queue, pull, now_ms, locked);
+    let has_all_leases = entries.iter().filter(|entry| entry.lease != 0).count() as u64 >= queue.delivered;
+    if entries.len() < limit || limit == WINDOW || (has_all_leases && selection.fills(pull)) {
+        return Ok(selection);
+    }
+    Ok(select_among(&oldest(WINDOW)?, queue, pull, now_ms, locked))
+}
+
+/// An id is delivered only while none of its events is leased. Only its oldest event can fail an attempt, because
+/// workers do not get to the others.
+fn select_among(
+    entries: &[Entry],
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+    locked: &LockedJobs,
+) -> Selection {
+    let Some(oldest) = entries.first() else { return Selection::default() };
+    let mut selection =
+        Selection { first: oldest.event, oldest_ms: Some(oldest.stamp_ms), ..Selection::default() };
+    if queue.is_seeking() || queue.removed {
+        return selection;
+    }
+    let now_ms = if defect::has(Defect::ForgetLease) { now_ms.saturating_add(500) } else { now_ms };
+    let (mut blocked, mut started, mut exhausted_bytes) = (BTreeSet::new(), BTreeSet::new(), 0);
+    for entry in entries.iter().filter(|entry| entry.until_ms > now_ms) {
+        blocked.insert(entry.hash);
+        selection.leased += 1;
+        selection.retry_at(entry.until_ms);
+    }
+    for entry in entries {
+        if entry.cancelled {
+            selection.cancelled.extend((entry.until_ms <= now_ms).then(|| entry.last_lease()));
+            continue;
+        }
+        if blocked.contains(&entry.hash) {
+            continue;
+        }
+        let has_failed = started.insert(entry.hash) && entry.attempts > 0;
+        let backoff = || entry.until_ms.saturating_add(retry_delay_ms(queue, entry.attempts));
+        let due_ms = entry.retry_ms.unwrap_or_else(backoff);
+        if locked.contains(entry) {
+            blocked.insert(entry.hash);
+            selection.retry_at(now_ms.saturating_add(LOCKED_RETRY_MS));
+        } else if has_failed && (1..=entry.attempts).contains(&queue.info.max_attempts) {
+            blocked.insert(entry.hash);
+            if selection.exhausted.len() < DEAD_LETTERS_MAX && exhausted_bytes < u64::from(PAGE_BYTES_MAX / 2)
+            {
+                exhausted_bytes += entry.bytes;
+                selection.exhausted.push(*entry);
+            }
+        } else if (has_failed || entry.retry_ms.is_some()) && due_ms > now_ms {
+            blocked.insert(entry.hash);
+            selection.retry_at(due_ms);
+        } else if !selection.fills(pull) && queue.missing == 0 {
+            let attempts = if has_failed { entry.attempts.saturating_add(1) } else { 1 };
+            selection.ready_bytes += entry.bytes;
+            selection.ready.push(Entry { attempts, ..*entry });
+        }
+    }
+    selection
+}
+
+fn retry_delay_ms(queue: &Queue, failures: u32) -> u64 {
+    let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
+    queue.info.retry_delay_ms.saturating_mul(factor).min(RETRY_DELAY_MAX.as_secs() * 1000)
+}
+
+impl Selection {
+    fn fills(&self, pull: &wire::Pull) -> bool {
+        self.ready.len() >= pull.max as usize || self.ready_bytes >= pull.bytes_max.min(PAGE_BYTES_MAX.into())
+    }
+
+    fn retry_at(&mut self, time_ms: u64) {
+        self.retry_at_ms = Some(self.retry_at_ms.map_or(time_ms, |earlier| earlier.min(time_ms)));
+    }
+}

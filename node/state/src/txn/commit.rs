@@ -1,0 +1,129 @@
+//! The steps in the coordinator's shard: rehearse, commit, inquire and forget.
+
+use std::sync::Arc;
+
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, OpStatus, Txn};
+use prost::Message;
+
+use super::{Decision, Event, blocked, covers, in_state, operation_count};
+use crate::fault::defect::{self, Defect};
+use crate::index::Indexes;
+use crate::store::StoreError;
+use crate::{Apply, Header, View, begin, excess_returns, keys, refused_at};
+
+/// Predicts what a unit does to unique values, without changing anything. `None` if it would be refused or replayed.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn rehearse<V: View + ?Sized>(
+    view: &V,
+    header: Header,
+    indexes: Arc<Indexes>,
+    unit: &wire::Unit,
+) -> Result<Option<Vec<wire::ValueChange>>, StoreError> {
+    let mut apply = begin(view, header);
+    apply.indexes = indexes;
+    if let Some(idempotency) = &unit.idempotency
+        && apply.stored_outcome(idempotency, 0)?.is_some()
+    {
+        return Ok(None);
+    }
+    let succeeds = apply.run(&unit.ops)?.iter().all(wire::OpReply::succeeded);
+    Ok(succeeds.then_some(apply.changes))
+}
+
+/// The replies to all `count` operations of a transaction, if one of those at `positions` was refused.
+pub fn find_refusal(
+    count: usize,
+    positions: &[u32],
+    replies: &[wire::OpReply],
+) -> Option<Vec<wire::OpReply>> {
+    let is_cause = |reply: &wire::OpReply| !reply.succeeded() && reply.status() != OpStatus::Aborted;
+    let (number, cause) = replies.iter().enumerate().find(|(_, reply)| is_cause(reply))?;
+    if cause.status() == OpStatus::Blocked {
+        return Some(vec![cause.clone(); count]);
+    }
+    Some(refused_at(count, positions.get(number).map_or(0, |&position| position as usize), cause.clone()))
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn commit(
+        &mut self,
+        txn: Txn,
+        commit: &wire::Commit,
+        unit: &wire::Unit,
+        claims: &[wire::Claim],
+    ) -> Result<wire::UnitReply, StoreError> {
+        let aborted = self.header.time_ms > txn.expires_ms || self.transactions.decisions.contains_key(&txn);
+        if aborted || self.is_locked(unit)? {
+            return Ok(blocked(unit));
+        }
+        let is_own = |reply: &wire::OpReply| reply.status() == OpStatus::Unspecified;
+        let positions: Vec<u32> = (0..)
+            .zip(&commit.replies)
+            .filter(|(_, reply)| is_own(reply))
+            .map(|(position, _)| position)
+            .collect();
+        let before = self.begin_unit();
+        self.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
+        let own = self.run(&unit.ops)?;
+        let refusal = find_refusal(commit.replies.len(), &positions, &own);
+        let mut ops = commit.replies.clone();
+        ops.iter_mut().filter(|reply| is_own(reply)).zip(own).for_each(|(place, reply)| *place = reply);
+        if let Some(ops) = refusal.or_else(|| excess_returns(&ops)) {
+            self.end_unit(before, false);
+            return Ok(wire::UnitReply { ops, ..Default::default() });
+        }
+        let (changes, conflicts) = (std::mem::take(&mut self.changes), self.claim(claims)?);
+        let claimed = conflicts.is_empty() && covers(&commit.expected, &changes);
+        self.end_unit(before, claimed);
+        if !claimed {
+            let step = wire::StepReply { changes, conflicts, ..Default::default() };
+            return Ok(wire::UnitReply { step: Some(Box::new(step)), ..blocked(unit) });
+        }
+        if !commit.participants.is_empty() {
+            self.decide(Decision { txn, participants: commit.participants.clone() });
+        }
+        Ok(wire::UnitReply { ops, participants: commit.participants.clone(), ..in_state(State::Committed) })
+    }
+
+    /// The leader's rehearsal was refused. If the operations succeed by now, they must not apply without the others.
+    pub(super) fn confirm_refusal(
+        &mut self,
+        rehearse: &wire::Rehearse,
+        unit: &wire::Unit,
+    ) -> Result<wire::UnitReply, StoreError> {
+        if self.is_locked(unit)? {
+            return Ok(blocked(unit));
+        }
+        let before = self.begin_unit();
+        let refusal = find_refusal(operation_count(unit), &rehearse.positions, &self.run(&unit.ops)?);
+        self.end_unit(before, refusal.is_none() && defect::has(Defect::ProposeHalf));
+        Ok(refusal.map_or_else(|| blocked(unit), |ops| wire::UnitReply { ops, ..Default::default() }))
+    }
+
+    pub(super) fn inquire(&mut self, txn: Txn, participant: &wire::Participant) -> State {
+        if let Some(decision) = self.transactions.decisions.get(&txn) {
+            return decision.outcome_for(participant);
+        }
+        if !defect::has(Defect::NoFence) {
+            self.decide(Decision { txn, participants: Vec::new() });
+        }
+        State::Aborted
+    }
+
+    fn decide(&mut self, decision: Decision) {
+        self.overlay.put(keys::transaction(keys::DECISION, decision.txn), decision.encode_to_vec().into());
+        self.publish(Event::Decided(Arc::new(decision)));
+    }
+
+    /// An abort record stays for as long as the commit could still be accepted.
+    pub(crate) fn forget_decision(&mut self, txn: Txn) {
+        let Some(decision) = self.transactions.decisions.get(&txn) else { return };
+        if !decision.participants.is_empty() || self.header.time_ms > txn.expires_ms {
+            self.overlay.remove(keys::transaction(keys::DECISION, txn));
+            self.publish(Event::Forgotten(txn));
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! A participant's steps: prepare and resolve. Documents and the cache hold only what is committed (I7).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use borough_proto::wire::step_reply::State;
+use borough_proto::wire::{self, ChangeKind, Txn};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{Event, Prepared, blocked, in_state, locks_of};
+use crate::changes::{Change, kind_of};
+use crate::fault::defect::{self, Defect};
+use crate::record::Record;
+use crate::size::size_of_record;
+use crate::store::StoreError;
+use crate::{Apply, View, damaged, keys};
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PrepareRecord {
+    #[prost(message, required, tag = "1")]
+    txn: Txn,
+    #[prost(uint32, tag = "2")]
+    coordinator: u32,
+    #[prost(uint64, tag = "3")]
+    entry: u64,
+    #[prost(message, repeated, tag = "4")]
+    intents: Vec<Intent>,
+}
+
+/// A locked document.
+#[derive(Clone, PartialEq, Message)]
+struct Intent {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    writes: bool,
+    /// Its record after the commit; unset when it is deleted or only checked.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    record: Option<Bytes>,
+    /// See [`net_kinds`].
+    #[prost(enumeration = "ChangeKind", tag = "50")]
+    kind: i32,
+}
+
+/// How the operations together change each document, unless they leave it deleted. A resolve cannot tell: the document
+/// may have expired since.
+fn net_kinds(ops: &[wire::Op], replies: &[wire::OpReply]) -> BTreeMap<Bytes, ChangeKind> {
+    let mut kinds = BTreeMap::new();
+    for (op, reply) in ops.iter().zip(replies) {
+        let Some(kind) = kind_of(reply.status()) else { continue };
+        let net = kinds.entry(keys::document_key(op.collection, &op.id, op.sort.as_deref())).or_insert(kind);
+        if *net != ChangeKind::Created && kind != ChangeKind::Merged {
+            *net = ChangeKind::Replaced;
+        }
+    }
+    kinds
+}
+
+impl PrepareRecord {
+    pub(super) fn into_prepared(self) -> Arc<Prepared> {
+        let locks = self.intents.into_iter().map(|intent| (intent.key.into(), intent.writes)).collect();
+        Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks })
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    pub(super) fn prepare(
+        &mut self,
+        txn: Txn,
+        coordinator: u32,
+        unit: &wire::Unit,
+        claims: &[wire::Claim],
+    ) -> Result<wire::UnitReply, StoreError> {
+        if defect::has(Defect::CopyReplaces) {
+            self.resolve(txn, wire::Resolve::default())?;
+        }
+        // A duplicate leaves the first prepare alone: the commit record may name it.
+        if self.transactions.prepared.contains_key(&txn) || self.is_locked(unit)? {
+            return Ok(blocked(unit));
+        }
+        let before = self.begin_unit();
+        let ops = self.run(&unit.ops)?;
+        if ops.first().is_some_and(|op| op.status() == wire::OpStatus::Blocked) {
+            self.end_unit(before, false);
+            return Ok(blocked(unit));
+        }
+        let mut step = wire::StepReply {
+            changes: std::mem::take(&mut self.changes),
+            conflicts: self.claim(claims)?,
+            ..Default::default()
+        };
+        let kinds = net_kinds(&unit.ops, &ops);
+        let skipped =
+            unit.ops.iter().zip(&ops).filter(|(_, reply)| reply.status() == wire::OpStatus::Skipped);
+        let skipped: Vec<_> =
+            skipped.map(|(op, _)| keys::document_key(op.collection, &op.id, op.sort.as_deref())).collect();
+        let intent = |(key, writes): (Bytes, bool)| {
+            // A skipped operation only needs the document to stay missing.
+            let writes = writes && (kinds.contains_key(&key) || !skipped.contains(&key));
+            let record = if writes { self.overlay.get(&key)? } else { None };
+            let kind = kinds.get(&key).copied().unwrap_or_default().into();
+            Ok(Intent { key: key.into(), writes, record, kind })
+        };
+        let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
+        let intents =
+            succeeded.then(|| locks_of(unit).into_iter().map(intent).collect::<Result<_, StoreError>>());
+        self.end_unit(before, false);
+        if let Some(intents) = intents {
+            let record = PrepareRecord { txn, coordinator, entry: self.entry, intents: intents? };
+            self.overlay.put(keys::transaction(keys::PREPARED, txn), record.encode_to_vec().into());
+            self.publish(Event::Prepared(record.into_prepared()));
+            step.set_state(State::Prepared);
+        }
+        Ok(wire::UnitReply { ops, step: Some(Box::new(step)), ..Default::default() })
+    }
+
+    /// The bytes that a prepared transaction adds to a partition if it commits.
+    pub(crate) fn prepared_growth(&self, txn: Txn, partition: &[u8]) -> Result<i64, StoreError> {
+        let mut growth = 0;
+        for Intent { key, writes, record, .. } in self.prepare_record(txn)?.intents {
+            if writes && key.starts_with(partition) {
+                let (old, new) = (self.stored(&key)?, record.as_ref().map(Record::decode).transpose()?);
+                growth += size_of_record(&key, new.as_ref()) - size_of_record(&key, old.as_ref());
+            }
+        }
+        Ok(growth)
+    }
+
+    fn prepare_record(&self, txn: Txn) -> Result<PrepareRecord, StoreError> {
+        let bytes = self.overlay.get(&keys::transaction(keys::PREPARED, txn))?;
+        PrepareRecord::decode(bytes.ok_or_else(|| damaged("prepare record", &"not found"))?)
+            .map_err(|error| damaged("prepare record", &error))
+    }
+
+    /// Answers `Pending` if the prepare was resolved before.
+    pub(super) fn resolve(
+        &mut self,
+        txn: Txn,
+        resolve: wire::Resolve,
+    ) -> Result<wire::UnitReply, StoreError> {
+        let any = (resolve.entry == 0 && !resolve.commit) || defect::has(Defect::FinishAnyVersion);
+        let prepared =
+            self.transactions.prepared.get(&txn).filter(|prepared| any || prepared.entry == resolve.entry);
+        let Some(prepared) = prepared.cloned() else { return Ok(in_state(State::Pending)) };
+        let key = keys::transaction(keys::PREPARED, txn);
+        if resolve.commit {
+            let record = self.prepare_record(txn)?;
+            self.transaction = Some(txn.nonce);
+            self.apply_intents(record.intents)?;
+        }
+        self.overlay.remove(key);
+        self.publish(Event::Resolved(prepared));
+        Ok(in_state(if resolve.commit { State::Committed } else { State::Aborted }))
+    }
+
+    /// The changes keep the versions of the prepare, but get positions in this entry: consumers have passed the others.
+    fn apply_intents(&mut self, mut intents: Vec<Intent>) -> Result<(), StoreError> {
+        intents.retain(|intent| intent.writes);
+        let slots = self.position..self.position + intents.len();
+        for (intent, slot) in intents.into_iter().zip(slots.clone()) {
+            let (old, new) =
+                (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
+            let kind = match (intent.kind(), &new) {
+                (kind, Some(_)) => kind,
+                (ChangeKind::Created, None) => ChangeKind::Expired,
+                (_, None) => ChangeKind::Deleted,
+            };
+            self.record_change(
+                slot,
+                &Change { kind, key: &intent.key, old: old.as_ref(), new: new.as_ref() },
+            );
+            // Only an index that is not ready can object, and its build waits for this prepare.
+            self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;
+        }
+        self.position = slots.end;
+        Ok(())
+    }
+}

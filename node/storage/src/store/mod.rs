@@ -1,0 +1,259 @@
+//! The storage engine interface: ordered key-value spaces with atomic batches.
+//!
+//! An engine holds one *space* for each replica and generation. Recovery replays the log, so [`Space::apply`]
+//! must be atomic but need not be durable. [`Space::flush`] makes all earlier batches durable, and only then
+//! may their log entries be purged (I2). This lets a node put a write buffer in front of any engine.
+//!
+//! This module knows nothing of Raft, documents or the async runtime. Callers run it on blocking threads.
+
+mod buffer;
+mod checkpoint;
+mod damage;
+mod files;
+mod fjall;
+mod memory;
+mod open;
+mod sled;
+mod slots;
+pub mod snapshot;
+#[cfg(test)]
+mod tests;
+mod unsynced;
+mod value;
+mod watched;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use borough_proto::ReplicaId;
+use bytes::Bytes;
+
+use crate::keeper::Keeper;
+
+pub use self::buffer::BufferedEngine;
+pub use self::fjall::FjallEngine;
+pub use self::memory::MemoryEngine;
+#[doc(hidden)]
+pub use self::open::{MARKER, kind_in};
+pub use self::open::{is_new, open_engine};
+pub use self::sled::SledEngine;
+#[doc(hidden)]
+pub use self::sled::open_damaged as open_damaged_sled;
+pub use self::snapshot::{PointInTime, VersionedSpace};
+#[cfg(test)]
+pub(crate) use self::tests::StopOnDrop;
+#[doc(hidden)]
+pub use self::watched::{DamageLatch, Watched};
+#[doc(hidden)]
+pub use damage::is_panic_contained;
+#[doc(hidden)]
+pub use files::{move_aside, remove_moved_aside};
+
+/// Identifies one replica's data. A snapshot is installed into the next generation, which then atomically
+/// replaces the current one, so a crash leaves one of them complete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SpaceId {
+    pub replica: ReplicaId,
+    pub generation: u64,
+}
+
+impl fmt::Display for SpaceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-g{}", self.replica, self.generation)
+    }
+}
+
+/// Changes that take effect together or not at all (I4). Later ones win over earlier ones on the same key.
+#[derive(Debug, Clone, Default)]
+pub struct Batch {
+    /// `None` removes the key.
+    pub changes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl Batch {
+    /// Splits the batch, keeping the order. Each part ends with the change that brings it to `bytes` of keys
+    /// and values.
+    pub fn split(self, bytes: usize) -> impl Iterator<Item = Self> {
+        let mut changes = self.changes.into_iter();
+        std::iter::from_fn(move || {
+            let (mut part, mut taken) = (Vec::new(), 0);
+            while taken < bytes
+                && let Some((key, value)) = changes.next()
+            {
+                taken += key.len() + value.as_ref().map_or(0, Bytes::len);
+                part.push((key, value));
+            }
+            (!part.is_empty()).then_some(Self { changes: part })
+        })
+    }
+}
+
+/// Keys and values in key order (or reverse).
+pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
+
+/// Steps that each verify a part of an engine's files. They yield the bytes read, or an error and the space that it
+/// concerns.
+pub type Verification = Box<dyn Iterator<Item = Result<usize, (SpaceId, StoreError)>> + Send>;
+
+/// A range of keys.
+pub type KeyRange = (Bound<Bytes>, Bound<Bytes>);
+
+/// One replica's ordered keys and values.
+pub trait Space: Send + Sync + fmt::Debug + 'static {
+    /// # Errors
+    /// [`StoreError`] when the engine fails or the value does not match its checksum (I10).
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Live view of `range`: keys that are written while it runs may or may not be seen.
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_>;
+
+    /// Applies all of `batch` atomically; readable on return, durable after [`Self::flush`].
+    ///
+    /// # Errors
+    /// [`StoreError`]. After a restart the batch may or may not be applied, but never in part.
+    fn apply(&self, batch: Batch) -> Result<(), StoreError>;
+
+    /// Returns once everything applied before is durable (fsynced, its directory entries too).
+    ///
+    /// # Errors
+    /// [`StoreError`]; then nothing may be assumed durable.
+    fn flush(&self) -> Result<(), StoreError>;
+
+    /// Whether enough is buffered that [`Self::drain`] should run before the next flush.
+    fn drain_due(&self) -> bool {
+        false
+    }
+
+    /// Writes a buffer's excess to the engine, in apply order, and returns the number of batches written.
+    /// They are not durable until [`Self::flush`]. Blocks the caller, but not other reads and applies.
+    ///
+    /// # Errors
+    /// [`StoreError`], after which all applies, drains and flushes fail too.
+    fn drain(&self) -> Result<u64, StoreError> {
+        Ok(0)
+    }
+}
+
+/// A storage engine in a directory of its own.
+pub trait Engine: Send + Sync + fmt::Debug + 'static {
+    /// Opens a space, creating it when it is new. Opening one twice gives the same handle.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`] when its files cannot be trusted: the caller quarantines it and rebuilds from peers.
+    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError>;
+
+    /// Spaces that exist on disk.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the directory cannot be read.
+    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError>;
+
+    /// Removes a space, if it exists. Its disk space is freed immediately or by [`Self::reclaim`].
+    ///
+    /// # Errors
+    /// [`StoreError`] when files cannot be removed.
+    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError>;
+
+    /// Bytes on disk of all spaces.
+    ///
+    /// # Errors
+    /// [`StoreError`] when the directory cannot be read.
+    fn disk_bytes(&self) -> Result<u64, StoreError>;
+
+    /// Frees the disk space that removed spaces still use, if that is worth the cost. Blocks, possibly for as
+    /// long as it takes to rewrite all other spaces, which stay usable meanwhile.
+    ///
+    /// # Errors
+    /// [`StoreError`] when files cannot be written; nothing is lost.
+    fn reclaim(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Frees the disk space of keys that were removed from `spaces`, where that is worth the cost. If it is `urgent`,
+    /// a small gain is. Blocks while it copies the remaining data, which stays usable and leaves `keep_free` bytes of
+    /// the disk free. Returns false if a copy did not fit.
+    ///
+    /// # Errors
+    /// [`StoreError`] when files cannot be written; nothing is lost.
+    fn shrink(&self, _spaces: &[SpaceId], _keep_free: u64, _urgent: bool) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
+    /// Checks for failures of background work, which an idle engine would not otherwise report.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the engine has failed. Only what was flushed earlier may be assumed durable.
+    fn check(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Verifies the checksums of the engine's files, reading past all caches. Each step blocks briefly.
+    fn verify(&self) -> Verification {
+        Box::new(std::iter::empty())
+    }
+
+    /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.
+    fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
+        Vec::new()
+    }
+
+    /// Restores any of its files that were deleted or replaced, and returns whether all are in place. Blocks. Call it
+    /// about once a second.
+    #[doc(hidden)]
+    fn restore_files(&self, _keeper: &Arc<Keeper>) -> bool {
+        true
+    }
+
+    /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep
+    /// their size.
+    fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
+
+    /// Whether a batch of half a megabyte costs no more than the same changes in small batches.
+    fn takes_long_batches(&self) -> bool {
+        false
+    }
+}
+
+/// Why the engine could not do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("{operation} {}: {source}", path.display())]
+    Io { operation: &'static str, path: PathBuf, source: std::io::Error },
+    #[error("{operation} in space {space}: {detail}")]
+    Engine { operation: &'static str, space: String, detail: String },
+    #[error("{operation} in space {space}: the space was dropped")]
+    Dropped { operation: &'static str, space: String },
+    #[error("damaged data in space {space}: {detail}")]
+    Damaged { space: String, detail: String },
+    /// The caller should restart the scan.
+    #[error("point-in-time scan: concurrent writes replaced more than {limit_bytes} bytes of unread data")]
+    ScanOverrun { limit_bytes: u64 },
+}
+
+impl StoreError {
+    /// Whether the stored bytes are corrupt, so that only another replica can answer.
+    #[doc(hidden)]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. })
+    }
+
+    /// Whether the space was removed while it was in use, which is no failure of the engine.
+    #[doc(hidden)]
+    pub fn is_dropped(&self) -> bool {
+        matches!(self, Self::Dropped { .. })
+    }
+}
+
+/// Whether `range` can contain no key. Engines differ in how they treat such a range.
+fn is_empty_range((low, high): &KeyRange) -> bool {
+    match (low, high) {
+        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
+        (Bound::Included(low), Bound::Included(high)) => low > high,
+        (Bound::Included(low) | Bound::Excluded(low), Bound::Included(high) | Bound::Excluded(high)) => {
+            low >= high
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Spare files for the next segments. Recycled files are used first. Otherwise a background thread creates
+//! one, so that rotation need not wait for zeros to be written.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use super::WalError;
+use super::log::Shared;
+use super::segment::{Blocks, Segment, create_zeroed};
+
+/// The most spare files to keep.
+const SPARES_MAX: usize = 3;
+/// If a segment's batches average at least this many bytes, new files are allocated without writing zeros.
+const LARGE_BATCH_BYTES: u64 = 64 << 10;
+/// The delay before retrying after a file could not be created.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A preallocated file of the configured size that is not part of the log.
+#[derive(Debug)]
+pub(super) struct Spare {
+    pub path: PathBuf,
+    pub file: File,
+}
+
+pub(super) fn is_spare(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "spare")
+}
+
+/// Recycled and new files have different prefixes. A segment is freed only once, so no name is used twice.
+fn recycled_path(dir: &Path, sequence: u64) -> PathBuf {
+    dir.join(format!("old-{sequence:016x}.spare"))
+}
+
+fn new_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("new-{number:016x}.spare"))
+}
+
+/// The writer's pool of spare files.
+pub(super) struct Spares {
+    dir: PathBuf,
+    bytes: u64,
+    recycled: Vec<Spare>,
+    /// If `None`, files are created on demand by the caller's thread.
+    allocator: Option<Allocator>,
+    requested: bool,
+    blocks: Blocks,
+}
+
+/// The channels to and from the allocator thread.
+struct Allocator {
+    request: Sender<(u64, Blocks)>,
+    ready: Receiver<Spare>,
+}
+
+impl Spares {
+    /// Starts the allocator thread. It ends when `stop` is disconnected or the pool is dropped.
+    pub fn start(
+        shared: &Arc<Shared>,
+        recycled: Vec<Spare>,
+        stop: Receiver<()>,
+    ) -> Result<(Self, JoinHandle<()>), WalError> {
+        let dir = shared.dir.clone();
+        let bytes = shared.options.segment_bytes;
+        let (request, requests) = bounded(1);
+        let (ready_sender, ready) = bounded(1);
+        let thread = {
+            let own_dir = dir.clone();
+            std::thread::Builder::new()
+                .name("wal-spare".to_owned())
+                .spawn(move || make_spares(&own_dir, bytes, &requests, &ready_sender, &stop))
+                .map_err(WalError::io("start the segment allocator thread for", &dir))?
+        };
+        let allocator = Some(Allocator { request, ready });
+        Ok((Self { dir, bytes, recycled, allocator, requested: false, blocks: Blocks::default() }, thread))
+    }
+
+    /// Creates a pool without an allocator thread.
+    pub fn inline(shared: &Shared, recycled: Vec<Spare>) -> Self {
+        let (dir, bytes) = (shared.dir.clone(), shared.options.segment_bytes);
+        Self { dir, bytes, recycled, allocator: None, requested: false, blocks: Blocks::default() }
+    }
+
+    /// Chooses how to allocate the next files from the average batch size of the segment that was just
+    /// filled.
+    pub fn segment_filled(&mut self, bytes: u64, batches: u64) {
+        self.blocks =
+            if bytes / batches.max(1) >= LARGE_BATCH_BYTES { Blocks::Allocated } else { Blocks::Written };
+    }
+
+    /// Requests a file for the next rotation unless one is available. No other file may use `number`.
+    pub fn preallocate(&mut self, number: u64) {
+        if let Some(allocator) =
+            self.allocator.as_ref().filter(|_| self.recycled.is_empty() && !self.requested)
+        {
+            self.requested = allocator.request.try_send((number, self.blocks)).is_ok();
+        }
+    }
+
+    /// Returns a file for segment `number`. While the disk is full, blocks until there is space or the log
+    /// closes.
+    pub fn take(&mut self, number: u64, shared: &Shared) -> Result<Spare, WalError> {
+        if let Some(spare) = self.recycled.pop() {
+            return Ok(spare);
+        }
+        self.preallocate(number);
+        let Some(allocator) = &self.allocator else {
+            return make_spare(&self.dir, self.bytes, number, self.blocks);
+        };
+        loop {
+            match allocator.ready.recv_timeout(RETRY) {
+                Ok(spare) => {
+                    self.requested = false;
+                    return Ok(spare);
+                }
+                Err(RecvTimeoutError::Timeout) if !shared.queue.is_closed() => {}
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+                    return Err(WalError::Closed);
+                }
+            }
+        }
+    }
+
+    /// Keeps a freed segment's file if it may be needed soon, and otherwise deletes it. The log is expected
+    /// to write another `live_bytes` before its live records are purged. The change need not be durable,
+    /// because recovery recognizes freed segments by their numbers.
+    pub fn recycle(&mut self, segment: Arc<Segment>, live_bytes: u64) {
+        let path = segment.path.clone();
+        let needed = usize::try_from(live_bytes / self.bytes).unwrap_or(SPARES_MAX).clamp(1, SPARES_MAX);
+        let reusable = self.len() < needed && segment.file_bytes().is_ok_and(|bytes| bytes == self.bytes);
+        // A file that a reader still holds must keep its contents, so it is not reused.
+        let result = match Arc::try_unwrap(segment) {
+            Ok(segment) if reusable => {
+                let spare = recycled_path(&self.dir, segment.sequence);
+                std::fs::rename(&path, &spare)
+                    .map(|()| self.recycled.push(Spare { path: spare, file: segment.file }))
+            }
+            Ok(_) | Err(_) => std::fs::remove_file(&path),
+        };
+        if let Err(error) = result {
+            log!(WARN, path = %path.display(), %error, "failed to free a log segment; will retry at the next start");
+        }
+    }
+
+    /// Deletes the recycled files. Returns whether there were any.
+    pub fn discard_recycled(&mut self) -> bool {
+        let discarded = !self.recycled.is_empty();
+        for spare in self.recycled.drain(..) {
+            if let Err(error) = std::fs::remove_file(&spare.path) {
+                log!(WARN, path = %spare.path.display(), %error, "removing an unused log file failed");
+            }
+        }
+        discarded
+    }
+
+    /// The number of spare files, including a requested one.
+    pub fn len(&self) -> usize {
+        self.recycled.len() + usize::from(self.requested)
+    }
+}
+
+/// Keeps the usable files among `found` as spares, and deletes the others.
+pub(super) fn adopt(found: Vec<PathBuf>, bytes: u64) -> Vec<Spare> {
+    let mut spares = Vec::new();
+    for path in found {
+        let file = File::options().read(true).write(true).open(&path);
+        let usable = |file: &File| file.metadata().is_ok_and(|meta| meta.len() == bytes);
+        match file {
+            Ok(file) if spares.len() < SPARES_MAX && usable(&file) => spares.push(Spare { path, file }),
+            Ok(_) | Err(_) => {
+                if let Err(error) = std::fs::remove_file(&path) {
+                    log!(WARN, path = %path.display(), %error, "removing an unused log file failed");
+                }
+            }
+        }
+    }
+    spares
+}
+
+/// Creates one spare file on the calling thread.
+pub(super) fn make_spare(dir: &Path, bytes: u64, number: u64, blocks: Blocks) -> Result<Spare, WalError> {
+    let path = new_path(dir, number);
+    let file = create_zeroed(&path, bytes, blocks)?;
+    Ok(Spare { path, file })
+}
+
+fn make_spares(
+    dir: &Path,
+    bytes: u64,
+    requests: &Receiver<(u64, Blocks)>,
+    ready_sender: &Sender<Spare>,
+    stop: &Receiver<()>,
+) {
+    while let Ok((number, blocks)) = requests.recv() {
+        let spare = loop {
+            match make_spare(dir, bytes, number, blocks) {
+                Ok(spare) => break spare,
+                Err(error) => {
+                    log!(WARN, %error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
+                    // If the directory was deleted, the writer needs this file before it can restore the others.
+                    let _ = std::fs::create_dir(dir);
+                    if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {
+                        return;
+                    }
+                }
+            }
+        };
+        if ready_sender.send(spare).is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_written_with_zeros_unless_batches_are_long() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut spares = Spares {
+            dir: dir.path().to_owned(),
+            bytes: 32 << 20,
+            recycled: Vec::new(),
+            allocator: None,
+            requested: false,
+            blocks: Blocks::default(),
+        };
+        for (batches, blocks) in [
+            (0, Blocks::Allocated),
+            (200, Blocks::Allocated),
+            (512, Blocks::Allocated),
+            (513, Blocks::Written),
+            (30_000, Blocks::Written),
+        ] {
+            spares.segment_filled(32 << 20, batches);
+            assert_eq!(spares.blocks, blocks, "{batches} batches");
+        }
+    }
+}
