@@ -1,43 +1,33 @@
 //! Nodes that do what a test's script says, as real tonic servers on ports of their own.
 
-use std::net::SocketAddr;
-use std::pin::Pin;
+#[path = "../../tests/fake/node.rs"]
+mod fake;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream, WatchStream};
+use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::{Request, Response, Status, Streaming};
 
 use super::channel::ChannelSettings;
 use super::forward::{ForwardSettings, Forwarder};
 use super::mux::Limits;
 use super::pool::{Caller, PoolSettings};
-use crate::key;
-use crate::wire::{self, data_reply};
+use crate::{key, wire};
+
+pub(super) use fake::Act;
 
 /// No node is silent for so long but by its script, however slow the machine: tests count attempts.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// The same for connections.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// What a node does with a request.
-pub(super) enum Act {
-    Answer(data_reply::Result),
-    /// Returns the answer of the node with this id.
-    Relay(u64, data_reply::Result),
-    /// Answers after a delay, during which other requests are served.
-    Delay(Duration, data_reply::Result),
-    /// Breaks the connection without an answer.
-    Break,
-    Silence,
-}
+const SHARD_EPOCH: u64 = 4;
 
 type Script = Box<dyn FnMut(u64, &wire::DataRequest) -> Act + Send>;
 
@@ -54,7 +44,6 @@ pub(super) struct Cluster {
     pub(super) stop: CancellationToken,
 }
 
-#[derive(Clone)]
 struct Node {
     id: u64,
     script: Arc<Mutex<Script>>,
@@ -62,7 +51,6 @@ struct Node {
     map: watch::Sender<wire::ClusterMap>,
     watched: Arc<Mutex<Vec<u64>>>,
     cut_off: Arc<Mutex<Option<u64>>>,
-    tasks: TaskTracker,
 }
 
 impl Cluster {
@@ -103,9 +91,8 @@ impl Cluster {
                 map: map.clone(),
                 watched: Arc::clone(&watched),
                 cut_off: Arc::clone(&cut_off),
-                tasks: tasks.clone(),
             };
-            addrs.push(serve(node, &tasks, &stop).await.to_string());
+            addrs.push(fake::serve(node, &tasks, &stop).await);
         }
         map.send_replace(one_shard(&addrs));
         let channel = ChannelSettings {
@@ -122,152 +109,32 @@ impl Cluster {
 }
 
 fn one_shard(addrs: &[String]) -> wire::ClusterMap {
-    let ids = 1..=addrs.len() as u64;
-    let replica = |node| wire::ReplicaInfo { id: node * 10, node, role: wire::ReplicaRole::Voter.into() };
-    let (first, last) = key::ranges(1)[0];
-    let node = |(id, addr): (u64, &String)| wire::NodeInfo {
-        id,
-        addr: addr.clone(),
-        zone: format!("z{id}"),
-        state: wire::NodeState::Member.into(),
-        ..Default::default()
-    };
-    wire::ClusterMap {
-        cluster_id: "scripted".to_owned(),
-        epoch: 1,
-        replication_factor: 3,
-        nodes: ids.clone().zip(addrs).map(node).collect(),
-        shards: vec![wire::ShardInfo { id: 0, first, last, epoch: 4, replicas: ids.map(replica).collect() }],
-        ..Default::default()
+    let mut map = wire::ClusterMap { replication_factor: 3, ..fake::first_map(addrs, 1, &[]) };
+    map.shards[0].epoch = SHARD_EPOCH;
+    for node in &mut map.nodes {
+        node.zone = format!("z{}", node.id);
     }
+    map
 }
 
-async fn serve(node: Node, tasks: &TaskTracker, stop: &CancellationToken) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    let server = tonic::transport::Server::builder()
-        .add_service(wire::data_server::DataServer::new(node.clone()))
-        .add_service(wire::cluster_server::ClusterServer::new(node))
-        .serve_with_incoming_shutdown(TcpListenerStream::new(listener), stop.clone().cancelled_owned());
-    tasks.spawn(server);
-    addr
-}
-
-#[tonic::async_trait]
-impl wire::data_server::Data for Node {
-    type ExchangeStream = Pin<Box<dyn Stream<Item = Result<wire::DataReplies, Status>> + Send>>;
-
-    async fn exchange(
-        &self,
-        request: Request<Streaming<wire::DataRequests>>,
-    ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let mut stream = request.into_inner();
-        let (sender, receiver) = mpsc::channel(16);
-        let this = self.clone();
-        self.tasks.spawn(async move {
-            while let Ok(Some(message)) = stream.message().await {
-                for request in message.requests {
-                    this.seen.lock().push((this.id, request.clone()));
-                    let act = (this.script.lock())(this.id, &request);
-                    let (node, result, delay) = match act {
-                        Act::Answer(result) => (this.id, Some(result), None),
-                        Act::Relay(leader, result) => (leader, Some(result), None),
-                        Act::Delay(delay, result) => (this.id, Some(result), Some(delay)),
-                        Act::Break => return,
-                        Act::Silence => continue,
-                    };
-                    let reply = wire::DataReply {
-                        call: request.call,
-                        result,
-                        node,
-                        epoch: 4,
-                        index: 77,
-                        successors: Vec::new(),
-                    };
-                    let message = Ok(wire::DataReplies { replies: vec![reply], ..Default::default() });
-                    let Some(delay) = delay else {
-                        let _ = sender.send(message).await;
-                        continue;
-                    };
-                    let sender = sender.clone();
-                    this.tasks.spawn(async move {
-                        tokio::time::sleep(delay).await;
-                        let _ = sender.send(message).await;
-                    });
-                }
-            }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+impl fake::Behavior for Node {
+    fn act(&self, request: wire::DataRequest) -> Act {
+        self.seen.lock().push((self.id, request.clone()));
+        (self.script.lock())(self.id, &request)
     }
-}
 
-#[tonic::async_trait]
-impl wire::cluster_server::Cluster for Node {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<wire::MapUpdate, Status>> + Send>>;
+    fn origin(&self, _: u32) -> wire::DataReply {
+        wire::DataReply { node: self.id, epoch: SHARD_EPOCH, index: 77, ..Default::default() }
+    }
 
-    async fn watch(&self, _: Request<wire::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    fn map(&self) -> &watch::Sender<wire::ClusterMap> {
+        &self.map
+    }
+
+    fn watch(&self) -> BoxStream<'static, wire::ClusterMap> {
         self.watched.lock().push(self.id);
         let (id, cut_off) = (self.id, Arc::clone(&self.cut_off));
         let maps = WatchStream::new(self.map.subscribe());
-        let maps = maps.filter(move |_| std::future::ready(*cut_off.lock() != Some(id)));
-        let updates =
-            maps.map(|map| Ok(wire::MapUpdate { epoch: map.epoch, full: Some(map), ..Default::default() }));
-        Ok(Response::new(Box::pin(updates)))
-    }
-    async fn init(&self, _: Request<wire::InitRequest>) -> Result<Response<wire::InitReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn join(&self, _: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn put_collection(
-        &self,
-        _: Request<wire::PutCollectionRequest>,
-    ) -> Result<Response<wire::PutCollectionReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn record_changes(
-        &self,
-        _: Request<wire::SetChanges>,
-    ) -> Result<Response<wire::CatalogReply>, Status> {
-        Err(Status::unimplemented("the change feed needs a real node"))
-    }
-
-    async fn change_index(
-        &self,
-        _: Request<wire::IndexChange>,
-    ) -> Result<Response<wire::CatalogReply>, Status> {
-        Err(Status::unimplemented("indexes need a real node"))
-    }
-
-    async fn delete_collection(
-        &self,
-        _: Request<wire::DeleteCollectionRequest>,
-    ) -> Result<Response<wire::DeleteCollectionReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn status(&self, _: Request<wire::StatusRequest>) -> Result<Response<wire::StatusReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn report(&self, _: Request<wire::NodeReport>) -> Result<Response<wire::ReportReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn propose(
-        &self,
-        _: Request<wire::CatalogCommand>,
-    ) -> Result<Response<wire::ProposeReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn operate(
-        &self,
-        _: Request<wire::OperateRequest>,
-    ) -> Result<Response<wire::OperateReply>, Status> {
-        Err(Status::unimplemented("scripted"))
-    }
-    async fn reconfigure(
-        &self,
-        _: Request<wire::ReconfigureRequest>,
-    ) -> Result<Response<wire::ReconfigureReply>, Status> {
-        Err(Status::unimplemented("scripted"))
+        maps.filter(move |_| std::future::ready(*cut_off.lock() != Some(id))).boxed()
     }
 }
