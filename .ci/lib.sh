@@ -70,7 +70,7 @@ build_drivers() {
 # run_with_clients SCRIPT ARG...: runs a script of jepsen-tests/clients, after `build_drivers`.
 run_with_clients() {
   need_conda npm:nodejs
-  PYTHONPATH=$PWD/jepsen-tests/compat "$CARGO_TARGET_DIR/tools/python/bin/python" -B "jepsen-tests/clients/$1" "${@:2}"
+  PYTHONPATH=$PWD/jepsen-tests/launch "$CARGO_TARGET_DIR/tools/python/bin/python" -B "jepsen-tests/clients/$1" "${@:2}"
 }
 
 need_postgres() {

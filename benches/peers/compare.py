@@ -2,7 +2,7 @@
 """An application's requests on Borough, PostgreSQL and MongoDB, each with three durable copies.
 
 All stores run at once on loopback, with their data below TMPDIR, and take turns under the load. A store that is not
-installed is named and left out. Needs Linux and Python 3.10. Exits with 1 if anything failed or was left out.
+installed is named and left out. Needs Linux and Python 3.11. Exits with 1 if anything failed or was left out.
 """
 
 import argparse

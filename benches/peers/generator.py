@@ -2,10 +2,10 @@
 
 import argparse
 import json
-import os
 import resource
 import subprocess
 
+from cluster import environment
 from processes import Failed
 
 
@@ -31,9 +31,8 @@ def generate(options, peer, urls, mix, *more):
     ]
     if peer.requests:
         command += ["--requests", peer.requests]
-    env = {name: value for name, value in os.environ.items() if not name.startswith("BOROUGH_")}
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run(command, check=False, capture_output=True, text=True, env=env)
+    done = subprocess.run(command, check=False, capture_output=True, text=True, env=environment())
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     if done.returncode != 0:
         raise Failed(f"{mix}: the load generator ended with {done.returncode}: {done.stderr.strip()} {done.stdout.strip()}")

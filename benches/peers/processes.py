@@ -1,5 +1,6 @@
 """Server processes: started in sessions of their own, counted with all their children, ended by pid."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -11,8 +12,8 @@ STOP_SECONDS = 20
 POLL_SECONDS = 0.05
 
 
-class Failed(Exception):
-    """A server did not do what it should; the text says which and why."""
+# A server did not do what it should; the text says which and why. It is what the launchers raise.
+Failed = RuntimeError
 
 
 class Interrupts:
@@ -88,6 +89,17 @@ def tree(roots):
     return {(pid, seen[pid][1]): seen[pid][2] for pid in members}
 
 
+def log_of(process):
+    with open(process.log, encoding="utf-8", errors="replace") as file:
+        return file.read()
+
+
+def terminate(process):
+    process.terminate()
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(STOP_SECONDS)
+
+
 class Servers:
     """The servers of one peer. Use it as a context: whatever happens, they are ended."""
 
@@ -95,6 +107,7 @@ class Servers:
         self.directory = directory
         self.started = []
         self.known = set()
+        self.running = contextlib.ExitStack()
 
     def __enter__(self):
         return self
@@ -102,19 +115,24 @@ class Servers:
     def __exit__(self, *_):
         self.stop()
 
-    def start(self, name, command, stop_with=signal.SIGTERM, **more):
-        """Starts a server; what it says goes to NAME.log in the directory."""
-        log = open(os.path.join(self.directory, f"{name}.log"), "ab")
-        with log, INTERRUPTS:
-            process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, **more
-            )
-            process.name, process.stop_with = name, stop_with
+    def spawn(self, command, **more):
+        """Like `subprocess.Popen`, with a file as `stderr`. The process is counted, and killed if it outlasts `stop`."""
+        with INTERRUPTS:
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **more)
+            process.name, process.log = os.path.basename(command[0]), more["stderr"].name
             self.started.append(process)
+        return process
 
-    def log(self, name):
-        with open(os.path.join(self.directory, f"{name}.log"), encoding="utf-8", errors="replace") as file:
-            return file.read()
+    def enter(self, server):
+        """Runs a launcher's context, which was given `spawn`, until `stop`."""
+        return self.running.enter_context(server)
+
+    def start(self, name, command, **more):
+        """Starts a server; what it says goes to NAME.log in the directory."""
+        with open(os.path.join(self.directory, f"{name}.log"), "ab") as log:
+            process = self.spawn(command, stdout=log, stderr=log, **more)
+        process.name = name
+        self.running.callback(terminate, process)
 
     def wait(self, what, ready, seconds=60):
         """Waits until `ready()` answers something true, which it answers, too."""
@@ -123,7 +141,7 @@ class Servers:
         while time.monotonic() < end:
             for process in self.started:
                 if process.poll() is not None:
-                    raise Failed(f"{process.name} has ended: {self.log(process.name)[-2000:]}")
+                    raise Failed(f"{process.name} has ended: {log_of(process)[-2000:]}")
             try:
                 found = ready()
                 if found:
@@ -131,7 +149,7 @@ class Servers:
             except (OSError, ValueError, KeyError, Failed) as error:
                 why = error
             time.sleep(POLL_SECONDS)
-        logs = "\n".join(f"{one.name}: {self.log(one.name)[-1000:]}" for one in self.started)
+        logs = "\n".join(f"{one.name}: {log_of(one)[-1000:]}" for one in self.started)
         raise Failed(f"{what}: not within {seconds} s ({why})\n{logs}")
 
     def cpu_seconds(self):
@@ -143,13 +161,7 @@ class Servers:
     def stop(self):
         """Asks each, the last started first, then kills what is left of them and of their children."""
         self.known |= set(tree([process.pid for process in self.started]))
-        for process in reversed(self.started):
-            if process.poll() is None:
-                process.send_signal(process.stop_with)
-                try:
-                    process.wait(STOP_SECONDS)
-                except subprocess.TimeoutExpired:
-                    pass
+        self.running.close()
         for process in self.started:
             if process.poll() is None:
                 process.kill()

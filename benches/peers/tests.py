@@ -96,9 +96,9 @@ class Programs(unittest.TestCase):
         return done.returncode, done.stdout + done.stderr
 
     def test_peers_that_are_all_missing_are_named(self):
-        code, said = self.told("run", "--peers", "etcd", "--generator", sys.executable)
+        code, said = self.told("run", "--peers", "borough-sled", "--borough", "/missing", "--generator", sys.executable)
         self.assertEqual(code, 1, said)
-        self.assertIn("| etcd | skipped: etcd (package etcd-server) is missing", said)
+        self.assertIn("| borough-sled | skipped: borough (cargo build --release -p borough, or --borough) is missing", said)
 
     def test_what_is_neither_setting_nor_program_is_refused(self):
         code, said = self.told("turns", "--borough", sys.executable, "--kind", "a", "--kind", "b", "threads=2")

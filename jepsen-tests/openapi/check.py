@@ -1,6 +1,6 @@
 """Generates a TypeScript and a Python client from /openapi.json, and type-checks and runs a program with each.
 
-Usage: check.py BOROUGH    with this folder's packages installed, and ../compat on PYTHONPATH and MYPYPATH
+Usage: check.py BOROUGH    with this folder's packages installed, and ../launch on PYTHONPATH and MYPYPATH
 """
 
 import shutil

@@ -10,7 +10,7 @@ from pathlib import Path
 import servers
 from cluster import dev
 from migration import Migration
-from servers import Borough, Process, running_postgres
+from servers import Borough, Postgres, Process
 
 ROWS_PER_TRANSACTION = 10
 
@@ -71,7 +71,7 @@ def main() -> None:
     servers.WAIT_SECONDS = 3600
     with (
         tempfile.TemporaryDirectory() as folder,
-        running_postgres() as postgres,
+        Postgres() as postgres,
         dev(args.borough, Path(folder, "data")) as url,
         contextlib.closing(Borough(args.borough.resolve(), url, Path(folder))) as borough,
     ):

@@ -1,1 +1,1 @@
-../compat/cluster.py
+../launch/cluster.py

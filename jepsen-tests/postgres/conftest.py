@@ -9,7 +9,7 @@ import pytest
 
 from cluster import dev
 from migration import Migration
-from servers import Borough, Database, Postgres, running_postgres
+from servers import Borough, Database, Postgres
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -23,7 +23,7 @@ def binary() -> Path:
 
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[Postgres]:
-    with running_postgres() as server:
+    with Postgres() as server:
         yield server
 
 

@@ -1,1 +1,1 @@
-../queries/postgres.py
+../launch/postgres.py

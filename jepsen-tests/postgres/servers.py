@@ -1,13 +1,11 @@
 """The PostgreSQL server and the Borough cluster that the tests use."""
 
-import contextlib
 import os
 import signal
 import subprocess
-import tempfile
 import time
 import urllib.parse
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -15,7 +13,7 @@ from typing import Any, TypeVar
 import psycopg
 
 from cluster import call, environment
-from postgres import NOBODY, free_port, programs
+from postgres import Server
 
 PASSWORD = "never-print-this"
 WAIT_SECONDS = 120
@@ -57,56 +55,14 @@ class Database:
         return self.sql(query, parameters)[0][0]
 
 
-class Postgres:
-    """A server that requires SCRAM. `ALTER SYSTEM` overrides its settings."""
+class Postgres(Server):
+    """A server that requires SCRAM."""
 
-    def __init__(self, home: Path) -> None:
-        self.home, self.data, self.port = home, home / "data", free_port()
+    def __init__(self) -> None:
+        super().__init__("wal_level = logical", "fsync = off", "jit = off", locale="C.UTF-8", password=PASSWORD)
+        # The time zone shows whether a client relies on the default.
+        self.configure("timezone = 'Asia/Kathmandu'", f"unix_socket_directories = '{self.home}'")
         self.admin = Database(self.port, "postgres")
-        self.options: dict[str, Any] = {"cwd": home, "env": {"PGDATA": str(self.data)}}
-        # PostgreSQL refuses to run as root.
-        if os.geteuid() == 0:
-            os.chown(home, NOBODY, NOBODY)
-            self.options |= {"user": NOBODY, "group": NOBODY}
-        (home / "password").write_text(PASSWORD)
-        login = ["--auth=scram-sha-256", "--username=postgres", "--pwfile=password"]
-        initdb = [str(programs() / "initdb"), "--no-sync", "--encoding=UTF8", "--locale=C.UTF-8", *login]
-        subprocess.run(initdb, stdout=subprocess.DEVNULL, check=True, **self.options)
-        with (self.data / "postgresql.conf").open("a") as file:
-            # The time zone shows whether a client relies on the default.
-            file.write("wal_level = logical\nfsync = off\njit = off\ntimezone = 'Asia/Kathmandu'\n")
-
-    def start(self) -> None:
-        log, address = self.home / "log", ["-h", "127.0.0.1", "-p", str(self.port)]
-        with log.open("a") as output:
-            command = [str(programs() / "postgres"), *address, "-k", str(self.home)]
-            self.process = subprocess.Popen(command, stderr=output, **self.options)
-
-        def is_ready() -> bool:
-            assert self.process.poll() is None, log.read_text()
-            return subprocess.run([programs() / "pg_isready", "--quiet", *address], check=False).returncode == 0
-
-        wait_until(is_ready, log.read_text)
-
-    def stop(self, crash: bool = False) -> None:
-        self.process.send_signal(signal.SIGQUIT if crash else signal.SIGINT)
-        self.process.wait()
-
-    def restart(self, crash: bool = False) -> None:
-        self.stop(crash)
-        self.start()
-
-
-@contextlib.contextmanager
-def running_postgres() -> Iterator[Postgres]:
-    # The server's user must be able to reach the directory.
-    with tempfile.TemporaryDirectory(dir="/tmp") as home:
-        server = Postgres(Path(home))
-        try:
-            server.start()
-            yield server
-        finally:
-            server.stop(crash=True)
 
 
 @dataclass

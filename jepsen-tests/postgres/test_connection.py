@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from postgres import programs
-from servers import PASSWORD, Borough, Database, Postgres, running_postgres, wait_until
+from servers import PASSWORD, Borough, Database, Postgres, wait_until
 from sinks import sink, start, subscribe
 
 RULES = """local all all scram-sha-256
@@ -20,7 +20,7 @@ MODES = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Postgres]:
-    with running_postgres() as server:
+    with Postgres() as server:
         signed = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
         for name, options in {
             "ca": "-subj /CN=ca",

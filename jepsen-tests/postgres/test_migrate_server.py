@@ -9,13 +9,13 @@ import pytest
 
 from migration import ITEMS, Migration
 from postgres import programs
-from servers import Database, Postgres, running_postgres, wait_until
+from servers import Database, Postgres, wait_until
 
 
 @pytest.fixture(scope="module")
 def postgres() -> Iterator[Postgres]:
     """Its transaction ids have wrapped around."""
-    with running_postgres() as server:
+    with Postgres() as server:
         server.stop()
         subprocess.run([programs() / "pg_resetwal", "--epoch=3", server.data], check=True, **server.options)
         server.start()

@@ -18,7 +18,7 @@ from cluster import Response, call, dev
 from exact import dumps, loads
 from generate import Generator
 from model import Collection, Document, Index, Key, Query, filter_text, order_text
-from postgres import Sql, postgres
+from psql import Sql, postgres
 
 WAIT_SECONDS = 180
 BATCH_SIZE = 100

@@ -1,12 +1,12 @@
 """Borough: three nodes and a router, called over HTTP."""
 
 import json
-import os
 import subprocess
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import peers
+from cluster import environment
 from processes import Failed, Servers
 from stores.store import PAGE, Call, Data, Document, Session, Store
 
@@ -71,9 +71,8 @@ class Borough(Store):
         self.command("index", "create", "posts", "byAuthor", *fields, "--scope", self.scope, "--wait")
 
     def command(self, *words: str, lines: str = "") -> None:
-        env = {name: value for name, value in os.environ.items() if not name.startswith("BOROUGH_")}
         command = [self.binary, *words, "--router", self.url]
-        done = subprocess.run(command, input=lines, check=False, capture_output=True, text=True, env=env)
+        done = subprocess.run(command, input=lines, check=False, capture_output=True, text=True, env=environment())
         if done.returncode != 0:
             raise Failed(f"borough {' '.join(words)}: {done.stderr[-1000:]}")
 

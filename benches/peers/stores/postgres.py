@@ -1,12 +1,11 @@
 """PostgreSQL: a primary and two standbys, of which any one must sync each commit. Statements are prepared."""
 
 import json
-import os
-import signal
 import struct
 
 import peers
-from processes import Failed, Servers, free_ports
+import postgres
+from processes import Failed, Servers
 from stores.store import PAGE, Call, Data, Document, Session, Store
 
 SCHEMA = """
@@ -23,7 +22,6 @@ STATEMENTS = {
     "transfer": "UPDATE wallets SET balance = balance + CASE id WHEN $1 THEN -1 ELSE 1 END WHERE id IN ($1, $2)",
     "latest": f"SELECT * FROM posts WHERE author = $1 ORDER BY created DESC LIMIT {PAGE}",
 }
-PROGRAMS = ("postgres", "initdb", "pg_basebackup", "psql")
 PROTOCOL_3 = 3 << 16
 
 
@@ -71,46 +69,28 @@ class Wire(Session):
 
 class Postgres(Store):
     def __init__(self) -> None:
-        self.programs = {name: peers.find_postgres(name) for name in PROGRAMS}
         self.port = 0
 
     def missing(self) -> list[str]:
-        return [f"{name} (package postgresql)" for name, path in self.programs.items() if not path]
+        return [] if postgres.installed() else ["initdb (package postgresql)"]
 
     def version(self) -> str:
-        return f"{peers.output(self.programs['postgres'], '--version')}, two standbys with ANY 1"
+        return f"{peers.output(postgres.programs() / 'postgres', '--version')}, two standbys with ANY 1"
 
     def start(self, servers: Servers, data: Data) -> None:
-        ports = free_ports(3)
-        self.port = ports[0]
-        for number, port in enumerate(ports):
-            directory = os.path.join(servers.directory, f"postgres-{number}")
-            more = peers.postgres_directory(directory)
-            if number == 0:
-                flags = ["--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C"]
-                peers.output(self.programs["initdb"], "--pgdata", directory, *flags, **more)
-            else:
-                flags = [*self.address(), "--write-recovery-conf", "--checkpoint", "fast"]
-                flags += ["--create-slot", "--slot", f"standby_{number}"]
-                peers.output(self.programs["pg_basebackup"], "--pgdata", directory, *flags, **more)
-            settings = ["listen_addresses=127.0.0.1", "unix_socket_directories=", "synchronous_standby_names=ANY 1 (*)"]
-            command = [self.programs["postgres"], "-D", directory, "-p", str(port), *(f"--{one}" for one in settings)]
-            servers.start(f"postgres-{number}", command, stop_with=signal.SIGINT, **more)
-            servers.wait("postgres", lambda: self.sql("SELECT 1"))
+        quorum = "synchronous_standby_names = 'ANY 1 (*)'"
+        primary = servers.enter(postgres.Server(quorum, parent=servers.directory, spawn=servers.spawn))
+        self.port = primary.port
+        for _ in range(2):
+            servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
         standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
-        servers.wait("both standbys", lambda: self.sql(standbys) == "2")
-        self.sql(SCHEMA)
+        servers.wait("both standbys", lambda: primary.sql(standbys) == "2")
+        primary.sql(SCHEMA)
         for name, rows in data.tables().items():
             columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
-            self.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
-        self.sql("VACUUM ANALYZE")
-        self.sql("CHECKPOINT")
-
-    def address(self) -> list[str]:
-        return ["--host", "127.0.0.1", "--port", str(self.port), "--username", "postgres"]
-
-    def sql(self, statement: str, rows: str = "") -> str:
-        return str(peers.output(self.programs["psql"], *self.address(), "-XAt", "--command", statement, input=rows))
+            primary.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
+        primary.sql("VACUUM ANALYZE")
+        primary.sql("CHECKPOINT")
 
     def connect(self) -> Session:
         return Wire(self.port)
