@@ -1,47 +1,33 @@
-//! A cluster of real processes on this machine, measured from outside: what it costs to be idle, what a request costs, what
-//! requests notice of a node that joins, what the client crate gains by going straight to the nodes, and a million documents. Needs the `borough` binary of the same profile: `cargo build --release -p borough` first.
+//! Measures a cluster of real processes on this machine from outside.
 //!
-//! `cargo bench -p borough-benches --bench cluster -- idle`, `cost`, `join`, `steady`, `direct`, `large`, `growth`, `scrub`, `split`, `transactions`, `queries` or `index-build`, with `--engine sled` or `fjall`.
+//! Run `cargo build --release`, and then `cargo bench -p borough-benches --bench cluster -- NAME`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
-#[path = "cluster/backup.rs"]
-mod backup;
 #[path = "cluster/cold.rs"]
 mod cold;
 #[path = "cluster/counters.rs"]
 mod counters;
-#[path = "cluster/direct.rs"]
-mod direct;
-#[path = "cluster/feed.rs"]
-mod feed;
 #[path = "cluster/growth.rs"]
 mod growth;
 #[path = "cluster/jobs.rs"]
 mod jobs;
 #[path = "cluster/large.rs"]
 mod large;
-#[path = "cluster/overload.rs"]
-mod overload;
 #[path = "cluster/queries.rs"]
 mod queries;
 #[path = "cluster/recover.rs"]
 mod recover;
 #[path = "cluster/regions.rs"]
 mod regions;
-#[path = "cluster/scrub.rs"]
-mod scrub;
-#[path = "cluster/split.rs"]
-mod split;
+#[path = "cluster/requests.rs"]
+mod requests;
 #[path = "cluster/standby.rs"]
 mod standby;
 #[path = "cluster/tenants.rs"]
 mod tenants;
-#[path = "cluster/transactions.rs"]
-mod transactions;
 #[path = "cluster/usage.rs"]
 mod usage;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -52,16 +38,12 @@ use borough_benches::load::Load;
 use borough_benches::options::Options;
 use borough_benches::report::Report;
 use borough_benches::service::Service;
-use borough_proto::replicas::ReplicaList;
 use clap::{Args, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const READY_WITHIN: Duration = Duration::from_secs(120);
-/// Seconds of load that are judged together while a node joins.
-const SLICE: f64 = 1.0;
-const SLICES_BEFORE: usize = 10;
 
 /// Measures a local cluster.
 #[derive(Debug, Parser)]
@@ -95,49 +77,16 @@ enum Command {
         #[arg(long, default_value_t = 300)]
         value_bytes: usize,
     },
-    /// Throughput, memory and recovery at a multiple of the peak load (open loop).
-    Overload(overload::Args),
     /// A light tenant's latency and refusals, alone and beside one that offers a multiple of the peak (open loop).
     Tenants(tenants::Args),
-    /// Backups beside a steady load, the time that cuts hold writes, and a restore relative to an import.
-    Backup(backup::Args),
     /// A second cluster as the standby: its first load, its lag under steady writes, and its promotion.
     Standby(standby::Args),
     /// Time to write a backup from one killed node's directory.
     Recover(recover::Args),
-    /// The change feed: CPU cost of recording, catch-up rate, and time from write to event.
-    Feed(feed::Args),
     /// Time from when a delayed job is due until a worker has it, while many others wait.
     Jobs(jobs::Args),
     /// Latencies in round trips on three zones with a delay between them, and the share of stale reads that stay local.
     Regions(regions::Args),
-    /// Read latency right after a node is paused.
-    Pause,
-    /// Count elections while a closed-loop load saturates all CPUs. None are expected.
-    Steady {
-        #[arg(long, default_value_t = 3600.0)]
-        seconds: f64,
-        #[arg(long, default_value_t = 64)]
-        connections: usize,
-    },
-    /// Compare the client crate through the router and direct to the nodes (GET and PUT, closed loop).
-    Direct {
-        /// Compare PUTs through the router with and without idempotency keys instead.
-        #[arg(long)]
-        idempotency_keys: bool,
-        /// Duration of each measurement, in seconds.
-        #[arg(long, default_value_t = 5.0)]
-        seconds: f64,
-        #[arg(long, default_value_t = 3)]
-        rounds: usize,
-        /// Number of concurrent requests.
-        #[arg(long, default_value_t = 64)]
-        callers: usize,
-        #[arg(long, default_value_t = 10_000)]
-        keys: u64,
-        #[arg(long, default_value_t = 300)]
-        value_bytes: usize,
-    },
     /// More documents than the cache holds: import, zipfian reads with everything and with a part in the cache, memory, disk,
     /// restart of a killed node.
     Large {
@@ -158,30 +107,10 @@ enum Command {
     },
     /// Import rate, uniform reads and peak memory as the data grows, then recovery from `kill -9` of all nodes.
     Growth(growth::Args),
-    /// Latency of a steady load without a scrub and during one.
-    Scrub(scrub::Args),
-    /// Repeated splits and merges under a steady PUT load (open loop). Starts with one shard, whatever `--shards` says.
-    Split(split::Args),
-    /// Transactions and indexes relative to PUT and GET, and transactions on one hot document.
-    Transactions(transactions::CostArgs),
     /// Counter updates to large documents, as a transaction and as a batch right after it.
     Counters(counters::Args),
     /// An `IN` of 50 values relative to a query of one, and `:update` relative to PUT.
     Queries(queries::Args),
-    /// Time to index existing documents, and the latency of a steady load meanwhile.
-    IndexBuild(transactions::BuildArgs),
-    /// Latency of a steady load before a node joins and while replicas move to it, open loop.
-    Join {
-        /// Requests a second, half of them GET, half PUT.
-        #[arg(long, default_value_t = 500.0)]
-        rate: f64,
-        #[arg(long, default_value_t = 64)]
-        connections: usize,
-        #[arg(long, default_value_t = 100_000)]
-        keys: u64,
-        #[arg(long, default_value_t = 2000)]
-        value_bytes: usize,
-    },
 }
 
 #[derive(Debug, Args)]
@@ -193,7 +122,7 @@ struct ClusterArgs {
     /// `sled` or `fjall`.
     #[arg(long, global = true, default_value = "sled")]
     engine: String,
-    /// Use TLS on every connection, and a token. For `idle`, `cost`, `steady` and `join`.
+    /// Use TLS on every connection, and a token. For `idle` and `cost`.
     #[arg(long, global = true)]
     secure: bool,
     /// Delay between startup and the first measurement, in seconds.
@@ -222,10 +151,9 @@ fn run(cli: &Cli) -> Result<()> {
     runtime.context("start the runtime")?.block_on(Box::pin(async {
         let dir = tempfile::tempdir().context("make a directory for the cluster")?;
         let args = &cli.cluster;
-        let shards = if matches!(cli.command, Command::Split(_)) { 1 } else { args.shards };
         let mut options = local_cluster::Options {
             nodes: args.nodes,
-            shards,
+            shards: args.shards,
             engine: Some(args.engine.clone()),
             secure: args.secure,
             node_args: args.node_arg.clone(),
@@ -240,7 +168,7 @@ fn run(cli: &Cli) -> Result<()> {
         cluster.start_all().await?;
         cluster.wait_ready(READY_WITHIN).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;
-        println!("{} nodes, {shards} shards, engine {}", args.nodes, args.engine);
+        println!("{} nodes, {} shards, engine {}", args.nodes, args.shards, args.engine);
         match &cli.command {
             Command::Idle { seconds } => idle(&cluster, *seconds).await?,
             Command::Cost { seconds, connections, keys, value_bytes } => {
@@ -254,37 +182,13 @@ fn run(cli: &Cli) -> Result<()> {
                 };
                 cost(&cluster, load).await?;
             }
-            Command::Overload(args) => overload::run(&cluster, args).await?,
             Command::Tenants(args) => Box::pin(tenants::run(&cluster, args)).await?,
-            Command::Backup(backup) => backup::run(&cluster, &binary(args)?, backup).await?,
             Command::Standby(standby) => {
                 Box::pin(standby::run(&mut cluster, &binary(args)?, standby)).await?
             }
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
-            Command::Feed(args) => Box::pin(feed::run(&cluster, args)).await?,
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
             Command::Regions(args) => Box::pin(regions::run(&cluster, args)).await?,
-            Command::Pause => overload::pause(&cluster).await?,
-            Command::Steady { seconds, connections } => {
-                let load = Options {
-                    seconds: *seconds,
-                    warm_up: 0.0,
-                    connections: *connections,
-                    mix: "get=50,put=50".parse().map_err(|fault| anyhow!("the mix: {fault}"))?,
-                    ..Options::default()
-                };
-                steady(&cluster, load).await?;
-            }
-            Command::Direct { idempotency_keys, seconds, rounds, callers, keys, value_bytes } => {
-                let load = direct::Load {
-                    time: Duration::from_secs_f64(*seconds),
-                    rounds: *rounds,
-                    callers: *callers,
-                    keys: *keys,
-                    value_bytes: *value_bytes,
-                };
-                direct::run(&cluster, load, *idempotency_keys).await?;
-            }
             Command::Large { documents, value_bytes, cache_bytes, zipf, seconds, connections } => {
                 let load = Options {
                     seconds: *seconds,
@@ -301,25 +205,8 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Growth(growth) => {
                 growth::run(&mut cluster, &binary(args)?, &args.engine, growth).await?
             }
-            Command::Scrub(scrub) => Box::pin(scrub::run(&mut cluster, &binary(args)?, scrub)).await?,
-            Command::Split(split) => Box::pin(split::run(&cluster, &binary(args)?, split)).await?,
-            Command::Transactions(cost) => transactions::run(&cluster, cost).await?,
             Command::Counters(args) => counters::run(&cluster, args).await?,
             Command::Queries(args) => Box::pin(queries::run(&cluster, args)).await?,
-            Command::IndexBuild(build) => transactions::build_index(&cluster, &binary(args)?, build).await?,
-            Command::Join { rate, connections, keys, value_bytes } => {
-                let load = Options {
-                    seconds: SLICE,
-                    warm_up: 0.0,
-                    connections: *connections,
-                    rate: Some(*rate),
-                    keys: *keys,
-                    value_bytes: *value_bytes,
-                    mix: "get=50,put=50".parse().map_err(|fault| anyhow!("the mix: {fault}"))?,
-                    ..Options::default()
-                };
-                join(&mut cluster, load).await?;
-            }
         }
         cluster.stop().await;
         Ok(())
@@ -378,80 +265,6 @@ async fn cost(cluster: &LocalCluster, load: Options) -> Result<()> {
         print_cost(mix, &report, &spent);
     }
     Usage::of(cluster)?.print_memory("after load");
-    Ok(())
-}
-
-async fn steady(cluster: &LocalCluster, load: Options) -> Result<()> {
-    on(cluster, &load)?.preload().await?;
-    let before = terms(cluster).await?;
-    let report = on(cluster, &load)?.measure().await?;
-    let after = terms(cluster).await?;
-    println!("{report}");
-    let grown =
-        |(group, term): (&Option<u32>, &u64)| term.saturating_sub(before.get(group).copied().unwrap_or(0));
-    println!("elections in {} groups during the run: {}", after.len(), after.iter().map(grown).sum::<u64>());
-    ensure!(report.failed() == 0, "requests failed");
-    Ok(())
-}
-
-/// The highest term of each group.
-async fn terms(cluster: &LocalCluster) -> Result<BTreeMap<Option<u32>, u64>> {
-    let mut terms = BTreeMap::new();
-    for node in cluster.nodes.values() {
-        let list: ReplicaList =
-            reqwest::get(format!("http://{}/debug/replicas", node.admin)).await?.json().await?;
-        for replica in list.replicas {
-            let term = terms.entry(replica.shard).or_default();
-            *term = replica.applied_term.max(*term);
-        }
-    }
-    Ok(terms)
-}
-
-/// Slices of load before a node joins and while operations run after it; who comes is measured second by second, so that
-/// a short disturbance is not averaged away.
-async fn join(cluster: &mut LocalCluster, load: Options) -> Result<()> {
-    on(cluster, &load)?.preload().await?;
-    on(cluster, &load)?.measure().await?;
-    let mut before = Vec::new();
-    for _ in 0..SLICES_BEFORE {
-        before.push(on(cluster, &load)?.measure().await?);
-    }
-    let known = cluster.status().await?.operations.len();
-    cluster.add_node().await?;
-    let mut during = Vec::new();
-    let operations = loop {
-        let slice = on(cluster, &load)?.measure().await?;
-        let operations = cluster.status().await?.operations;
-        let new = operations.len().saturating_sub(known);
-        if new > 0 {
-            during.push(slice);
-            if operations.iter().all(|operation| operation.ended_ms.is_some()) {
-                break operations;
-            }
-        }
-    };
-    let bytes: u64 = operations.iter().map(|operation| operation.bytes_done).sum();
-    let begun = operations.iter().map(|operation| operation.started_ms).max().unwrap_or_default();
-    let ended = operations.iter().filter_map(|operation| operation.ended_ms).max().unwrap_or_default();
-    println!("moved: {:.1} MB in {:.1} s", bytes as f64 / 1e6, (ended.saturating_sub(begun)) as f64 / 1e3);
-    for (when, slices) in [("before", &before), ("during", &during)] {
-        let failed: u64 = slices.iter().map(Report::failed).sum();
-        let sorted = |quantile: fn(&Report) -> u64| {
-            let mut all: Vec<u64> = slices.iter().map(quantile).collect();
-            all.sort_unstable();
-            all
-        };
-        let millis = |micros: Option<&u64>| micros.map_or(0.0, |&micros| micros as f64 / 1e3);
-        let (p50, p99) = (sorted(|slice| slice.all.p50_us), sorted(|slice| slice.all.p99_us));
-        println!(
-            "{when}: {} slices of {SLICE} s, p50 {:.2} ms, p99 {:.2} ms (medians of the slices), worst p99 {:.2} ms, {failed} failed",
-            slices.len(),
-            millis(p50.get(p50.len() / 2)),
-            millis(p99.get(p99.len() / 2)),
-            millis(p99.last()),
-        );
-    }
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use borough::local_cluster::LocalCluster;
 use serde_json::{Value, json};
 
-use crate::transactions::median;
+use crate::requests::median;
 
 /// Lets the engines finish the writes of the previous round.
 const REST: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use borough::local_cluster::LocalCluster;
 use borough_benches::options::Options;
 use serde_json::{Value, json};
 
-use crate::transactions::{compare, create_index, load, put, request};
+use crate::requests::{compare, create_index, load, put, request};
 
 /// Each query picks one group of authors, and asks for one or all of them.
 const GROUPS: u64 = 4;

@@ -10,7 +10,7 @@ use reqwest::{Client, RequestBuilder, Response};
 use serde_json::json;
 
 use crate::READY_WITHIN;
-use crate::transactions::{create_index, median};
+use crate::requests::{create_index, median};
 
 /// The argument that keeps the leaders in the first zone.
 pub const LEADER_ZONES: &str = "--set=placement.leader-zones=a";

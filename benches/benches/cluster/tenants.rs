@@ -5,13 +5,16 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use borough::local_cluster::LocalCluster;
 use borough_benches::load::Load;
+use borough_benches::mix::Mix;
 use borough_benches::options::Options;
 use borough_benches::report::Report;
 use borough_benches::service::Service;
 use borough_client::Client;
 use borough_proto::http_api::TokenRequest;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::overload::Flood;
+/// Enough to fill Raft's batches, and below `limits.queue-length-min`, so that nothing is refused.
+const PEAK_CONNECTIONS: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -25,10 +28,48 @@ pub struct Args {
     flood: Flood,
 }
 
+/// The load that overloads the cluster.
+#[derive(Debug, clap::Args)]
+struct Flood {
+    /// The offered rate as a multiple of the peak.
+    #[arg(long, default_value_t = 3.0)]
+    factor: f64,
+    /// Connections during the overload; must be well above `limits.queue-length-min`.
+    #[arg(long, default_value_t = 6000)]
+    connections: usize,
+    #[arg(long, default_value = "put=1")]
+    mix: Mix,
+    #[arg(long, default_value_t = 300)]
+    value_bytes: usize,
+    #[arg(long, default_value_t = 10_000)]
+    keys: u64,
+}
+
+impl Flood {
+    /// The options that all loads of a run share.
+    fn base(&self, seconds: f64) -> Options {
+        let Self { value_bytes, keys, .. } = *self;
+        Options { seconds, value_bytes, keys, mix: self.mix.clone(), ..Options::default() }
+    }
+
+    /// Loads the documents and measures the peak rate. Returns it with the options that offer a multiple of it.
+    async fn prepare(&self, seconds: f64, service: &Service) -> Result<(f64, Options)> {
+        let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+        let saturating =
+            Load::new(service.clone(), Options { connections: PEAK_CONNECTIONS, ..self.base(seconds) })?;
+        saturating.preload().await?;
+        let peak = saturating.measure().await?.per_second;
+        println!("peak: {peak:.0} requests/s on {PEAK_CONNECTIONS} connections");
+        let rate = Some((peak * self.factor).round());
+        Ok((peak, Options { rate, connections: self.connections, ..self.base(seconds) }))
+    }
+}
+
 /// Finds the peak rate, and then measures the light tenant without and with the heavy one.
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     let (heavy, light) = (tenant(cluster, "heavy").await?, tenant(cluster, "light").await?);
-    let (peak, flood) = args.flood.prepare(args.seconds, |options| Load::new(heavy.clone(), options)).await?;
+    let (peak, flood) = args.flood.prepare(args.seconds, &heavy).await?;
     let light = Load::new(
         light,
         Options { rate: Some((peak * args.light).ceil()), ..args.flood.base(args.seconds) },
