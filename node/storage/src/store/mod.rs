@@ -11,6 +11,7 @@ mod checkpoint;
 mod damage;
 mod files;
 mod fjall;
+mod gaps;
 mod memory;
 mod open;
 mod sled;

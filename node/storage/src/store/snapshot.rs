@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::gaps::Gaps;
 use super::{Batch, KeyRange, Scan, Space, StoreError};
 
 /// Keys with their values, in key order.
@@ -26,10 +27,13 @@ const ENTRY_BYTES: u64 = 96;
 /// The most changed keys that one call examines when taking values. Writes wait meanwhile.
 const TAKEN_KEYS_MAX: usize = 4096;
 
-/// A space that can be read as it was at one moment. All writes must go through it.
+/// A space that can be read as it was at one moment, and whose live scans skip the tombstones that earlier ones have
+/// passed. All writes must go through it.
 #[derive(Debug)]
 pub struct VersionedSpace {
     shared: Arc<Shared>,
+    /// Point-in-time scans do not use them: a copy or a hash is of what the engine really holds.
+    gaps: Gaps,
 }
 
 /// Identifies one opening of a space. What is cached about one instance does not apply to another.
@@ -78,7 +82,7 @@ impl VersionedSpace {
             active: AtomicUsize::new(0),
             scans: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), gaps: Gaps::default() }
     }
 
     /// Distinguishes this space from every other that this process has opened.
@@ -86,7 +90,7 @@ impl VersionedSpace {
         self.shared.instance
     }
 
-    /// The space itself, for reads and flushes. Writes that bypass this wrapper would show in its scans.
+    /// The space itself, for reads and flushes. Writes that bypass this wrapper would make its scans wrong.
     pub fn space(&self) -> &Arc<dyn Space> {
         &self.shared.space
     }
@@ -117,13 +121,14 @@ impl Space for VersionedSpace {
     }
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-        self.shared.space.scan(range, reverse)
+        self.gaps.scan(&*self.shared.space, range, reverse)
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         if self.shared.active.load(Ordering::Acquire) > 0 {
             self.shared.save_old_values(&batch)?;
         }
+        let _writing = self.gaps.begin_write(&batch);
         self.shared.space.apply(batch)
     }
 
