@@ -23,7 +23,7 @@ use crate::state::index::Indexes;
 use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
-use crate::state::{self, Header, Memory};
+use crate::state::{self, Emptied, Header, Memory};
 use crate::store::snapshot::VersionedSpace;
 use crate::store::{Space, StoreError};
 
@@ -38,6 +38,7 @@ pub struct ShardMachine {
     /// Keeps batches out while index rows and their documents are read.
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
+    pub(super) emptied: Emptied,
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
     /// The bytes of each collection that has any.
@@ -69,6 +70,7 @@ impl ShardMachine {
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),
+            emptied: Emptied::default(),
             counted: Mutex::default(),
             sizes: Mutex::default(),
             locks: Locks::default(),
@@ -204,6 +206,7 @@ impl Machine for ShardMachine {
         let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         space.apply(applied.batch)?;
+        self.emptied.after_batch(&applied.touched);
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
             && !Arc::ptr_eq(&self.rules.load(), rules)
         {

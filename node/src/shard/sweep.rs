@@ -53,9 +53,12 @@ pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSe
         return BTreeSet::new();
     }
     let finding = crate::blocking::spawn(move || {
+        let deleted = deleted_collections(&map);
         let has_deleted = |shard: &&Shard| {
-            let held = state::collections_held(&shard.group.state.space().space);
-            held.is_ok_and(|held| held.into_iter().any(|id| map.is_deleted(id)))
+            matches!(
+                shard.machine.emptied.first_left(&shard.group.state.space().space, &deleted),
+                Ok(Some(_))
+            )
         };
         shards.iter().filter(has_deleted).map(|shard| shard.group.group).collect::<BTreeSet<_>>()
     });
@@ -108,7 +111,16 @@ impl Shard {
             } else {
                 (limits.documents_only(), age_min.map(|_| Duration::MAX))
             };
-            state::sweep_due_keeping(&space.space, &header, now, limits, age_min, keep_expired, &deleted)
+            let left = shard.machine.emptied.first_left(&space.space, &deleted)?.map(|id| id..id + 1);
+            state::sweep_due_keeping(
+                &space.space,
+                &header,
+                now,
+                limits,
+                age_min,
+                keep_expired,
+                left.as_slice(),
+            )
         });
         let sweep = match looking.await {
             Ok(Ok(Some(sweep))) => sweep,
@@ -155,6 +167,20 @@ mod tests {
             let gone: Vec<u32> = (1..next).filter(|id| !there.contains(id)).collect();
             assert_eq!(deleted, gone, "{there:?} before {next}");
         }
+    }
+
+    /// Below format 4 no shard closes a collection, so a leader with an old map can still write to it.
+    #[tokio::test(start_paused = true)]
+    async fn a_late_write_to_an_emptied_collection_is_swept() {
+        let (alone, map) = (Alone::start(Duration::from_millis(1)).await, Arc::new(map(&[], 2)));
+        for _ in 0..2 {
+            alone.write(1, vec![put("a", "{}")]).await;
+            assert_eq!(unswept(vec![alone.shard.clone()], Arc::clone(&map)).await.len(), 1);
+            sweep(vec![alone.shard.clone()], &map, SweepLimits::new(1 << 20)).await;
+            assert_eq!(alone.shard.machine.header().documents, 0);
+            assert!(unswept(vec![alone.shard.clone()], Arc::clone(&map)).await.is_empty());
+        }
+        alone.end().await;
     }
 
     /// More than one sweep removes: the others follow at once, unless each takes long.

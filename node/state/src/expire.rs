@@ -146,7 +146,10 @@ fn sweep_size(
 }
 
 /// The first of the collections `ids` that has documents here.
-fn first_with_documents<V: View + ?Sized>(view: &V, ids: &[Range<u32>]) -> Result<Option<u32>, StoreError> {
+pub(super) fn first_with_documents<V: View + ?Sized>(
+    view: &V,
+    ids: &[Range<u32>],
+) -> Result<Option<u32>, StoreError> {
     for ids in ids {
         let bound = |id| keys::collection(id).freeze();
         let range = (Bound::Included(bound(ids.start)), Bound::Excluded(bound(ids.end)));

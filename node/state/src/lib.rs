@@ -44,6 +44,7 @@ mod closed;
 pub mod copy;
 pub mod dedup;
 mod delete_all;
+mod emptied;
 mod expire;
 pub mod index;
 pub mod install;
@@ -77,6 +78,8 @@ use crate::store::{KeyRange, Scan, Space, StoreError};
 pub use apply::{Applied, Apply, Memory, begin, resume};
 #[doc(hidden)]
 pub use delete_all::locked_for;
+#[doc(hidden)]
+pub use emptied::Emptied;
 #[doc(hidden)]
 pub use expire::sweep_due_keeping;
 pub use expire::{SweepLimits, Swept, collections_held, sweep_due};

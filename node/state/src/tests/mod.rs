@@ -15,6 +15,8 @@ mod properties;
 mod reads;
 #[cfg(test)]
 mod rules;
+#[cfg(test)]
+mod tombstones;
 
 use std::collections::BTreeMap;
 
