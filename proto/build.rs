@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "raft",
         "reshard_service",
         "security",
+        "starts",
         "subscription_service",
         "traffic",
     ]

@@ -17,6 +17,8 @@ x-borough: &borough
 x-node: &node
   <<: *borough
   secrets: [ca.crt, node.crt, node.key]
+  # A node with much data is not unhealthy while it opens it.
+  healthcheck: {start_period: 12h}
   environment:
     BOROUGH_DATA_DIR: /var/lib/borough
     BOROUGH_LISTEN: 0.0.0.0:7070

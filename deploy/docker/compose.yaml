@@ -18,6 +18,9 @@ x-node: &node
   # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/operate/installation.md.
   user: ${CONTAINER_USER:-65532}
 
+# A node with much data is not unhealthy while it opens it.
+x-node-health: &node-health {start_period: 12h}
+
 services:
   node-1:
     <<: *node
@@ -26,14 +29,17 @@ services:
       dockerfile: deploy/docker/Dockerfile
     command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-1:7070", --zone, a, --join, "node-2:7070,node-3:7070"]
     volumes: ["node-1:/var/lib/borough"]
+    healthcheck: *node-health
   node-2:
     <<: *node
     command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-2:7070", --zone, b, --join, "node-1:7070,node-3:7070"]
     volumes: ["node-2:/var/lib/borough"]
+    healthcheck: *node-health
   node-3:
     <<: *node
     command: [node, --data-dir, /var/lib/borough, --listen, "0.0.0.0:7070", --admin-listen, "0.0.0.0:7071", --advertise, "node-3:7070", --zone, c, --join, "node-1:7070,node-2:7070"]
     volumes: ["node-3:/var/lib/borough"]
+    healthcheck: *node-health
 
   # Creates the cluster once all nodes respond. Does nothing if it already exists.
   init:

@@ -60,6 +60,19 @@ tests:
       - expr: count(ALERTS{alertname="NodeDown", severity="warning", alertstate="firing"})
         eval_time: 120s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: SlowStart (warning), and no other alert for its shards
+    interval: 30s
+    input_series:
+      - {series: 'borough_meta_leader', values: '1x200'}
+      - {series: 'borough_cluster_nodes{state="starting"}', values: '1x200'}
+      - {series: 'borough_cluster_shards{state="under_replicated"}', values: '8x200'}
+    alert_rule_test:
+      - {eval_time: 3570s, alertname: SlowStart, exp_alerts: []}
+      - {eval_time: 3660s, alertname: UnderReplicated, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="SlowStart", severity="warning", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: UnderReplicated (warning)
     interval: 30s
     input_series:

@@ -48,8 +48,17 @@ groups:
         annotations:
           summary: A node is down
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-failed-node'
+      - alert: SlowStart
+        expr: max(borough_cluster_nodes{state="starting"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A node has been opening its data for an hour, and its shards lack a replica meanwhile
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-slow-start'
       - alert: UnderReplicated
-        expr: max(borough_cluster_shards{state="under_replicated"}) > 0
+        expr: |
+          max(borough_cluster_shards{state="under_replicated"}) > 0
+          unless max(borough_cluster_nodes{state="starting"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -38,8 +38,19 @@ pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
     borough_node::exit_on_panic();
     open_files::check_node_limit();
     let data_dir = config.data_dir.clone();
-    let ready = async || systemd::node_ready(&data_dir).await;
-    let node = Box::pin(borough_node::run(config, shutdown.clone()));
+    let progress = borough_node::Progress::default();
+    let ready = async || systemd::node_ready(&data_dir, &progress).await;
+    let mut running = Box::pin(borough_node::run_with_progress(config, progress.clone(), shutdown.clone()));
+    let node = async {
+        if let Some(result) = shutdown.run_until_cancelled(&mut running).await {
+            return result;
+        }
+        let Some(interrupted) = progress.get() else { return running.await };
+        tracing::info!("stopping during the start: {interrupted}");
+        // An engine cannot be interrupted while it opens, so the directory must stay locked until the process ends.
+        std::mem::forget(running);
+        Ok(())
+    };
     systemd::notifying(node, ready, &shutdown).await.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
         RunError::Security(reason) => Failure::Security(reason),

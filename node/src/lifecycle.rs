@@ -13,10 +13,12 @@ use crate::config::Config;
 use crate::environment::{Environment, Incoming};
 use crate::fault::crash;
 use crate::fault::reorder;
-use crate::fencing::Refusal;
 use crate::identity::{DataDir, DataDirError};
 use crate::node::{Advertised, Node};
+use crate::opening::Progress;
 
+mod admin_port;
+mod announce;
 mod open;
 mod preflight;
 mod security;
@@ -24,7 +26,10 @@ mod server;
 mod shutdown;
 mod supervise;
 
-pub(crate) use open::{build, open_stored};
+use admin_port::AdminPort;
+#[cfg(test)]
+pub(crate) use open::build;
+pub(crate) use open::open_stored;
 use server::{Serving, grpc, listen};
 use shutdown::{DRAIN_MAX, hand_over, stop};
 pub use supervise::exit_on_panic;
@@ -56,8 +61,21 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`]; the data directory is then as a crash would leave it, which the next start recovers.
 pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunError> {
+    run_with_progress(config, Progress::default(), shutdown).await
+}
+
+/// [`run`], with `progress` following its start. The node notices `shutdown` only once its data directory is open.
+/// Until then the process may simply exit, which loses nothing.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with_progress(
+    config: Config,
+    progress: Progress,
+    shutdown: CancellationToken,
+) -> Result<(), RunError> {
     server::install_metrics();
-    run_in(config, Environment::default(), shutdown).await
+    Box::pin(run_node(config, Environment::default(), &progress, shutdown)).await
 }
 
 /// [`run`], on a machine that may be simulated.
@@ -66,16 +84,35 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunE
 /// As [`run`].
 pub async fn run_in(
     config: Config,
-    mut environment: Environment,
+    environment: Environment,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
+    Box::pin(run_node(config, environment, &Progress::default(), shutdown)).await
+}
+
+async fn run_node(
+    config: Config,
+    mut environment: Environment,
+    progress: &Progress,
+    shutdown: CancellationToken,
+) -> Result<(), RunError> {
+    let started = Instant::now();
     let dir = DataDir::open(&config.data_dir)?;
     crash::watch(dir.path());
     reorder::watch(dir.path());
     let incoming = environment.incoming.take();
-    let node = build(config, dir, environment).await?;
-    let result = serve(&node, &shutdown, incoming).await;
+    let checked = open::check(&config, &dir, environment.connector).await?;
+    // A new node opens at once, and scripts take an answer from it to mean that `cluster init` can connect.
+    let is_member = incoming.is_none() && checked.identity.is_some();
+    let admin = is_member.then(|| AdminPort::open(&config, progress)).transpose()?;
+    let _announcing = announce::start(&config, &dir, &checked, progress.clone(), incoming.is_none());
+    let node = open::recover(config, dir, environment, checked, progress).await?;
+    let result = match open_replicas(&node, incoming, admin, progress).await {
+        Ok(server) => serve(&node, server, &shutdown, started.elapsed()).await,
+        Err(error) => Err(error),
+    };
     if result.is_ok() {
+        announce::forget_starts(&node.dir);
         stop(&node).await;
     } else if tokio::time::timeout(STOP_AFTER_FAILURE_MAX, stop(&node)).await.is_err() {
         // An engine that has failed may never answer. What was acknowledged is in the log.
@@ -84,26 +121,34 @@ pub async fn run_in(
     result
 }
 
+async fn open_replicas(
+    node: &Arc<Node>,
+    incoming: Option<Incoming>,
+    admin: Option<AdminPort>,
+    progress: &Progress,
+) -> Result<Serving, RunError> {
+    let Some(incoming) = incoming else { return listen(node, admin, progress).await };
+    let addr = node.config.advertise.clone();
+    let _ = node.advertised.set(Advertised { addr, admin: String::new() });
+    open_stored(node, progress).await?;
+    Ok(Box::pin(grpc(node, incoming)))
+}
+
 async fn serve(
     node: &Arc<Node>,
+    mut server: Serving,
     shutdown: &CancellationToken,
-    incoming: Option<Incoming>,
+    start_took: Duration,
 ) -> Result<(), RunError> {
-    if node.lost_writes.is_cancelled() {
-        return Err(node.dir.error(Refusal::LostWrites.to_string()).into());
-    }
-    let opening = Instant::now();
-    let mut server: Serving = match incoming {
-        Some(incoming) => {
-            let addr = node.config.advertise.clone();
-            let _ = node.advertised.set(Advertised { addr, admin: String::new() });
-            open_stored(node).await?;
-            Box::pin(grpc(node, incoming))
-        }
-        None => listen(node).await?,
+    tracing::info!(ms = start_took.as_millis(), "opened the data directory");
+    // A node that crashes sooner than this spends more time starting than serving.
+    let proving = async {
+        tokio::time::sleep(start_took.max(node.config.raft.down_after)).await;
+        announce::forget_starts(&node.dir);
+        std::future::pending::<()>().await;
     };
-    tracing::info!(ms = opening.elapsed().as_millis(), "opened the data directory");
     tokio::select! {
+        () = proving => {}
         result = &mut server => return result,
         error = Box::pin(supervise::run(node)) => return Err(error),
         () = shutdown.cancelled() => {}

@@ -39,6 +39,7 @@ kinds! {
     NO_QUORUM "no_quorum" "status";
 
     NODE_DOWN "node_down" "nodes";
+    NODE_STARTING "node_starting" "nodes";
 
     SHARDS_UNAVAILABLE "shards_unavailable" "shards";
     SHARDS_UNDER_REPLICATED "shards_under_replicated" "shards";

@@ -17,6 +17,7 @@ mod query;
 mod record;
 mod replicas;
 mod size;
+mod start;
 mod subscription;
 mod transaction;
 mod update;
@@ -34,6 +35,7 @@ pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryReque
 pub use record::{BatchRestore, Record, parse_time};
 pub use replicas::SetReplicas;
 pub use size::Size;
+pub use start::StartProgress;
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
     PullRequest, RedriveRequest, RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions,
@@ -280,7 +282,7 @@ pub struct NodeStatus {
     pub admin_addr: String,
     pub zone: String,
     pub version: String,
-    /// `up`, `suspect`, `down`, `draining` or `removed`.
+    /// `up`, `starting`, `suspect`, `down`, `draining` or `removed`.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::node_states))]
     pub state: String,
     pub replicas: u32,

@@ -77,6 +77,9 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_standby_lag_seconds" [] "Age of a standby's last whole cut, or of the one that it loads first";
     Node Histogram "borough_cut_hold_duration_seconds" [] "Time for which a backup's cut held a shard's writes";
     Node Gauge "borough_meta_leader" [] "1 on the leader of the meta group, while it has a quorum";
+    Node Gauge "borough_starting" [] "1 while the node is opening its data directory";
+    Node Gauge "borough_start_progress_ratio" [] "Fraction of the current phase of that start that is done";
+    Node Gauge "borough_start_stalled_seconds" [] "Time since that start last made progress";
     Node Gauge "borough_leaders" [] "Groups led, including the meta group";
     Node Gauge "borough_replicas" [] "Replicas held, including the meta group";
     Node Gauge "borough_replicas_behind" [] "Replicas that are catching up or being rebuilt";

@@ -96,7 +96,7 @@ pub(crate) fn problem_types() -> Object {
 
 /// `state` of a node.
 pub(crate) fn node_states() -> Object {
-    one_of(["up", "suspect", "down", "draining", "removed"])
+    one_of(["up", "starting", "suspect", "down", "draining", "removed"])
 }
 
 /// `kind` of an operation.

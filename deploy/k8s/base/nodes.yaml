@@ -81,12 +81,12 @@ spec:
           ports:
             - {name: grpc, containerPort: 7070}
             - {name: admin, containerPort: 7071}
-          # Passes once the log and the storage engine are open. After a disk error, the engine's files are rewritten first.
+          # Passes before the data is open. The hour is for a rollback to release 0.3, which answers only afterwards.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
             failureThreshold: 1800
-          # Passes without a quorum, because a restart would not restore one.
+          # Passes without a quorum, because a restart would not restore one, and during a start that makes progress.
           livenessProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 10

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
@@ -12,6 +12,9 @@ use crate::plain_http::Http;
 
 const POLL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Each progress of a start moves a finite `TimeoutStartSec=` to ten minutes from now.
+const EXTEND_USEC: u32 = 600_000_000;
+const PROGRESS_RECENT_MS: u64 = 2000;
 
 /// Runs `service`. Under systemd, the error of `ready` is the unit's status until it first succeeds.
 pub async fn notifying<T>(
@@ -51,8 +54,14 @@ fn send(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Asks `/readyz` of the node that runs in this process.
-pub async fn node_ready(data_dir: &Path) -> Result<()> {
+/// Asks `/readyz` of the node that runs in this process, once it has opened its data directory.
+pub async fn node_ready(data_dir: &Path, progress: &borough_node::Progress) -> Result<()> {
+    if let Some(progress) = progress.get() {
+        if progress.stalled_ms < PROGRESS_RECENT_MS {
+            send(&[NotifyState::ExtendTimeoutUsec(EXTEND_USEC)]);
+        }
+        bail!("starting: {progress}");
+    }
     let runtime = read_runtime(data_dir).filter(|runtime| runtime.pid == std::process::id());
     let admin = runtime.context("opening the data directory")?.admin;
     Http::new().get(&format!("http://{admin}/readyz"), PROBE_TIMEOUT).await.map(drop)

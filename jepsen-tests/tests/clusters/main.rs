@@ -58,6 +58,7 @@ mod slow {
     pub mod resharding;
     pub mod rollback_warnings;
     pub mod slow_links;
+    pub mod slow_start;
     pub mod tenants;
     pub mod unavailable;
     pub mod unconfirmed;

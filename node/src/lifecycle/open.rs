@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::exchange::channel::{ChannelSettings, Connect};
 use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
@@ -20,10 +20,12 @@ use crate::cache::Cache;
 use crate::config::{Config, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
-use crate::fencing::{runs, seeds};
+use crate::fencing::survey::Survey;
+use crate::fencing::{self, Refusal, runs, seeds};
 use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
 use crate::map::{self, MapCell};
 use crate::node::{Node, damage};
+use crate::opening::Progress;
 use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
@@ -37,14 +39,35 @@ const SPACES_EXPECTED: usize = 33;
 /// Replicas that recover at the same time. sled reads all that was written since the last start.
 const OPENED_AT_ONCE: usize = 8;
 
-/// Opens the log and the engine. No replica runs and nothing listens yet.
+/// [`check`] and [`recover`].
+#[cfg(test)]
 pub(crate) async fn build(
     config: Config,
     dir: DataDir,
     environment: Environment,
 ) -> Result<Arc<Node>, RunError> {
+    let checked = check(&config, &dir, environment.connector).await?;
+    recover(config, dir, environment, checked, &Progress::default()).await
+}
+
+/// A directory that the cluster does not object to.
+pub(super) struct Checked {
+    pub(super) identity: Option<Identity>,
+    pub(super) lineage: Lineage,
+    pub(super) stored: Arc<ClusterMap>,
+    pub(super) channel: ChannelSettings,
+    tls: Option<Arc<Credentials>>,
+    survey: Survey,
+}
+
+/// Checks that this process may run from the directory, and records its run.
+pub(super) async fn check(
+    config: &Config,
+    dir: &DataDir,
+    connector: Option<&'static dyn Connect>,
+) -> Result<Checked, RunError> {
     let identity = dir.identity()?;
-    let stored = Arc::new(map::load(&dir).unwrap_or_default());
+    let stored = Arc::new(map::load(dir).unwrap_or_default());
     let record = identity.as_ref().and_then(|identity| stored.node(identity.node));
     if let Some(record) = record.filter(|record| record.state() == wire::NodeState::Removed) {
         let detail =
@@ -52,14 +75,26 @@ pub(crate) async fn build(
         return Err(dir.error(detail).into());
     }
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
-    let lineage = runs::next(&dir, admitted, config.take_identity)?;
-    super::security::check_guarded(&config, &stored)?;
-    let mut channel = ChannelSettings { connector: environment.connector, ..config.channel() };
+    let lineage = runs::next(dir, admitted, config.take_identity)?;
+    super::security::check_guarded(config, &stored)?;
+    let mut channel = ChannelSettings { connector, ..config.channel() };
     let tls = ClusterTls::enable(&mut channel, &config.cluster_tls, Role::Node);
     let tls = tls.map_err(|error| RunError::Security(error.to_string()))?;
-    let survey = preflight::check(&config, &dir, channel, identity.as_ref(), &lineage, &stored).await;
+    let survey = preflight::check(config, dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
-    runs::store(&dir, &lineage)?;
+    runs::store(dir, &lineage)?;
+    Ok(Checked { identity, lineage, stored, channel, tls, survey })
+}
+
+/// Opens the log and the engine. No replica runs yet.
+pub(super) async fn recover(
+    config: Config,
+    dir: DataDir,
+    environment: Environment,
+    checked: Checked,
+    progress: &Progress,
+) -> Result<Arc<Node>, RunError> {
+    let Checked { identity, lineage, stored, channel, tls, survey } = checked;
     tracing::info!(
         available_memory_bytes = memory::available(),
         cache_bytes = config.effective_cache_bytes(),
@@ -71,7 +106,16 @@ pub(crate) async fn build(
     options.driver = environment.log;
     options.keeper = Some(Arc::clone(dir.keeper()));
     options.on_fatal = environment.on_fatal.unwrap_or(options.on_fatal);
+    progress.begin("recovering the log", 0);
     let wal = recover_log(&dir, options, &registry, &stored).await?;
+    // Before the engine, which may take long to open: an outdated copy must not hold back repairs meanwhile.
+    let lacking = survey.acknowledged.iter().find(|it| fencing::lacks(&wal, &registry, it));
+    if let Some(&wire::Acknowledged { replica, term, index }) = lacking.filter(|_| !config.take_identity) {
+        tracing::error!(replica, term, index, "the log lacks entries that this node acknowledged");
+        runs::mark_outdated(&dir, &lineage)?;
+        return Err(dir.error(Refusal::LostWrites.to_string()).into());
+    }
+    progress.begin("opening the storage engine", 0);
     let engine = match environment.engine {
         Some(engine) => engine,
         None => recover_engine(&dir, &config, &wal, &registry, &stored).await?,
@@ -282,7 +326,7 @@ async fn recover_engine(
 }
 
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.
-pub(crate) async fn open_stored(node: &Arc<Node>) -> Result<(), RunError> {
+pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result<(), RunError> {
     let fail = |detail: String| RunError::DataDir(node.dir.error(detail));
     let logged = node.wal.groups();
     // Finish interrupted removals.
@@ -299,14 +343,23 @@ pub(crate) async fn open_stored(node: &Arc<Node>) -> Result<(), RunError> {
         }
     }
     let stored = node.groups.stored().map_err(|error| fail(error.to_string()))?;
-    node.groups.sweep_spaces().map_err(|error| fail(error.to_string()))?;
+    progress.begin("opening replicas", stored.len() as u64);
+    let groups = Arc::clone(&node.groups);
+    blocking(move || groups.sweep_spaces()).await?.map_err(|error| fail(error.to_string()))?;
     node.share_engine_cache(&node.map.get());
     let open = |(replica, group)| {
         node.open_or_set_aside(group, replica, None, 0).map(move |opened| opened.map(|()| replica))
     };
     let opening: Vec<_> = stored.into_iter().map(open).collect();
-    for opened in stream::iter(opening).buffered(OPENED_AT_ONCE).collect::<Vec<_>>().await {
+    // Unordered, so that a large replica does not keep the next ones from being opened.
+    let (mut opening, mut results) = (stream::iter(opening).buffer_unordered(OPENED_AT_ONCE), Vec::new());
+    while let Some(opened) = opening.next().await {
+        results.push(opened);
+        progress.advance(1);
+    }
+    for opened in results {
         node.behind.lock().insert(opened.map_err(|error| fail(error.to_string()))?);
     }
+    progress.finish();
     Ok(())
 }

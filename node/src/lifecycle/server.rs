@@ -15,19 +15,20 @@ use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::events_server::EventsServer;
 use borough_proto::wire::raft_server::RaftServer;
 use borough_proto::wire::resharder_server::ResharderServer;
+use borough_proto::wire::starts_server::StartsServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tonic::transport::server::Connected;
 
 use super::RunError;
+use super::admin_port::AdminPort;
 use super::open::open_stored;
 use crate::identity::Runtime;
 use crate::node::{Advertised, Node};
+use crate::opening::Progress;
 use crate::rpc::access::AccessService;
-use crate::rpc::admin;
 use crate::rpc::authorize::Authorize;
 use crate::rpc::backup::BackupService;
 use crate::rpc::changes::ChangesService;
@@ -37,8 +38,12 @@ use crate::rpc::events::EventsService;
 use crate::rpc::fence::Fence;
 use crate::rpc::raft::RaftService;
 use crate::rpc::reshard::ReshardService;
+use crate::rpc::starts::StartsService;
 use crate::rpc::subscriptions::SubscriptionService;
 use crate::rpc::traffic::TrafficService;
+
+/// During a longer start the gRPC port is closed, so that callers turn to other nodes without waiting for a timeout.
+const UNANSWERED_MAX: Duration = Duration::from_secs(1);
 
 pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
@@ -66,50 +71,45 @@ pub(super) fn install_metrics() {
     }
 }
 
-struct AdminListener(Listener);
-
-impl axum::serve::Listener for AdminListener {
-    type Io = TcpStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
-        self.0.accept().await
-    }
-
-    fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        Ok(self.0.local_addr())
-    }
+pub(super) fn bind(addr: SocketAddr) -> Result<Listener, RunError> {
+    Listener::bind(addr).map_err(|source| RunError::Listen { addr: addr.to_string(), source })
 }
 
-/// Binds the addresses, opens the stored replicas, and serves.
-pub(super) async fn listen(node: &Arc<Node>) -> Result<Serving, RunError> {
-    let bind = |addr: SocketAddr| {
-        Listener::bind(addr).map_err(|source| RunError::Listen { addr: addr.to_string(), source })
-    };
+/// Binds the addresses, opens the stored replicas, and serves. `admin` is the admin port, if it is open already.
+pub(super) async fn listen(
+    node: &Arc<Node>,
+    admin: Option<AdminPort>,
+    progress: &Progress,
+) -> Result<Serving, RunError> {
     // Bound before the groups open, so that peers find a port; served only after, so that nobody is told
     // that a replica is not here while it is being opened.
-    let listener = bind(node.config.listen)?;
-    let admin_listener = bind(node.config.admin_listen)?;
-    let (addr, admin_addr) = (listener.local_addr(), admin_listener.local_addr());
+    let mut listener = bind(node.config.listen)?;
+    // A port that the system chose may not be free later.
+    let may_close = admin.is_some() && node.config.listen.port() != 0;
+    let admin = admin.map_or_else(|| AdminPort::open(&node.config, progress), Ok)?;
+    let (addr, admin_addr) = (listener.local_addr(), admin.addr);
     let advertise = &node.config.advertise;
     let advertised = Advertised {
         addr: if advertise.is_empty() { addr.to_string() } else { advertise.clone() },
         admin: admin_addr.to_string(),
     };
     let _ = node.advertised.set(advertised.clone());
-    open_stored(node).await?;
+    let mut opening = Box::pin(open_stored(node, progress));
+    match tokio::time::timeout(UNANSWERED_MAX, &mut opening).await {
+        Ok(opened) => opened?,
+        Err(_) if may_close => {
+            drop(listener);
+            opening.await?;
+            listener = bind(addr)?;
+        }
+        Err(_) => opening.await?,
+    }
+    admin.hand_to(node);
     let runtime =
         Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
     node.dir.keep_runtime(&runtime)?;
     tracing::info!(%addr, admin = %admin_addr, "listening");
-    let admin = axum::serve(AdminListener(admin_listener), admin::routes(Arc::clone(node)))
-        .with_graceful_shutdown(node.stop.clone().cancelled_owned());
     node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_proto::metrics::recorder::upkeep()));
-    node.tasks.spawn(async move {
-        if let Err(error) = admin.await {
-            tracing::error!(%error, "the admin server failed");
-        }
-    });
     if let Some(tls) = node.tls.clone() {
         return Ok(Box::pin(grpc(
             node,
@@ -161,6 +161,7 @@ where
         )
         .add_service(SubscriptionsServer::new(SubscriptionService(Arc::clone(node))))
         .add_service(EventsServer::new(EventsService(Arc::clone(node))))
+        .add_service(StartsServer::new(StartsService(Arc::clone(node))))
         .add_service(cluster)
         .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());

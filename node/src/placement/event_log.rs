@@ -83,12 +83,21 @@ impl EventLog {
             let is_member = |info: &wire::NodeInfo| {
                 info.state() != wire::NodeState::Removed && raised.subject == format!("node {}", info.id)
             };
-            let message =
-                if raised.condition.as_deref() == Some(Kind::NODE_DOWN.name) && nodes.iter().any(is_member) {
+            let absences = [Kind::NODE_DOWN.name, Kind::NODE_STARTING.name];
+            let was_absent = raised.condition.as_deref().is_some_and(|kind| absences.contains(&kind));
+            let is_absent = |found: &Condition| {
+                found.subject == raised.subject && absences.contains(&found.kind.as_str())
+            };
+            let message = match conditions.iter().find(|found| is_absent(found)) {
+                Some(now) if was_absent && now.is(Kind::NODE_STARTING) => {
+                    format!("{} is starting", raised.subject)
+                }
+                Some(_) if was_absent => format!("{} has not finished starting", raised.subject),
+                None if was_absent && nodes.iter().any(is_member) => {
                     format!("{} is up again", raised.subject)
-                } else {
-                    format!("resolved: {}", raised.message)
-                };
+                }
+                Some(_) | None => format!("resolved: {}", raised.message),
+            };
             let mut cleared =
                 event(now_ms.max(raised.time_ms.saturating_add(1)), CLEARED, &raised.subject, &message);
             cleared.condition.clone_from(&raised.condition);

@@ -4,10 +4,14 @@
 //! How long each node has been silent survives a change of leader. The leader includes it in every reply to a
 //! report, and the next leader continues from there. Nodes also repeat it in their reports, because the next
 //! leader may have only just started.
+//!
+//! A node that is opening its data directory is silent too, but is not down while it makes progress. It tells
+//! every member of the meta group, so each knows of it when it becomes the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use borough_proto::http_api::StartProgress;
 use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
@@ -17,13 +21,16 @@ use disk_space::DiskSpace;
 
 mod disk_space;
 
+/// A starting node reports at least twice in this time, even if some of its peers do not respond.
+const START_REPORTS_DUE: Duration = Duration::from_secs(3);
+
 /// A node's health as the meta leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
     Up,
     /// Silent past `suspect-after`.
     Suspect,
-    /// Silent past `down-after`.
+    /// Silent past `down-after`, and no start of it has made progress in that time.
     Down,
 }
 
@@ -76,7 +83,9 @@ pub struct Observed {
     waits: BTreeMap<(u64, u32), String>,
     /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
-    /// Unlike the rest, it outlives the term.
+    /// The latest report of each node that is opening its data directory. They outlive the term.
+    starts: BTreeMap<NodeId, (Instant, StartProgress)>,
+    /// It outlives the term too.
     pub(crate) events: EventLog,
 }
 
@@ -100,6 +109,7 @@ impl Observed {
             leader_zones: Vec::new(),
             waits: BTreeMap::new(),
             outlook: None,
+            starts: BTreeMap::new(),
             events: EventLog::default(),
         }
     }
@@ -227,7 +237,20 @@ impl Observed {
         // Computed once per tick, because every reply to a report includes them.
         let members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let silent = members.map(|info| NodeId(info.id)).filter(|node| self.health(*node) != Health::Up);
-        self.silences = silent.map(|node| silence(node, self.silence(node))).collect();
+        self.silences =
+            silent.map(|node| silence(node, self.inactivity(node).max(self.suspect_after))).collect();
+    }
+
+    /// Records the progress of a node that is opening its data directory, whether or not this node leads.
+    pub(crate) fn report_start(&mut self, node: NodeId, progress: StartProgress) {
+        self.starts.insert(node, (Instant::now(), progress));
+    }
+
+    /// The node's progress, if it is opening its data directory and is not down.
+    pub(crate) fn starting(&self, node: NodeId) -> Option<&StartProgress> {
+        let (at, progress) = self.starts.get(&node)?;
+        let is_fresh = self.now.saturating_duration_since(*at) < self.suspect_after.max(START_REPORTS_DUE);
+        (is_fresh && self.health(node) != Health::Down).then_some(progress)
     }
 
     /// Records a node's report.
@@ -248,6 +271,7 @@ impl Observed {
 
     fn store_report(&mut self, heard: Instant, report: wire::NodeReport) {
         let node = NodeId(report.node);
+        self.starts.remove(&node);
         if let Some((_, old)) = self.reports.get(&node) {
             for replica in old.replicas.iter().filter(|replica| !replica.meta) {
                 if let Some(nodes) = self.by_shard.get_mut(&replica.shard) {
@@ -323,11 +347,18 @@ impl Observed {
         self.now.saturating_duration_since(self.heard(node))
     }
 
+    /// The time since the node last reported or made progress with a start.
+    fn inactivity(&self, node: NodeId) -> Duration {
+        let stalled = self.starts.get(&node).map_or(Duration::MAX, |(at, progress)| {
+            self.now.saturating_duration_since(*at).saturating_add(Duration::from_millis(progress.stalled_ms))
+        });
+        self.silence(node).min(stalled)
+    }
+
     pub fn health(&self, node: NodeId) -> Health {
-        let silence = self.silence(node);
-        if silence >= self.down_after {
+        if self.inactivity(node) >= self.down_after {
             Health::Down
-        } else if silence >= self.suspect_after {
+        } else if self.silence(node) >= self.suspect_after {
             Health::Suspect
         } else {
             Health::Up

@@ -125,6 +125,9 @@ fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &
                 _ if !plan::moving_groups(catalog).is_empty() => {
                     "other operations are moving the shards that it has left".to_owned()
                 }
+                Some(node) if observed.starting(*node).is_some() => {
+                    format!("node {} is starting", node.get())
+                }
                 Some(node) => format!("node {} is silent", node.get()),
                 None => match plan::full_members(map, observed).first() {
                     Some(node) => format!("node {} has no room on its disk for more", node.get()),

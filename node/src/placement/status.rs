@@ -68,6 +68,7 @@ fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leader
     let report = observed.latest(id).cloned().unwrap_or_default();
     let state = match (info.state(), observed.health(id)) {
         (wire::NodeState::Removed, _) => "removed",
+        _ if observed.starting(id).is_some() => "starting",
         // A draining node that is silent shows its health instead, because its operation already shows the
         // drain.
         (wire::NodeState::Draining, Health::Up) => "draining",

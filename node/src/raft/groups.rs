@@ -257,7 +257,10 @@ impl Groups {
         let opening = {
             let log = log.clone();
             let drains = Arc::clone(&self.drains);
-            move || ReplicaState::open(replica, group, engine, log, machine, OVERLAY_BYTES_MAX, drains)
+            move || {
+                crate::fault::crash::reached("replica-opening");
+                ReplicaState::open(replica, group, engine, log, machine, OVERLAY_BYTES_MAX, drains)
+            }
         };
         let state = crate::blocking::spawn(opening)
             .await

@@ -12,10 +12,14 @@ use axum::routing::get;
 use super::{gauges, replicas};
 use crate::health;
 use crate::node::Node;
+use crate::opening::Progress;
 
 const READY: &str = "ready";
 /// Shards can serve while the meta group is down, so readiness waits only this long for registration.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
+/// A start is hung after this many times `raft.down-after` without progress. A restart repeats all of its work, so it
+/// is a later remedy than a repair.
+const HUNG_AFTER_FACTOR: u32 = 10;
 
 #[derive(Clone)]
 struct Admin {
@@ -31,6 +35,26 @@ pub fn routes(node: Arc<Node>) -> Router {
         .route("/metrics", get(render))
         .with_state(Admin { node: Arc::clone(&node), started: Instant::now() })
         .merge(replicas::routes(node))
+}
+
+/// The pages while the data directory is being opened.
+pub(crate) fn start_routes(progress: Progress, down_after: Duration) -> Router {
+    let hung_after = down_after.saturating_mul(HUNG_AFTER_FACTOR);
+    let livez = move |State(progress): State<Progress>| async move {
+        if progress.is_hung(hung_after) { starting(&progress) } else { (StatusCode::OK, "live\n".to_owned()) }
+    };
+    let metrics =
+        |State(progress): State<Progress>| async move { gauges::start_page(progress.get().as_ref()) };
+    Router::new()
+        .route("/livez", get(livez))
+        .route("/metrics", get(metrics))
+        .fallback(|State(progress): State<Progress>| async move { starting(&progress) })
+        .with_state(progress)
+}
+
+fn starting(progress: &Progress) -> (StatusCode, String) {
+    let detail = progress.get().map(|progress| format!(": {progress}")).unwrap_or_default();
+    (StatusCode::SERVICE_UNAVAILABLE, format!("the node is starting{detail}\n"))
 }
 
 async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
@@ -61,4 +85,29 @@ async fn render(State(admin): State<Admin>) -> Result<String, StatusCode> {
     crate::blocking::spawn(move || gauges::page(&admin.node))
         .await
         .map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+}
+
+#[cfg(test)]
+mod tests {
+    use tower::ServiceExt as _;
+
+    use super::*;
+    use crate::opening::Io;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_is_never_ready_and_is_live_until_it_hangs() {
+        let (progress, down_after) = (Progress::default(), Duration::from_secs(60));
+        progress.sample(Io::default());
+        let pages = start_routes(progress.clone(), down_after);
+        let status = async |path: &str| {
+            let request = axum::http::Request::get(path).body(axum::body::Body::empty()).unwrap();
+            pages.clone().oneshot(request).await.unwrap().status().as_u16()
+        };
+        tokio::time::advance(9 * down_after).await;
+        assert_eq!((status("/livez").await, status("/readyz").await), (200, 503));
+        tokio::time::advance(down_after).await;
+        assert_eq!(status("/livez").await, 503);
+        progress.advance(1);
+        assert_eq!(status("/livez").await, 200);
+    }
 }

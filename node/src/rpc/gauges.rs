@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use borough_proto::ClusterMap;
 use borough_proto::conditions::Kind;
+use borough_proto::http_api::StartProgress;
 use borough_proto::metrics::recorder;
 use borough_proto::wire::MoveStep;
 use metrics::{counter, gauge};
@@ -16,6 +18,7 @@ use crate::{clock, health};
 
 /// Blocks while it measures the engine's files.
 pub fn page(node: &Node) -> String {
+    start(None);
     cluster(node);
     replicas(node);
     storage(node);
@@ -23,6 +26,21 @@ pub fn page(node: &Node) -> String {
     limits(node);
     node.traffic.admission.publish();
     recorder::render(&node.map.get())
+}
+
+/// The page of a node that is opening its data directory.
+pub(super) fn start_page(progress: Option<&StartProgress>) -> String {
+    start(progress);
+    recorder::render(&ClusterMap::default())
+}
+
+fn start(progress: Option<&StartProgress>) {
+    gauge!("borough_starting").set(u8::from(progress.is_some()));
+    let ratio = progress
+        .map_or(1.0, |progress| progress.done as f64 / progress.total.max(progress.done).max(1) as f64);
+    gauge!("borough_start_progress_ratio").set(ratio);
+    gauge!("borough_start_stalled_seconds")
+        .set(progress.map_or(0.0, |progress| progress.stalled_ms as f64 / 1e3));
 }
 
 /// Only the meta leader knows the cluster's state. The other nodes report zeros.
@@ -43,7 +61,7 @@ fn cluster(node: &Node) {
         let count = status.shards.iter().filter(|shard| shard.state.eq_ignore_ascii_case(&state)).count();
         gauge!("borough_cluster_shards", "state" => label).set(count as f64);
     }
-    for state in ["up", "suspect", "down", "draining"] {
+    for state in ["up", "starting", "suspect", "down", "draining"] {
         let count = status.nodes.iter().filter(|node| node.state == state).count();
         gauge!("borough_cluster_nodes", "state" => state).set(count as f64);
     }

@@ -13,5 +13,6 @@ mod gauges;
 pub mod raft;
 mod replicas;
 pub mod reshard;
+pub(crate) mod starts;
 pub mod subscriptions;
 pub mod traffic;

@@ -100,7 +100,8 @@ impl Keeper {
     }
 
     /// Deletes a small file for good.
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn remove(&self, path: &Path) -> io::Result<()> {
         self.small.lock().remove(path);
         fs::remove_file(path)
     }

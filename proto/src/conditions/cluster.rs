@@ -15,16 +15,20 @@ pub fn of_status(status: &ClusterStatus, meta: Option<&wire::ShardInfo>, now_ms:
     let mut found = Vec::from_iter(lost_quorum(meta, status));
     // A group without a quorum cannot replace a replica, so removing its node would never finish.
     let can_repair = found.is_empty() && status.shards.iter().all(|shard| shard.state != "unavailable");
-    found.extend(members.iter().filter(|node| is_silent(node)).map(|node| silent_node(node, can_repair)));
-    found.extend(shards(&status.shards, members.iter().any(|node| is_silent(node))));
+    // The meta leader raises `node_starting`, with progress that `status` lacks.
+    let (starting, failed): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
+        members.iter().copied().filter(|node| is_silent(node)).partition(|node| node.state == "starting");
+    found.extend(failed.iter().map(|node| silent_node(node, can_repair)));
+    found.extend(shards(&status.shards, !failed.is_empty(), !starting.is_empty()));
     found.extend(redundancy(status.replication_factor, members.len()));
     found.extend(zones(&status.shards, &members));
     found.extend(status.operations.iter().filter_map(|operation| stuck(operation, now_ms)));
     found
 }
 
+/// Whether the node answers no calls.
 pub(super) fn is_silent(node: &NodeStatus) -> bool {
-    matches!(node.state.as_str(), "suspect" | "down")
+    matches!(node.state.as_str(), "starting" | "suspect" | "down")
 }
 
 fn silent_node(NodeStatus { id, addr, state, .. }: &NodeStatus, can_repair: bool) -> Condition {
@@ -37,19 +41,21 @@ fn silent_node(NodeStatus { id, addr, state, .. }: &NodeStatus, can_repair: bool
     Kind::NODE_DOWN.error(format!("node {id}"), message, remedy)
 }
 
-fn shards(shards: &[ShardStatus], has_silent_nodes: bool) -> impl Iterator<Item = Condition> {
-    let complete = if has_silent_nodes {
-        "bring back their nodes; `borough cluster status` lists them"
+fn shards(
+    shards: &[ShardStatus],
+    has_failed_nodes: bool,
+    has_starting_nodes: bool,
+) -> impl Iterator<Item = Condition> {
+    let wait = "wait for the nodes that are starting; `borough cluster status` shows their progress";
+    let (restore, complete) = if has_failed_nodes {
+        (LOST_QUORUM_REMEDY, "bring back their nodes; `borough cluster status` lists them")
+    } else if has_starting_nodes {
+        (wait, wait)
     } else {
-        "wait for their new replicas; `borough cluster status` shows the progress"
+        (LOST_QUORUM_REMEDY, "wait for their new replicas; `borough cluster status` shows the progress")
     };
     [
-        (
-            Kind::SHARDS_UNAVAILABLE,
-            "unavailable",
-            "unavailable: their reads and writes fail",
-            LOST_QUORUM_REMEDY,
-        ),
+        (Kind::SHARDS_UNAVAILABLE, "unavailable", "unavailable: their reads and writes fail", restore),
         (
             Kind::SHARDS_UNDER_REPLICATED,
             "underReplicated",

@@ -14,7 +14,9 @@ const CLOCK_SKEW_MAX_MS: i64 = 1000;
 
 /// `nodes` is empty if the cluster status is unknown.
 pub(super) fn connectivity(report: &mut Report, found: &Diagnostics, nodes: &[NodeStatus]) {
-    let is_silent = |id| nodes.iter().any(|node| node.id == id && matches!(&*node.state, "suspect" | "down"));
+    let is_silent = |id| {
+        nodes.iter().any(|node| node.id == id && matches!(&*node.state, "starting" | "suspect" | "down"))
+    };
     // The check of the nodes has named the silent ones. This one neither repeats them nor passes.
     if !found.unreachable.is_empty() && found.unreachable.iter().all(|&id| is_silent(id)) {
         return;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterStatus;
+use super::{ClusterStatus, StartProgress};
 use crate::conditions::{self, Condition, Severity, text};
 use crate::wire::{self, standby::Phase};
 
@@ -21,6 +21,9 @@ pub struct ClusterDetails {
     /// Present while the cluster is a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyInfo>,
+    /// The progress of each node whose state is `starting`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starting: Vec<StartProgress>,
     /// Errors first. `None` from a cluster before release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conditions: Option<Vec<Condition>>,

@@ -32,7 +32,7 @@ function nodeRow(node) {
   const reports = live.updated && (node.state === "up" || node.state === "draining");
   const led = h("progress", { value: node.leaders, max: node.replicas || 1, "aria-hidden": "true" });
   const figures = [bytes(node.bytes), bytes(node.diskFreeBytes), `${number(node.cache.hitRatio * 100)}%`];
-  const own = live.cluster?.conditions?.filter(({ subject, kind }) => subject === `node ${node.id}` && kind !== "node_down") ?? [];
+  const own = live.cluster?.conditions?.filter(({ subject, kind }) => subject === `node ${node.id}` && !["node_down", "node_starting"].includes(kind)) ?? [];
   const states = div("row", badge(node.state), own.map(({ severity, kind }) => badge(severity, kind.replaceAll("_", " "))));
   return [
     h("b", {}, `Node ${node.id}`), states, code(node.addr), node.zone || "–",

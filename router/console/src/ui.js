@@ -6,7 +6,7 @@ import { number, words } from "./format.js";
 const ROWS_MAX = 500;
 const TONES = {
   good: ["up", "healthy", "done", "ready"],
-  info: ["moving", "running", "copying", "draining", "building", "standby"],
+  info: ["moving", "running", "copying", "starting", "draining", "building", "standby"],
   warn: ["suspect", "underReplicated", "paused", "undoing", "warning"],
   bad: ["down", "unavailable", "failed", "expired", "error"],
 };

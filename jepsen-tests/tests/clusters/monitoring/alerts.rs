@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::Port;
+use jepsen_tests::breakpoint::HeldStart;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::preload::{self, layout::Word};
@@ -167,6 +168,7 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     prometheus.scrape_nodes(&cluster)?;
     failing_backups(&mut cluster, &backups, &mut prometheus).await?;
     damaged_replica(&mut cluster, &mut prometheus).await?;
+    Box::pin(slow_start(&mut cluster, &mut prometheus)).await?;
     dead_nodes(&mut cluster, &mut prometheus).await?;
     check_eq!(prometheus.untested, BTreeSet::new());
     Ok(())
@@ -266,6 +268,16 @@ async fn damaged_replica(cluster: &mut Cluster, prometheus: &mut Prometheus) -> 
     prometheus.scrape_nodes(cluster)?;
     prometheus.expect(&["DamageFound", "DataAtRisk"]).await?;
     cluster.node_mut(dead)?.launch().await?;
+    prometheus.scrape_nodes(cluster)?;
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
+}
+
+async fn slow_start(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
+    let node = cluster.nodes.last_mut().context("no node")?;
+    node.terminate().await?;
+    HeldStart::spawn(node)?.advancing(prometheus.expect(&["SlowStart"])).await?;
+    node.terminate().await?;
+    node.launch().await?;
     prometheus.scrape_nodes(cluster)?;
     cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
 }

@@ -10,6 +10,7 @@ use borough_client::Client;
 use borough_proto::tls::{Role, TLS_REQUIRED};
 use borough_proto::wire::{self, cluster_client::ClusterClient};
 use futures::future::try_join_all;
+use jepsen_tests::breakpoint::HeldStart;
 use jepsen_tests::cluster::{Cluster, Member, Options};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
@@ -105,9 +106,17 @@ async fn tls_is_enabled_and_certificates_and_ca_are_replaced_without_a_failed_wr
         shell.exits("auth status", 0, "cluster: guarded").await?;
         rotate(&cluster, &load, &live, &old, &new).await?;
         shell.exits("auth status", 1, "UnknownIssuer").await?;
-        shell.with("BOROUGH_CA", new.join("ca.crt").display()).ok("auth status").await?;
+        let shell = shell.with("BOROUGH_CA", new.join("ca.crt").display());
+        shell.ok("auth status").await?;
         // Every connection to a restarted node is verified with the new CA alone.
-        load.restart(&mut cluster.nodes[1], &cluster_tls(&live, "node")).await
+        load.restart(&mut cluster.nodes[1], &cluster_tls(&live, "node")).await?;
+        cluster.nodes[1].terminate().await?;
+        let held = HeldStart::spawn(&mut cluster.nodes[1])?;
+        let reported = until(LIMIT, "a slow start to be reported over TLS", || async {
+            ensure!(shell.ok("cluster status --json").await?.contains(r#""state":"starting""#));
+            Ok(())
+        });
+        held.advancing(reported).await
     };
     tokio::select! {
         done = Box::pin(steps) => done,

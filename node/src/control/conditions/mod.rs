@@ -50,6 +50,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     jobs::conditions,
 
     nodes::conditions,
+    nodes::starting,
 
     quotas::conditions,
 
@@ -89,6 +90,8 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     let mut details = ClusterDetails::default();
     details.base = status::document(catalog, observed);
     details.backup = catalog.last_backup.as_ref().map(Into::into);
+    let starting = details.base.nodes.iter().filter(|node| node.state == "starting");
+    details.starting = starting.filter_map(|node| observed.starting(NodeId(node.id)).cloned()).collect();
     let mut raised = Vec::new();
     if let Some(map) = &catalog.map {
         details.standby = StandbyInfo::of(map, now_ms);

@@ -1,8 +1,9 @@
-//! The conditions of single nodes: their engines, disks and idempotency keys.
+//! The conditions of single nodes: their starts, engines, disks and idempotency keys.
 
-use borough_proto::conditions::{self, Condition};
+use borough_proto::conditions::{self, Condition, Kind};
 use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::wire;
+use borough_proto::http_api::NodeStatus;
+use borough_proto::{NodeId, wire};
 
 use super::Facts;
 
@@ -15,4 +16,13 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         conditions::of_node(&node, data.map(|replica| replica.bytes).sum())
     };
     facts.reports().flat_map(of_report).collect()
+}
+
+pub(super) fn starting(facts: &Facts<'_>) -> Vec<Condition> {
+    let of_node = |NodeStatus { id, addr, .. }: &NodeStatus| {
+        let message = format!("node {id} ({addr}) is starting: {}", facts.observed.starting(NodeId(*id))?);
+        let remedy = "wait, and stop no other node; its replicas are rebuilt elsewhere only if it stops making progress";
+        Some(Kind::NODE_STARTING.warning(format!("node {id}"), message, remedy))
+    };
+    facts.status.nodes.iter().filter(|node| node.state == "starting").filter_map(of_node).collect()
 }

@@ -127,6 +127,47 @@ async fn a_paused_leader_marks_no_node_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_starting_node_is_down_only_once_it_makes_no_progress() {
+    let (map, third) = (map(3), NodeId(3));
+    let (mut first, mut second) =
+        (Observed::new(SUSPECT_AFTER, DOWN_AFTER), Observed::new(SUSPECT_AFTER, DOWN_AFTER));
+    let stalled_for = |seconds: u64| {
+        let mut progress = StartProgress::default();
+        progress.stalled_ms = seconds * 1000;
+        progress
+    };
+    first.lead(1).tick(&map);
+    report(&mut first, &[1, 2, 3]);
+    for _ in 0..200 {
+        first.report_start(third, stalled_for(0));
+        second.report_start(third, stalled_for(0));
+        go_on(&mut first, &map, &[1, 2], 1).await;
+    }
+    assert!(first.starting(third).is_some() && !first.is_up(third));
+    assert_eq!(first.health(third), Health::Suspect);
+    assert_eq!(first.silences(), [wire::Silence { node: 3, ms: 3_000 }], "for a leader that has no report");
+
+    second.hear_of(1, NodeId(1), &[wire::Silence { node: 3, ms: 200_000 }]);
+    second.lead(2).tick(&map);
+    assert!(second.starting(third).is_some(), "whatever an older release passes on");
+    for seconds in 0..70 {
+        second.report_start(third, stalled_for(seconds));
+        let down = seconds >= 60;
+        assert_eq!((second.health(third) == Health::Down, second.starting(third).is_none()), (down, down));
+        go_on(&mut second, &map, &[1, 2], 1).await;
+    }
+
+    second.report_start(third, stalled_for(0));
+    go_on(&mut second, &map, &[1, 2], 59).await;
+    assert_eq!((second.health(third), second.starting(third)), (Health::Suspect, None), "it was killed");
+    go_on(&mut second, &map, &[1, 2], 1).await;
+    assert_eq!(second.health(third), Health::Down);
+    second.report_start(third, stalled_for(0));
+    report(&mut second, &[3]);
+    assert!(second.is_up(third) && second.starting(third).is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_joining_node_gets_the_full_timeout() {
     let mut observed = Observed::new(SUSPECT_AFTER, DOWN_AFTER);
     observed.lead(1).tick(&map(2));

@@ -141,7 +141,7 @@ fn a_removal_that_was_interrupted_is_finished_by_the_next_start() {
         end(&first).await;
         drop(first);
         let again = node(dir.path()).await;
-        lifecycle::open_stored(&again).await.unwrap();
+        lifecycle::open_stored(&again, &crate::Progress::default()).await.unwrap();
         assert!(again.groups.replica(REPLICA).is_none());
         assert_eq!(again.wal.groups(), []);
         assert_eq!(generations(dir.path()), [""; 0], "its space is gone");

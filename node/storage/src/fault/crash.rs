@@ -3,7 +3,7 @@
 //! They exist only with the `crash-points` feature. A test arms one by creating a file with its name in the
 //! `crash-points` folder of a running node's data directory. The file is removed before the process ends, so the
 //! next start passes that point. A file named `PLACE.panic` makes the task panic instead, and `PLACE.stop` stops
-//! the process with SIGSTOP.
+//! the process with SIGSTOP. A named pipe `PLACE.pipe` holds the thread, which reads it to its end.
 
 #[cfg(feature = "crash-points")]
 mod armed {
@@ -27,6 +27,9 @@ mod armed {
         }
         if std::fs::remove_file(dir.join(format!("{place}.stop"))).is_ok() {
             let _ = raise(Signal::SIGSTOP);
+        }
+        if let Ok(mut pipe) = std::fs::File::open(dir.join(format!("{place}.pipe"))) {
+            let _ = std::io::copy(&mut pipe, &mut std::io::sink());
         }
         assert!(std::fs::remove_file(dir.join(format!("{place}.panic"))).is_err(), "crash point {place}");
     }

@@ -1,0 +1,75 @@
+//! Serves the admin port: first the pages of a start, and then those of the node.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use axum::Router;
+use axum::extract::Request;
+use borough_proto::listen::Listener;
+use tokio::net::TcpStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+use tower::ServiceExt as _;
+
+use super::RunError;
+use crate::config::Config;
+use crate::node::Node;
+use crate::opening::Progress;
+use crate::rpc::admin;
+
+/// The server stops when this is dropped or, after [`Self::hand_to`], with the node.
+pub(super) struct AdminPort {
+    pub(super) addr: SocketAddr,
+    node_pages: Arc<OnceLock<Router>>,
+    server: TaskTracker,
+    running: DropGuard,
+}
+
+impl AdminPort {
+    pub(super) fn open(config: &Config, progress: &Progress) -> Result<Self, RunError> {
+        let listener = super::server::bind(config.admin_listen)?;
+        let (addr, node_pages) = (listener.local_addr(), Arc::new(OnceLock::<Router>::new()));
+        let start_pages = admin::start_routes(progress.clone(), config.raft.down_after);
+        let later = Arc::clone(&node_pages);
+        let pages = tower::service_fn(move |request: Request| {
+            later.get().unwrap_or(&start_pages).clone().oneshot(request)
+        });
+        let (server, stop) = (TaskTracker::new(), CancellationToken::new());
+        let serving = axum::serve(Accepting(listener), Router::<()>::new().fallback_service(pages))
+            .with_graceful_shutdown(stop.clone().cancelled_owned());
+        server.spawn(async move {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the admin server failed");
+            }
+        });
+        server.close();
+        Ok(Self { addr, node_pages, server, running: stop.drop_guard() })
+    }
+
+    /// Serves the node's pages from now on, also on the connections that are open.
+    pub(super) fn hand_to(self, node: &Arc<Node>) {
+        let Self { node_pages, server, running, .. } = self;
+        node_pages.get_or_init(|| admin::routes(Arc::clone(node)));
+        let stop = node.stop.clone();
+        node.tasks.spawn(async move {
+            stop.cancelled().await;
+            drop(running);
+            server.wait().await;
+        });
+    }
+}
+
+struct Accepting(Listener);
+
+impl axum::serve::Listener for Accepting {
+    type Io = TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+        self.0.accept().await
+    }
+
+    fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        Ok(self.0.local_addr())
+    }
+}
