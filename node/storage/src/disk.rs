@@ -1,4 +1,4 @@
-//! Measures free disk space, and reads past the page cache.
+//! Measures free disk space, and steers the page cache.
 
 use std::fs::File;
 use std::path::Path;
@@ -30,6 +30,18 @@ pub(crate) fn uncache(file: &File, offset: u64, bytes: usize) {
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn uncache(_file: &File, _offset: u64, _bytes: usize) {}
+
+/// Starts reading a range of `file` into the page cache, and does not wait for it.
+#[cfg(target_os = "linux")]
+pub(crate) fn prefetch(file: &File, offset: u64, bytes: usize) {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+    if let (Ok(offset), Ok(bytes)) = (offset.try_into(), bytes.try_into()) {
+        let _ = posix_fadvise(file, offset, bytes, PosixFadviseAdvice::POSIX_FADV_WILLNEED);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn prefetch(_file: &File, _offset: u64, _bytes: usize) {}
 
 /// Block counts have 32 bits on macOS and 64 on Linux.
 fn bytes(blocks: impl Into<u64>, block_bytes: impl Into<u64>) -> u64 {

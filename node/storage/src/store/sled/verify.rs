@@ -19,6 +19,8 @@ use crate::store::{SpaceId, StoreError};
 
 const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;
+/// How many segments the disk reads ahead of their verification at a start.
+const SEGMENTS_AHEAD: usize = 8;
 /// The kind of the padding that ends a segment.
 const PADDING: u8 = 2;
 /// A segment is full when less than this is left.
@@ -26,6 +28,7 @@ const MESSAGE_HEADER_BYTES_MAX: usize = 32;
 const KINDS: RangeInclusive<u8> = 1..=11;
 /// The kinds that replace a page. Higher ones add to a page, and lower ones concern none.
 const WHOLE_PAGES: RangeInclusive<u8> = 4..=9;
+const ZEROS: &[u8] = &[0; 4096];
 
 /// What was found in a segment. Offsets are within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,8 +136,11 @@ pub(super) fn skipped_damage(dir: &Path) -> std::io::Result<Option<u64>> {
         first = first.max(position.unwrap_or(0) / SEGMENT_BYTES as u64);
     }
     let file = File::open(dir.join("db"))?;
+    let offsets = (0..file.metadata()?.len()).step_by(SEGMENT_BYTES);
+    // Otherwise the disk would get these small reads one at a time.
+    offsets.clone().for_each(|offset| crate::disk::prefetch(&file, offset, SEGMENT_HEADER_BYTES));
     let (mut segments, mut durable) = (Vec::new(), 0);
-    for offset in (0..file.metadata()?.len()).step_by(SEGMENT_BYTES) {
+    for offset in offsets {
         let number = match header_of(&read_at(&file, offset, SEGMENT_HEADER_BYTES)?) {
             Some((number, durable_before)) => {
                 durable = durable.max(durable_before);
@@ -145,12 +151,11 @@ pub(super) fn skipped_damage(dir: &Path) -> std::io::Result<Option<u64>> {
         segments.extend(number.filter(|&number| number >= first).map(|number| (number, offset)));
     }
     segments.sort_unstable();
+    let oldest_bad = oldest_bad(&file, &segments, durable)?;
     // The pages of bad segments that no later segment has replaced, with the offsets of those segments.
     let mut outdated = HashMap::new();
-    let mut buffer = vec![0; SEGMENT_BYTES];
-    for (number, offset) in segments {
-        let read = file.read_at(&mut buffer, offset)?;
-        let segment = buffer.get(..read).unwrap_or_default();
+    for (number, offset) in segments.into_iter().skip(oldest_bad) {
+        let segment = &read_at(&file, offset, SEGMENT_BYTES)?;
         let own = || messages(segment, Some(number));
         if !outdated.is_empty() {
             for message in own().filter(|message| WHOLE_PAGES.contains(&message.kind)) {
@@ -165,6 +170,27 @@ pub(super) fn skipped_damage(dir: &Path) -> std::io::Result<Option<u64>> {
     Ok(outdated.into_values().min())
 }
 
+/// The position of the first of `segments` that was durable and is not whole, or else their count.
+///
+/// It reads from the newest to the oldest, and sled then reads the other way. So sled begins with what the page cache
+/// has, and only what does not fit there is read from the disk twice.
+fn oldest_bad(file: &File, segments: &[(u64, u64)], durable: u64) -> std::io::Result<usize> {
+    let newest_first = segments.iter().enumerate().rev().filter(|(_, (number, _))| *number < durable);
+    // Segments are scattered over the file, so the kernel cannot guess the next one.
+    let mut ahead = newest_first.clone().skip(SEGMENTS_AHEAD);
+    let (mut oldest, mut buffer) = (segments.len(), vec![0; SEGMENT_BYTES]);
+    for (position, &(_, offset)) in newest_first {
+        if let Some((_, &(_, later))) = ahead.next() {
+            crate::disk::prefetch(file, later, SEGMENT_BYTES);
+        }
+        let read = file.read_at(&mut buffer, offset)?;
+        if !matches!(examine(buffer.get(..read).unwrap_or_default()), Found::Whole { .. }) {
+            oldest = position;
+        }
+    }
+    Ok(oldest)
+}
+
 /// Shorter than `bytes` at the end of the file.
 fn read_at(file: &File, offset: u64, bytes: usize) -> std::io::Result<Vec<u8>> {
     let mut buffer = vec![0; bytes];
@@ -175,6 +201,10 @@ fn read_at(file: &File, offset: u64, bytes: usize) -> std::io::Result<Vec<u8>> {
 
 /// The intact messages anywhere in `bytes`, of one segment if that is given.
 fn messages(mut bytes: &[u8], segment: Option<u64>) -> impl Iterator<Item = Message> {
+    // Much of a file can be free segments, and searching them byte by byte is far slower than reading them.
+    if bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
+        bytes = &[];
+    }
     std::iter::from_fn(move || {
         loop {
             let message = Message::parse(bytes, segment);
@@ -294,5 +324,12 @@ mod tests {
         assert_eq!(check(&both, &[]), damaged);
         assert_eq!(check(&[], &[(PAGE, 2)]), damaged);
         assert_eq!(check(&[], &[(ADDITION, 2), (PAGE, 3)]), damaged);
+
+        // A newer bad segment that is harmless does not hide an older one, nor does a free segment.
+        let mut harmless = segment(2, &[(PAGE, 4), (PAGE, 5)]);
+        harmless[SEGMENT_HEADER_BYTES] ^= 1;
+        let file = [vec![0; SEGMENT_BYTES], bad, segment(3, &[(PAGE, 5)]), harmless].concat();
+        std::fs::write(dir.path().join("db"), file).unwrap();
+        assert_eq!(skipped_damage(dir.path()).unwrap(), damaged);
     }
 }
