@@ -43,8 +43,8 @@ struct Engine {
 }
 
 const ENGINES: [Engine; 2] = [
-    // The bound on its journals (64 MiB), and as much again while one is being retired.
-    Engine { name: "fjall", rounds: 144, bytes_max: 128 * MIB },
+    // The live data, and as much in each of the tables that wait for a compaction.
+    Engine { name: "fjall", rounds: 48, bytes_max: 24 * MIB },
     // The live data, as often as it was seen to keep them, and its empty files.
     Engine { name: "sled", rounds: 48, bytes_max: 40 * MIB },
 ];
@@ -52,7 +52,7 @@ const ENGINES: [Engine; 2] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bounded_disk() -> anyhow::Result<()> {
     let mut cases = Cases::new();
-    // Exceeding fjall's journal bound takes 270 MiB of writes, which would stall the tests beside this one.
+    // A second engine would stall the tests beside this one.
     for engine in ENGINES.iter().filter(|engine| size::full() || engine.name != "fjall") {
         cases
             .run(&format!("{}: overwrites do not grow the disk's use", engine.name), overwrite(engine))

@@ -181,13 +181,21 @@ async fn scrubbed(cluster: &mut Cluster, part: &str) -> Result<()> {
 async fn compacted(cluster: &mut Cluster) -> Result<()> {
     let marked = Marked::write(cluster).await?;
     age(cluster.node_mut(2)?, &marked, "0s").await?;
-    // A small database with a deletion is compacted at a start.
-    cluster.http().delete("/v1/users/later").expect(204).await?;
-    equal(cluster).await?;
     let node = cluster.node_mut(2)?;
     node.terminate().await?;
     marked.flip(node, "engine")?;
+    // Each purge of the log flushes a table, and eight of those are compacted.
+    node.args.push("--set=log.purge-after-bytes=65536".to_owned());
     node.launch().await?;
+    cluster.node_mut(2)?.args.pop();
+    let (http, large) = (cluster.http(), json!({"v": "x".repeat(70_000)}));
+    let node = &*cluster.node_mut(2)?;
+    until(HEAL_LIMIT, "a compaction", || async {
+        http.put("/v1/users/later", &large).expect(200).await?;
+        ensure!(node.metric(FOUND).await? > Some(0.0), "no damage was found");
+        Ok(())
+    })
+    .await?;
     heals(cluster, &[2]).await?;
     marked.is_read(cluster).await
 }

@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::shard::Shard;
 use crate::shard::sweep::{sweep_each, unswept};
 use crate::state::SweepLimits;
+use crate::store::Engine as _;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
@@ -103,10 +104,20 @@ pub async fn reclaim(node: Arc<Node>) {
             if node.dir.keeper().lacks_files() {
                 continue;
             }
-            let groups = Arc::clone(&node.groups);
-            if let Ok(Err(error)) = crate::blocking::spawn(move || groups.reclaim()).await {
-                tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
-            }
+            let (groups, engine) = (Arc::clone(&node.groups), Arc::clone(&node.engine));
+            let (full, keep_free) = (node.disk_full.load(Ordering::Relaxed), groups.reserve.bytes());
+            let upkeep = move || {
+                if let Err(error) = groups.reclaim() {
+                    tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
+                }
+                if !full
+                    && let Err(error) = engine.tidy(keep_free)
+                    && !error.is_dropped()
+                {
+                    tracing::warn!(%error, "failed to rewrite a replica's files; retrying later");
+                }
+            };
+            let _ = crate::blocking::spawn(upkeep).await;
             shrinker.run_if_due(&node).await;
         }
     };
@@ -143,7 +154,7 @@ pub async fn compact(node: Arc<Node>) {
 }
 
 /// About what a shard's records take, without its index rows.
-fn stored_bytes(shard: &Shard) -> u64 {
+pub(super) fn stored_bytes(shard: &Shard) -> u64 {
     let header = shard.machine.header();
     header.document_bytes
         + header.documents * RECORD_EXTRA_BYTES

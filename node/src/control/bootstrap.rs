@@ -12,6 +12,7 @@ use wire::catalog_command::Change;
 use super::meta_leader;
 use crate::identity::Identity;
 use crate::node::Node;
+use crate::store::Engine as _;
 
 /// How long to wait for the seeds, and then for the first election.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -127,6 +128,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
         return Err(exists(&kept.cluster_id));
     }
     if node.meta().is_none() {
+        node.engine.set_format(borough_proto::format::CURRENT);
         let opened = node.open(GroupId::META, FIRST_META_REPLICA, Some(NodeId(1)), 0).await;
         opened.map_err(|error| Status::internal(error.to_string()))?;
     }

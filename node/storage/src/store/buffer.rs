@@ -101,6 +101,14 @@ impl Engine for BufferedEngine {
         self.inner.shrink(spaces, keep_free, urgent)
     }
 
+    fn set_format(&self, format: u32) {
+        self.inner.set_format(format);
+    }
+
+    fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
+        self.inner.tidy(keep_free)
+    }
+
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

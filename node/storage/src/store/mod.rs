@@ -183,6 +183,19 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(true)
     }
 
+    /// Tells the engine the cluster's data format. Below 4, it writes only files that earlier releases can open.
+    /// Without this call, a directory keeps its layout, and a new one gets the newest.
+    fn set_format(&self, _format: u32) {}
+
+    /// Does one step of the upkeep that the engine finds due by itself, such as moving a space to the layout of the
+    /// data format. Blocks while it copies one space, which stays usable, and leaves `keep_free` bytes of the disk free.
+    ///
+    /// # Errors
+    /// [`StoreError`] when files cannot be written; nothing is lost.
+    fn tidy(&self, _keep_free: u64) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Checks for failures of background work, which an idle engine would not otherwise report.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use borough_proto::ReplicaId;
+use borough_proto::format::{V3, V4};
 use bytes::Bytes;
 use tempfile::TempDir;
 
@@ -30,6 +31,8 @@ pub(super) enum Kind {
     Disk(EngineKind),
     BufferedMemory,
     BufferedDisk(EngineKind),
+    /// fjall below data format 4.
+    SharedFjall,
 }
 
 /// An engine in a directory of its own, which can be closed and opened again.
@@ -54,6 +57,7 @@ impl Fixture {
         self.engine = Some(match self.kind {
             Kind::Memory => memory,
             Kind::Disk(kind) => open(kind, self.dir.path()).unwrap(),
+            Kind::SharedFjall => open_at(V3, EngineKind::Fjall, self.dir.path()).unwrap(),
             Kind::BufferedMemory => buffered(memory),
             Kind::BufferedDisk(kind) => buffered(open(kind, self.dir.path()).unwrap()),
         });
@@ -91,6 +95,10 @@ impl Drop for StopOnDrop<'_> {
 
 fn open(kind: EngineKind, dir: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     open_engine(kind, dir, CACHE_BYTES, 4)
+}
+
+fn open_at(format: u32, kind: EngineKind, dir: &Path) -> Result<Arc<dyn Engine>, StoreError> {
+    open(kind, dir).inspect(|engine| engine.set_format(format))
 }
 
 pub(super) fn id(replica: u64, generation: u64) -> SpaceId {
@@ -142,6 +150,9 @@ macro_rules! suite {
         mod fjall {
             use crate::config::EngineKind::Fjall;
             $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::Disk(Fjall))); })*
+        }
+        mod shared_fjall {
+            $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::SharedFjall)); })*
         }
         mod buffered_memory {
             $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::BufferedMemory)); })*
@@ -325,11 +336,8 @@ fn dropped_space_gives_its_bytes_back(fixture: Fixture) {
     let after = engine.disk_bytes().unwrap();
     let allowed = match fixture.kind {
         // Journals are kept until they reach their size limit.
-        Kind::Disk(EngineKind::Fjall) | Kind::BufferedDisk(EngineKind::Fjall) => full * 3 / 4 + (64 << 20),
-        Kind::Memory
-        | Kind::BufferedMemory
-        | Kind::Disk(EngineKind::Sled)
-        | Kind::BufferedDisk(EngineKind::Sled) => empty + (1 << 20),
+        Kind::SharedFjall => full * 3 / 4 + (64 << 20),
+        Kind::Memory | Kind::BufferedMemory | Kind::Disk(_) | Kind::BufferedDisk(_) => empty + (1 << 20),
     };
     assert!(after <= allowed, "{empty} → {full} → {after}");
     assert_eq!(engine.spaces().unwrap(), [id(1, 0)]);
@@ -601,7 +609,7 @@ fn fjall_recovers_from_a_crash_during_creation() {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, []).unwrap();
         }
-        let engine = open(EngineKind::Fjall, dir.path()).unwrap();
+        let engine = open_at(V3, EngineKind::Fjall, dir.path()).unwrap();
         engine.open_space(id(1, 0)).unwrap().apply(batch([put("a", "b")])).unwrap();
         engine.drop_space(id(1, 0)).unwrap();
     };

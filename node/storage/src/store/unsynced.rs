@@ -32,13 +32,17 @@ pub(super) fn mark_parent_on_failure<T>(part: &Path, result: Result<T, StoreErro
 
 /// Creates the marker in `engine` if `result` is a failed write or sync.
 pub(super) fn mark_on_failure<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
-    if let Err(StoreError::Io { .. } | StoreError::Engine { .. }) = &result
+    result.inspect_err(|error| mark_for(engine, error))
+}
+
+/// Creates the marker in `engine` if `failure` is a failed write or sync.
+pub(super) fn mark_for(engine: &Path, failure: &StoreError) {
+    if matches!(failure, StoreError::Io { .. } | StoreError::Engine { .. })
         && let Err(error) = File::create(engine.join(MARKER))
     {
         let engine = engine.display();
         log!(ERROR, %engine, %error, "could not record the failed fsync; data may be missing after a restart");
     }
-    result
 }
 
 /// Rewrites and syncs the engine's files if the marker is present.

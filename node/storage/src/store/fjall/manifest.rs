@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::KEYSPACES;
 use crate::keeper::is_gone;
 use crate::store::StoreError;
 use crate::store::files::{failed, sync_dir};
 
-const CURRENT: &str = "current";
+pub(super) const CURRENT: &str = "current";
 const NEXT: &str = "current.new";
 
 /// A table as its list names it.
@@ -85,35 +84,32 @@ pub(super) fn lost(keyspace: &Path, version: u64) -> Option<PathBuf> {
     (is_lost && fs::read(&path).is_ok_and(|again| again == current)).then_some(list)
 }
 
-/// Checks the table list of every keyspace in `dir`, and describes the first corruption found.
+/// Whether the keyspace's list on the disk is that of `version`.
+pub(super) fn is_at(keyspace: &Path, version: u64) -> bool {
+    fs::read(keyspace.join(CURRENT)).is_ok_and(|current| current.starts_with(&version.to_le_bytes()))
+}
+
+/// Checks the table list of a keyspace, and describes its corruption.
 ///
 /// # Errors
-/// Any I/O error, such as `NotFound` if a list is missing.
-pub(super) fn damage(dir: &Path) -> io::Result<Option<String>> {
-    let keyspaces = match fs::read_dir(dir.join(KEYSPACES)) {
-        Ok(keyspaces) => keyspaces,
+/// Any I/O error, such as `NotFound` if the list is missing.
+pub(super) fn damage(keyspace: &Path) -> io::Result<Option<String>> {
+    let current = match fs::read(keyspace.join(CURRENT)) {
+        Ok(current) => current,
+        // The keyspace's creation was interrupted.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    for keyspace in keyspaces {
-        let keyspace = keyspace?.path();
-        let current = match fs::read(keyspace.join(CURRENT)) {
-            Ok(current) => current,
-            // The keyspace's creation was interrupted.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(error),
-        };
-        let report = |what: &str| Ok(Some(format!("{}: {what}", keyspace.display())));
-        let Some((number, rest)) = current.split_first_chunk() else {
-            return report("`current` is too short");
-        };
-        let Some((checksum, [0])) = rest.split_first_chunk() else {
-            return report("`current` does not contain a valid version");
-        };
-        let version = format!("v{}", u64::from_le_bytes(*number));
-        if xxh3_128(&fs::read(keyspace.join(&version))?) != u128::from_le_bytes(*checksum) {
-            return report(&format!("`{version}` does not match its checksum"));
-        }
+    let report = |what: &str| Ok(Some(format!("{}: {what}", keyspace.display())));
+    let Some((number, rest)) = current.split_first_chunk() else {
+        return report("`current` is too short");
+    };
+    let Some((checksum, [0])) = rest.split_first_chunk() else {
+        return report("`current` does not contain a valid version");
+    };
+    let version = format!("v{}", u64::from_le_bytes(*number));
+    if xxh3_128(&fs::read(keyspace.join(&version))?) != u128::from_le_bytes(*checksum) {
+        return report(&format!("`{version}` does not match its checksum"));
     }
     Ok(None)
 }

@@ -1,4 +1,4 @@
-//! The fjall engine: one database for all spaces, with keys prefixed by replica and generation.
+//! The layout below data format 4: one fjall database for all spaces, with keys prefixed by replica and generation.
 //!
 //! All spaces share one keyspace, because idle keyspaces pin journals. A registry keyspace lists the spaces.
 //! `reclaim` removes them and frees disk space, and `mend` keeps a damaged table from stopping the others.
@@ -9,7 +9,6 @@
 
 mod database;
 mod journal;
-mod manifest;
 mod mend;
 mod reclaim;
 mod replace;
@@ -19,21 +18,21 @@ mod space;
 mod tests;
 mod verify;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::{fmt, io};
 
 use borough_proto::ReplicaId;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
 use self::database::{Open, Store};
-use self::space::FjallSpace;
-use super::damage::{catch_panic, is_damage};
-use super::files::{allocated_bytes, create_dir, empty_trash, remove_dir};
-use super::slots::Slots;
-use super::{Engine, Space, SpaceId, StoreError, unsynced};
+use self::space::SharedSpace;
+use super::{Fault, manifest, run, tables};
 use crate::keeper::{Keeper, Part};
+use crate::store::files::{allocated_bytes, create_dir, empty_trash, remove_dir};
+use crate::store::slots::Slots;
+use crate::store::{Engine, Space, SpaceId, StoreError, Verification, unsynced};
 
 const PREFIX_BYTES: usize = 16;
 
@@ -48,22 +47,22 @@ const LIVE: u8 = 1;
 const DROPPING: u8 = 2;
 
 /// One fjall database, in a directory of its own.
-pub struct FjallEngine {
+pub(super) struct SharedEngine {
     /// The directory that contains the database's directory.
     parent: PathBuf,
     cache_bytes: u64,
     /// `None` while there is no space.
     store: RwLock<Option<Arc<Store>>>,
-    slots: Slots<FjallSpace>,
+    slots: Slots<SharedSpace>,
 }
 
-impl fmt::Debug for FjallEngine {
+impl fmt::Debug for SharedEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FjallEngine").field("parent", &self.parent).finish_non_exhaustive()
+        f.debug_struct("SharedEngine").field("parent", &self.parent).finish_non_exhaustive()
     }
 }
 
-impl FjallEngine {
+impl SharedEngine {
     /// Opens the database in `parent`, with a block cache of `cache_bytes` for all spaces together.
     ///
     /// # Errors
@@ -71,7 +70,7 @@ impl FjallEngine {
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         create_dir(parent)?;
         empty_trash(parent)?;
-        restore::use_complete_copy(parent)?;
+        super::use_complete_copy(parent, DATABASE)?;
         let dir = parent.join(DATABASE);
         let store = if dir.exists() { Some(Arc::new(Store::open(&dir, cache_bytes)?)) } else { None };
         if let Some(store) = &store {
@@ -98,7 +97,7 @@ impl FjallEngine {
         }
     }
 
-    fn open_new(&self, id: SpaceId) -> Result<FjallSpace, StoreError> {
+    fn open_new(&self, id: SpaceId) -> Result<SharedSpace, StoreError> {
         let store = self.store()?;
         if store.registered()?.contains(&(id, DROPPING)) {
             store.remove(id)?;
@@ -108,15 +107,37 @@ impl FjallEngine {
             store.clear(id)?;
             store.register(id, LIVE)?;
         }
-        Ok(FjallSpace::new(id, Arc::clone(&store)))
+        Ok(SharedSpace::new(id, Arc::clone(&store)))
     }
 
-    fn remove(&self, id: SpaceId) -> Result<(), StoreError> {
-        match &*self.store.read() {
-            Some(store) if store.is_registered(id)? => store.remove(id)?,
-            _ => return Ok(()),
+    fn drop_by(
+        &self,
+        id: SpaceId,
+        remove: fn(&Store, SpaceId) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut slot = self.slots.enter(id);
+        if let Some(space) = slot.take() {
+            space.close();
         }
-        self.remove_if_empty()
+        let removed = || {
+            match &*self.store.read() {
+                Some(store) if store.is_registered(id)? => remove(store, id)?,
+                _ => return Ok(()),
+            }
+            self.remove_if_empty()
+        };
+        unsynced::mark_on_failure(&self.parent, removed())
+    }
+
+    /// Removes a space that is never created here again, without writing a tombstone for each key.
+    pub fn discard(&self, id: SpaceId) -> Result<(), StoreError> {
+        self.drop_by(id, Store::discard)
+    }
+
+    /// About the bytes of a space's tables, and at least those.
+    pub fn bytes_of(&self, id: SpaceId) -> Result<u64, StoreError> {
+        let store = self.store.read();
+        store.as_ref().map_or(Ok(0), |store| store.run("measure", |open| Ok(open.bytes_of(id))))
     }
 
     fn remove_if_empty(&self) -> Result<(), StoreError> {
@@ -135,7 +156,7 @@ impl FjallEngine {
     }
 }
 
-impl Engine for FjallEngine {
+impl Engine for SharedEngine {
     fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
         let mut slot = self.slots.enter(id);
         if let Some(space) = slot.open() {
@@ -153,11 +174,7 @@ impl Engine for FjallEngine {
     }
 
     fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
-        let mut slot = self.slots.enter(id);
-        if let Some(space) = slot.take() {
-            space.close();
-        }
-        unsynced::mark_on_failure(&self.parent, self.remove(id))
+        self.drop_by(id, Store::remove)
     }
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
@@ -196,8 +213,8 @@ impl Engine for FjallEngine {
         unsynced::mark_on_failure(&self.parent, store.run("check", Open::check))
     }
 
-    fn verify(&self) -> super::Verification {
-        Box::new(self.store.read().as_ref().map(verify::tables).into_iter().flatten())
+    fn verify(&self) -> Verification {
+        Box::new(self.store.read().as_ref().map(verify::all).into_iter().flatten())
     }
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
@@ -234,58 +251,4 @@ fn parse_prefix(key: &[u8]) -> Option<SpaceId> {
     let (replica, generation) = key.split_first_chunk::<8>()?;
     let generation = u64::from_be_bytes(<[u8; 8]>::try_from(generation).ok()?);
     Some(SpaceId { replica: ReplicaId(u64::from_be_bytes(*replica)), generation })
-}
-
-enum Fault {
-    Fjall(fjall::Error),
-    Damaged(String),
-}
-
-impl From<fjall::Error> for Fault {
-    fn from(error: fjall::Error) -> Self {
-        Self::Fjall(error)
-    }
-}
-
-impl From<fjall::LsmError> for Fault {
-    fn from(error: fjall::LsmError) -> Self {
-        Self::Fjall(error.into())
-    }
-}
-
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Self {
-        Self::Fjall(fjall::Error::Io(error))
-    }
-}
-
-impl From<String> for Fault {
-    fn from(detail: String) -> Self {
-        Self::Damaged(detail)
-    }
-}
-
-fn run<T>(
-    operation: &'static str,
-    space: &dyn fmt::Display,
-    dir: &Path,
-    work: impl FnOnce() -> Result<T, Fault>,
-) -> Result<T, StoreError> {
-    let damaged = |detail| StoreError::Damaged { space: space.to_string(), detail };
-    match catch_panic(work) {
-        Ok(Ok(done)) => Ok(done),
-        Ok(Err(Fault::Fjall(
-            fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source)),
-        ))) => Err(if is_damage(&source) {
-            damaged(format!("{operation}: {source}"))
-        } else {
-            StoreError::Io { operation, path: dir.to_owned(), source }
-        }),
-        Ok(Err(Fault::Fjall(
-            error @ (fjall::Error::Poisoned | fjall::Error::Locked | fjall::Error::KeyspaceDeleted),
-        ))) => Err(StoreError::Engine { operation, space: space.to_string(), detail: error.to_string() }),
-        Ok(Err(Fault::Fjall(error))) => Err(damaged(format!("{operation}: {error}"))),
-        Ok(Err(Fault::Damaged(detail))) => Err(damaged(detail)),
-        Err(panicked) => Err(damaged(format!("{operation}: {panicked}"))),
-    }
 }

@@ -100,7 +100,12 @@ fn flipped_byte_in_sled_is_refused_or_harmless() {
 
 #[test]
 fn flipped_byte_in_fjall_is_named_as_damage_or_harmless() {
-    let mut fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
+    flipped_bytes_in_fjall(Kind::Disk(EngineKind::Fjall));
+    flipped_bytes_in_fjall(Kind::SharedFjall);
+}
+
+fn flipped_bytes_in_fjall(kind: Kind) {
+    let mut fixture = Fixture::new(kind);
     let expected = filled(&mut fixture);
     fixture.engine = None;
     // Skip the journals, where fjall truncates corruption.
@@ -187,8 +192,8 @@ pub(in crate::store) fn flip(dir: &Path, value: &[u8]) {
 }
 
 /// An open engine with three spaces, all cached. One value of the second is damaged on the disk.
-fn damaged_while_open(kind: EngineKind) -> Fixture {
-    let fixture = Fixture::new(Kind::Disk(kind));
+fn damaged_while_open(kind: Kind) -> Fixture {
+    let fixture = Fixture::new(kind);
     let value = |replica: u64, key: u64| noise(replica * 1000 + key, 3000);
     for replica in 1..=3 {
         let space = fixture.engine().open_space(id(replica, 0)).unwrap();
@@ -197,7 +202,7 @@ fn damaged_while_open(kind: EngineKind) -> Fixture {
         }
         space.flush().unwrap();
     }
-    // This makes fjall write a table.
+    // This makes fjall's shared database write a table.
     fixture.engine().reclaim().unwrap();
     assert_eq!(content(&*fixture.engine().open_space(id(2, 0)).unwrap()).unwrap().len(), 200);
     let bytes: usize = fixture.engine().verify().map(Result::unwrap).sum();
@@ -208,7 +213,7 @@ fn damaged_while_open(kind: EngineKind) -> Fixture {
 
 #[test]
 fn verification_reads_past_the_cache_and_names_the_space() {
-    for kind in [EngineKind::Sled, EngineKind::Fjall] {
+    for kind in [Kind::Disk(EngineKind::Sled), Kind::Disk(EngineKind::Fjall), Kind::SharedFjall] {
         let fixture = damaged_while_open(kind);
         let found: Vec<_> = fixture.engine().verify().filter_map(Result::err).collect();
         assert!(

@@ -8,7 +8,9 @@ use crate::identity::DataDir;
 use crate::keeper::entries;
 use crate::store::MARKER;
 
-const KINDS: [EngineKind; 2] = [EngineKind::Sled, EngineKind::Fjall];
+/// Each engine, at the data formats that give it different layouts.
+const KINDS: [(EngineKind, u32); 3] =
+    [(EngineKind::Sled, V4), (EngineKind::Fjall, V4), (EngineKind::Fjall, V3)];
 
 /// An engine in a data directory, with keys in its tables and in its journal.
 struct Running {
@@ -17,9 +19,9 @@ struct Running {
 }
 
 impl Running {
-    fn start(kind: EngineKind, root: &Path) -> Self {
+    fn start((kind, format): (EngineKind, u32), root: &Path) -> Self {
         let dir = DataDir::open(root).unwrap();
-        let engine = open(kind, &root.join("engine")).unwrap();
+        let engine = open_at(format, kind, &root.join("engine")).unwrap();
         dir.keeper().keep(&root.join("engine").join(MARKER));
         let running = Self { engine, dir };
         running.write("in a table");
@@ -73,7 +75,7 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
             running.restore();
             running.write("afterwards");
             drop(running);
-            assert_eq!(keys(kind, temp.path()), 4);
+            assert_eq!(keys(kind.0, temp.path()), 4);
         }
     }
 }
@@ -81,7 +83,7 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
 #[test]
 fn fjall_is_restored_when_its_background_work_meets_the_loss_first() {
     let temp = tempfile::tempdir().unwrap();
-    let running = Running::start(EngineKind::Fjall, temp.path());
+    let running = Running::start((EngineKind::Fjall, V3), temp.path());
     fs::remove_dir_all(temp.path().join("engine/db/keyspaces")).unwrap();
     // This flushes the memtable.
     running.engine.shrink(&[], 0, true).unwrap();

@@ -36,7 +36,7 @@ fn tables(dir: &Path) -> BTreeSet<std::path::PathBuf> {
 /// A database of a hundred gigabytes must not be rewritten for each replica that moves away.
 #[test]
 fn fjall_does_not_compact_for_a_small_dropped_space() {
-    let fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
+    let fixture = Fixture::new(Kind::SharedFjall);
     let engine = fixture.engine();
     let (short, long) = (engine.open_space(id(1, 0)).unwrap(), engine.open_space(id(2, 0)).unwrap());
     fill(&*short, 10);
@@ -78,7 +78,7 @@ fn fjall_does_not_compact_for_a_small_dropped_space() {
 #[test]
 fn what_fjall_has_dropped_does_not_come_back() {
     for reclaimed in [false, true] {
-        let mut fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
+        let mut fixture = Fixture::new(Kind::SharedFjall);
         fill(&*fixture.engine().open_space(id(1, 0)).unwrap(), 10);
         fill(&*fixture.engine().open_space(id(1, 1)).unwrap(), LONG);
         fixture.engine().drop_space(id(1, 1)).unwrap();
@@ -122,8 +122,10 @@ fn a_scan_that_outlives_its_space_reports_the_removal() {
 
 #[test]
 fn shrinking_frees_the_space_of_removed_keys_and_keeps_concurrent_writes() {
-    for kind in [EngineKind::Sled, EngineKind::Fjall] {
-        let mut fixture = Fixture::new(Kind::BufferedDisk(kind));
+    for kind in
+        [Kind::BufferedDisk(EngineKind::Sled), Kind::BufferedDisk(EngineKind::Fjall), Kind::SharedFjall]
+    {
+        let mut fixture = Fixture::new(kind);
         let key = |n: u64| format!("{n:08}");
         let (engine, mut written) = (fixture.engine(), 0);
         let space = engine.open_space(id(1, 0)).unwrap();

@@ -73,8 +73,12 @@ impl Open {
 
     fn with_workers(dir: &Path, cache_bytes: u64, workers: usize) -> Result<Self, StoreError> {
         let open = || -> Result<Self, Fault> {
-            if let Some(damage) = manifest::damage(dir)? {
-                return Err(Fault::Damaged(damage));
+            if dir.join(KEYSPACES).try_exists()? {
+                for keyspace in fs::read_dir(dir.join(KEYSPACES))? {
+                    if let Some(damage) = manifest::damage(&keyspace?.path())? {
+                        return Err(Fault::Damaged(damage));
+                    }
+                }
             }
             let database = Database::builder(dir)
                 .cache_size(cache_bytes)

@@ -19,8 +19,8 @@ use lsm_tree::TableId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::replace::Replacement;
-use super::{Fault, Open, PREFIX_BYTES, Store, parse_prefix, prefix, run, verify};
+use super::tables::{self, Replacement};
+use super::{Fault, Open, PREFIX_BYTES, Store, parse_prefix, prefix, run};
 use crate::store::damage::is_damage;
 use crate::store::files::{failed, sync_dir};
 use crate::store::value::{self, WHOLE};
@@ -121,12 +121,12 @@ impl Store {
 
     /// Returns whether it found a damaged table before the deadline. The caller holds `replacing`.
     fn mend_first(&self, deadline: Option<Instant>) -> Result<bool, StoreError> {
-        for table in self.run_once("verify", &"any", |open| Ok(verify::listed(open)))? {
+        for table in self.run_once("verify", &"any", |open| Ok(tables::listed(&open.data.tree)))? {
             if deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 break;
             }
             let id = table.1.id;
-            if verify::read(table).any(|step| step.is_err_and(|error| error.is_damage())) && self.mend(id)? {
+            if tables::read(table).any(|step| step.is_err_and(|error| error.is_damage())) && self.mend(id)? {
                 return Ok(true);
             }
         }
@@ -174,11 +174,11 @@ impl Open {
     }
 
     fn readable_copy(&self, id: TableId) -> Result<Option<(Replacement, Vec<Gap>)>, Fault> {
-        let Some(table) = self.table(id) else { return Ok(None) };
+        let Some(table) = tables::find(&self.data.tree, id) else { return Ok(None) };
         // A scan needs no index, but cannot pass a damaged block.
         if table.scan().is_ok_and(|mut entries| entries.all(|entry| entry.is_ok())) {
             let entries = table.scan()?.map(|entry| entry.map_err(Fault::from));
-            return Ok(Some((self.write_table(&table, entries)?, Vec::new())));
+            return Ok(Some((tables::write(&self.data.tree, &table, entries)?, Vec::new())));
         }
         let (about, mut gaps, mut in_gap) = (&table.metadata, Vec::new(), false);
         let mut last = about.key_range.min().clone();
@@ -198,7 +198,7 @@ impl Open {
                 None
             }
         });
-        let copy = self.write_table(&table, readable)?;
+        let copy = tables::write(&self.data.tree, &table, readable)?;
         if in_gap {
             gaps.push(Gap { low: last.to_vec(), high: about.key_range.max().to_vec() });
         }

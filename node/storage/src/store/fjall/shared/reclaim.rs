@@ -5,16 +5,15 @@
 //! A compaction of those rewrites the whole database, so it waits until they are a large part of it. On a disk that is
 //! too full for that, tables are replaced one by one with copies that lack the removed values.
 
-use std::cmp::Reverse;
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fjall::{AbstractTree, PersistMode};
-use lsm_tree::{InternalValue, TableId};
+use fjall::{AbstractTree, AnyTree, PersistMode};
 
-use super::replace::Replacement;
-use super::{DROPPING, Fault, NO_SPACE, Open, Store, next_prefix, prefix};
+use super::tables::Replacement;
+use super::{DROPPING, Fault, NO_SPACE, Open, PREFIX_BYTES, Store, next_prefix, prefix};
+use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::{SpaceId, StoreError};
 
 /// Keys removed in one batch when a space is dropped.
@@ -22,14 +21,10 @@ const REMOVALS_PER_BATCH: usize = 1_000;
 /// Removed spaces are reclaimed once at least one in this many entries is a tombstone. Each tombstone hides
 /// at least one more entry.
 const TOMBSTONES_ONE_OF: u64 = 4;
-/// On a full disk, a compaction must be expected to free one in this many bytes or entries.
-const URGENT_GAIN_ONE_OF: u64 = 10;
 /// A database up to this size is compacted if it has any tombstones.
 const SMALL_DATABASE_BYTES: u64 = 64 << 20;
 /// How often to check whether the memtables have been flushed.
 const FLUSH_POLL: Duration = Duration::from_millis(5);
-/// Room for a table's index and filter, and for the new table list.
-const TABLE_EXTRA_BYTES: u64 = 1 << 20;
 
 impl Store {
     /// Finishes interrupted removals, except those that damage prevents.
@@ -43,6 +38,21 @@ impl Store {
     pub fn remove(&self, id: SpaceId) -> Result<(), StoreError> {
         self.register(id, DROPPING)?;
         self.clear(id)?;
+        self.unregister(id)?;
+        self.has_garbage.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Removes a space and the tables that hold nothing else. Its other keys go with the database.
+    pub fn discard(&self, id: SpaceId) -> Result<(), StoreError> {
+        self.unregister(id)?;
+        self.run("drop", |open| {
+            open.data.tree.drop_range::<[u8; PREFIX_BYTES], _>(range_of(id))?;
+            self.delete_old_tables(open)
+        })
+    }
+
+    fn unregister(&self, id: SpaceId) -> Result<(), StoreError> {
         self.run("drop", |open| {
             let mut batch = open.database.batch();
             for entry in open.registry.prefix(prefix(id)) {
@@ -50,7 +60,6 @@ impl Store {
             }
             batch.commit()?;
             open.database.persist(PersistMode::SyncAll)?;
-            self.has_garbage.store(true, Ordering::Relaxed);
             open.load_gaps()
         })
     }
@@ -89,7 +98,11 @@ impl Store {
     pub fn shrink(&self, room: &dyn Fn() -> u64) -> Result<bool, StoreError> {
         self.mending(|| {
             let compacted = self.run("shrink", |open| self.compact_within(open, room))?;
-            Ok(compacted || self.shrink_tables(room)?)
+            if compacted {
+                return Ok(true);
+            }
+            let _replacing = self.replacing.lock();
+            shrink::table_by_table(self, room)
         })
     }
 
@@ -100,44 +113,9 @@ impl Store {
         if tree.tombstone_count() == 0 {
             return Ok(true);
         }
-        let (stored_bytes, stored_entries) = (tree.disk_space(), tree.approximate_len() as u64);
-        let (room, mut bytes, mut entries) = (room(), 0, 0);
-        for entry in open.data.iter() {
-            let (key, value) = entry.into_inner()?;
-            (bytes, entries) = (bytes + (key.len() + value.len()) as u64, entries + 1);
-            if bytes.min(stored_bytes) > room {
-                return Ok(false);
-            }
-        }
-        // Tables are compressed, so the bytes alone may hide a gain.
-        if gains(bytes, stored_bytes) || gains(entries, stored_entries) {
+        let Some(gains) = shrink::compaction_gains(tree, room())? else { return Ok(false) };
+        if gains {
             self.compact(open)?;
-        }
-        Ok(true)
-    }
-
-    /// Replaces as many tables at once as there is room for, the smallest copies first. Returns false if some did not fit.
-    fn shrink_tables(&self, room: &dyn Fn() -> u64) -> Result<bool, StoreError> {
-        let _replacing = self.replacing.lock();
-        let mut due = Vec::new();
-        for id in self.run_once("shrink", &"any", |open| Ok(open.table_ids()))? {
-            let needed = self.run_once("shrink", &"any", |open| open.shrunk_bytes(id))?;
-            due.extend(needed.map(|needed| (needed, id)));
-        }
-        due.sort_unstable_by_key(|&table| Reverse(table));
-        while let Some(&(needed, _)) = due.last() {
-            if needed > room() {
-                log!(WARN, needed, room = room(), "too little disk space to rewrite the remaining data");
-                return Ok(false);
-            }
-            let mut copies = Vec::new();
-            while let Some((_, id)) = due.pop_if(|(needed, _)| *needed <= room()) {
-                copies.extend(self.run_once("shrink", &"any", |open| open.shrunk_copy(id))?);
-            }
-            // The tombstones of the values that were left out must be durable first.
-            self.run_once("shrink", &"any", Open::flush_memtable)?;
-            log!(INFO, tables = copies.len(), "replacing tables to free disk space");
-            self.replace(copies)?;
         }
         Ok(true)
     }
@@ -157,11 +135,32 @@ impl Store {
     }
 }
 
-fn gains(live: u64, stored: u64) -> bool {
-    live < stored - stored / URGENT_GAIN_ONE_OF
+/// The caller holds `replacing`.
+impl Shrinkable for Store {
+    fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError> {
+        self.run_once("shrink", &"any", |open| work(&open.data.tree))
+    }
+
+    fn install(&self, copies: Vec<Replacement>) -> Result<(), StoreError> {
+        self.run_once("shrink", &"any", Open::flush_memtable)?;
+        self.replace(copies)
+    }
+}
+
+fn range_of(id: SpaceId) -> (Bound<[u8; PREFIX_BYTES]>, Bound<[u8; PREFIX_BYTES]>) {
+    (Bound::Included(prefix(id)), next_prefix(id).map_or(Bound::Unbounded, Bound::Excluded))
 }
 
 impl Open {
+    /// The size of the tables that may hold keys of a space.
+    pub fn bytes_of(&self, id: SpaceId) -> u64 {
+        let (range, version) = (range_of(id), self.data.tree.current_version());
+        let range = (range.0.as_ref().map(|key| key.as_slice()), range.1.as_ref().map(|key| key.as_slice()));
+        let tables =
+            version.iter_tables().filter(|table| table.metadata.key_range.overlaps_with_bounds(&range));
+        tables.map(|table| table.metadata.file_size).sum()
+    }
+
     fn clear(&self, id: SpaceId) -> Result<(), Fault> {
         loop {
             let mut batch = self.database.batch();
@@ -180,8 +179,7 @@ impl Open {
             // Drop tables only after the tombstones are in the journal, or replaying it would bring their
             // keys back. The dropped tables may hold tombstones that hid keys in other tables, so scan
             // again afterwards.
-            let high = next_prefix(id).map_or(Bound::Unbounded, Bound::Excluded);
-            self.data.tree.drop_range((Bound::Included(prefix(id)), high))?;
+            self.data.tree.drop_range::<[u8; PREFIX_BYTES], _>(range_of(id))?;
         }
     }
 
@@ -194,32 +192,5 @@ impl Open {
             std::thread::sleep(FLUSH_POLL);
         }
         Ok(())
-    }
-
-    /// Whether an entry of a table must stay. A tombstone may hide values in other tables.
-    fn needs(&self, entry: &InternalValue) -> Result<bool, Fault> {
-        Ok(entry.is_tombstone() || self.data.contains_key(&entry.key.user_key)?)
-    }
-
-    /// The room for a copy of a table without its removed values. `None` if that would gain little.
-    fn shrunk_bytes(&self, id: TableId) -> Result<Option<u64>, Fault> {
-        let Some(table) = self.table(id) else { return Ok(None) };
-        let (mut kept, mut all) = (0, 0);
-        for entry in table.scan()? {
-            let entry = entry?;
-            let bytes = (entry.key.user_key.len() + entry.value.len()) as u64;
-            all += bytes;
-            kept += if self.needs(&entry)? { bytes } else { 0 };
-        }
-        Ok(gains(kept, all).then(|| kept.min(table.metadata.file_size) + TABLE_EXTRA_BYTES))
-    }
-
-    fn shrunk_copy(&self, id: TableId) -> Result<Option<Replacement>, Fault> {
-        let Some(table) = self.table(id) else { return Ok(None) };
-        let kept = table.scan()?.map(|entry| -> Result<_, Fault> {
-            let entry = entry?;
-            Ok(self.needs(&entry)?.then_some(entry))
-        });
-        self.write_table(&table, kept.filter_map(Result::transpose)).map(Some)
     }
 }

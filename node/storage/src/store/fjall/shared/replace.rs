@@ -5,16 +5,14 @@
 //! Calls wait meanwhile, and scans continue where they were.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fjall::AbstractTree;
-use lsm_tree::table::Writer;
-use lsm_tree::{InternalValue, Table, TableId};
 use parking_lot::RwLockWriteGuard;
 
-use super::manifest::{self, Listed};
-use super::{Fault, Open, Store};
+use super::tables::{self, Replacement};
+use super::{Open, Store};
 use crate::store::damage::catch_panic;
 use crate::store::files::failed;
 use crate::store::{StoreError, unsynced};
@@ -26,70 +24,18 @@ const PAUSE: Duration = Duration::from_millis(300);
 const COMPACTIONS_TIMEOUT: Duration = Duration::from_secs(10);
 const CALLS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A durable copy of a table.
-pub(super) struct Replacement {
-    old: Listed,
-    new: Listed,
-    file: Unlisted,
-}
-
-/// A file that is deleted unless it gets into the table list.
-struct Unlisted(Option<PathBuf>);
-
-impl Drop for Unlisted {
-    fn drop(&mut self) {
-        // Otherwise fjall deletes it at the next opening.
-        let _ = self.0.as_ref().map(fs::remove_file);
-    }
-}
-
-impl Open {
-    /// Newest level first.
-    pub fn table_ids(&self) -> Vec<TableId> {
-        self.data.tree.current_version().iter_tables().map(Table::id).collect()
-    }
-
-    /// `None` once a compaction has replaced it.
-    pub fn table(&self, id: TableId) -> Option<Table> {
-        self.data.tree.current_version().iter_tables().find(|table| table.id() == id).cloned()
-    }
-
-    /// Writes a replacement for `table` with these of its entries.
-    pub fn write_table(
-        &self,
-        table: &Table,
-        entries: impl Iterator<Item = Result<InternalValue, Fault>>,
-    ) -> Result<Replacement, Fault> {
-        let id = self.data.tree.get_next_table_id();
-        let path = table.path.with_file_name(id.to_string());
-        let mut writer = Writer::new(path.clone(), id, 0)?
-            .use_data_block_compression(table.metadata.data_block_compression);
-        let (file, mut entries) = (Unlisted(Some(path)), entries.peekable());
-        if entries.peek().is_none() {
-            // A table cannot be empty. This key is removed or in a gap, like all its others.
-            writer.write(InternalValue::new_tombstone(table.metadata.key_range.min().clone(), 0))?;
-        }
-        for entry in entries {
-            writer.write(entry?)?;
-        }
-        let (id, checksum) = writer.finish()?.ok_or_else(|| "the copy of a table is empty".to_owned())?;
-        let old = Listed { id: table.id(), checksum: table.checksum().into_u128() };
-        Ok(Replacement { old, new: Listed { id, checksum: checksum.into_u128() }, file })
-    }
-}
-
 impl Store {
     /// The caller has held `replacing` since before it wrote the copies. A failure can leave the database closed,
     /// which stops the node.
-    pub fn replace(&self, mut copies: Vec<Replacement>) -> Result<(), StoreError> {
+    pub fn replace(&self, copies: Vec<Replacement>) -> Result<(), StoreError> {
         let refused = |detail: &str| StoreError::Engine {
             operation: "replace tables",
             space: "any".to_owned(),
             detail: detail.to_owned(),
         };
         let mut slot = self.wait_for_calls().ok_or_else(|| refused("a call did not end"))?;
-        let tables: Vec<_> = copies.iter().map(|copy| copy.old.id).collect();
-        if slot.as_ref().is_some_and(|open| open.lacks_more_than(&tables)) {
+        let replaced: Vec<_> = copies.iter().map(|copy| copy.old.id).collect();
+        if slot.as_ref().is_some_and(|open| open.lacks_more_than(&replaced)) {
             return Err(refused("the database has lost files, and would not open again"));
         }
         let old = slot.take().ok_or_else(|| refused("the database is closed"))?;
@@ -100,8 +46,7 @@ impl Store {
             // An fsync may have failed too.
             rewrite_journals(&self.dir)?;
         }
-        copies.iter_mut().for_each(|copy| copy.file.0 = None);
-        manifest::replace(&keyspace, copies.iter().map(|copy| (copy.old, copy.new)))?;
+        tables::list(&keyspace, copies)?;
         let open = Open::new(&self.dir, self.cache_bytes)?;
         // Only a start can replay what a damaged journal has lost.
         if open.data.tree.get_highest_seqno() < newest {

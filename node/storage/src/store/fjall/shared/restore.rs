@@ -14,10 +14,9 @@ use super::{DATABASE, Fault, KEYSPACES, Open, Store, manifest, run};
 use crate::keeper::{FileId, FixedFiles, Keeper, Part, ensure_room, entries, is_gone};
 use crate::store::StoreError;
 use crate::store::damage::catch_panic;
-use crate::store::files::{TRASH_PREFIX, create_dir, failed, remove_dir, sync_dir};
+use crate::store::files::{TRASH_PREFIX, create_dir, failed, remove_dir};
+use crate::store::fjall::{complete_copy, use_complete_copy};
 
-/// A complete and durable copy, which takes the database's place.
-const COMPLETE: &str = "db.new";
 const TABLES: &str = "tables";
 const BATCH_BYTES: usize = 1 << 20;
 /// The most that journals and compactions add to a copy while it is written.
@@ -141,9 +140,13 @@ impl Store {
             copies.extend(self.run_once("restore", &"any", |open| {
                 // Unlike a scan, this reads the open descriptor.
                 let copy = |table: lsm_tree::Table| {
-                    open.write_table(&table, table.iter().map(|entry| entry.map_err(Fault::from)))
+                    super::tables::write(
+                        &open.data.tree,
+                        &table,
+                        table.iter().map(|entry| entry.map_err(Fault::from)),
+                    )
                 };
-                open.table(id).map(copy).transpose()
+                super::tables::find(&open.data.tree, id).map(copy).transpose()
             })?);
         }
         self.replace(copies)
@@ -166,28 +169,17 @@ impl Store {
             // Whatever deleted the original may still be at work.
             if copy.lost_files().is_empty() { Ok(()) } else { Err(refused("the copy has lost files too")) }
         };
-        let written = write(slot.as_ref().ok_or_else(|| refused("the database is closed"))?)
-            .and_then(|()| fs::rename(&path, parent.join(COMPLETE)).map_err(failed("rename", &path)));
+        let written = write(slot.as_ref().ok_or_else(|| refused("the database is closed"))?).and_then(|()| {
+            fs::rename(&path, complete_copy(parent, DATABASE)).map_err(failed("rename", &path))
+        });
         if written.is_err() {
             return remove_dir(parent, &name).and(written);
         }
         // After a failure from here on the database stays closed, which stops the node. The next start uses the copy.
         let old = slot.take();
         catch_panic(|| drop(old)).map_err(|panicked| refused(&panicked))?;
-        use_complete_copy(parent)?;
+        use_complete_copy(parent, DATABASE)?;
         *slot = Some(Open::new(&self.dir, self.cache_bytes)?);
         Ok(())
     }
-}
-
-/// Puts a complete copy in the database's place, if there is one.
-pub(super) fn use_complete_copy(parent: &Path) -> Result<(), StoreError> {
-    let copy = parent.join(COMPLETE);
-    if !copy.exists() {
-        return Ok(());
-    }
-    sync_dir(parent)?;
-    remove_dir(parent, DATABASE)?;
-    fs::rename(&copy, parent.join(DATABASE)).map_err(failed("rename", &copy))?;
-    sync_dir(parent)
 }

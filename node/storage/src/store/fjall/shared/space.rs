@@ -38,7 +38,7 @@ impl Drop for Cursors {
     }
 }
 
-pub(super) struct FjallSpace {
+pub(super) struct SharedSpace {
     id: SpaceId,
     prefix: [u8; PREFIX_BYTES],
     dir: PathBuf,
@@ -46,13 +46,13 @@ pub(super) struct FjallSpace {
     store: RwLock<Option<Arc<Store>>>,
 }
 
-impl fmt::Debug for FjallSpace {
+impl fmt::Debug for SharedSpace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FjallSpace").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("SharedSpace").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
-impl FjallSpace {
+impl SharedSpace {
     pub(super) fn new(id: SpaceId, store: Arc<Store>) -> Self {
         Self { id, prefix: prefix(id), dir: store.dir.clone(), store: RwLock::new(Some(store)) }
     }
@@ -96,7 +96,7 @@ impl FjallSpace {
     }
 }
 
-impl Space for FjallSpace {
+impl Space for SharedSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let stored_key = self.key(key);
         self.run("get", |open| {
@@ -112,7 +112,7 @@ impl Space for FjallSpace {
             return Box::new(std::iter::empty());
         }
         let (rest, cursor) = (self.bounds(range), Arc::default());
-        let scan = FjallScan { space: self, rest, cursor, reverse, ended: false };
+        let scan = SharedScan { space: self, rest, cursor, reverse, ended: false };
         match self.run("scan", |open| {
             *scan.cursor.lock() = Some(scan.begin(open));
             Ok(())
@@ -145,8 +145,8 @@ impl Space for FjallSpace {
     }
 }
 
-struct FjallScan<'a> {
-    space: &'a FjallSpace,
+struct SharedScan<'a> {
+    space: &'a SharedSpace,
     /// The stored keys that are left to read.
     rest: (Bound<Slice>, Bound<Slice>),
     cursor: Arc<Cursor>,
@@ -154,7 +154,7 @@ struct FjallScan<'a> {
     ended: bool,
 }
 
-impl FjallScan<'_> {
+impl SharedScan<'_> {
     fn begin(&self, open: &Open) -> fjall::Iter {
         open.cursors.add(&self.cursor);
         open.data.range::<Slice, _>(self.rest.clone())
@@ -180,7 +180,7 @@ impl FjallScan<'_> {
     }
 }
 
-impl Iterator for FjallScan<'_> {
+impl Iterator for SharedScan<'_> {
     type Item = Result<(Bytes, Bytes), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {

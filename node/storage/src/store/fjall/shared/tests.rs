@@ -9,9 +9,9 @@ use crate::store::tests::{batch, content, id, noise, put, removal};
 
 const ALL: KeyRange = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
 
-fn open(dir: &Path) -> FjallEngine {
+fn open(dir: &Path) -> SharedEngine {
     // Without a cache, which would hide the damage.
-    FjallEngine::open(dir, 0).unwrap()
+    SharedEngine::open(dir, 0).unwrap()
 }
 
 fn key(number: u64) -> String {
@@ -22,13 +22,13 @@ fn value(replica: u64, number: u64) -> bytes::Bytes {
     noise(replica * 10_000 + number, 3000)
 }
 
-fn write_table(engine: &FjallEngine) {
+fn write_table(engine: &SharedEngine) {
     let store = Arc::clone(&engine.store().unwrap());
     store.run("flush", Open::flush_memtable).unwrap();
 }
 
 /// Three spaces in one table, over a table of older values. Key 100 of the second is damaged.
-fn damaged(dir: &Path) -> (FjallEngine, [Arc<dyn Space>; 3]) {
+fn damaged(dir: &Path) -> (SharedEngine, [Arc<dyn Space>; 3]) {
     let engine = open(dir);
     let spaces = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
     for is_old in [true, false] {
@@ -42,7 +42,7 @@ fn damaged(dir: &Path) -> (FjallEngine, [Arc<dyn Space>; 3]) {
     (engine, spaces)
 }
 
-fn only_the_gap_is_lost(engine: &FjallEngine) {
+fn only_the_gap_is_lost(engine: &SharedEngine) {
     for replica in [1, 3] {
         let found = content(&*engine.open_space(id(replica, 0)).unwrap()).unwrap();
         assert!(found.into_values().eq((0..200).map(|n| value(replica, n))), "{replica}");

@@ -1,0 +1,303 @@
+//! The fjall engine: an LSM tree for each space, in a directory that is deleted with the space.
+//!
+//! The trees come from `lsm-tree`, fjall's core. They have no journal, because the Raft log replays whatever was not
+//! flushed (I2). So a flush, a compaction, damage or a removal concerns one replica alone. `pool` runs their background
+//! work and limits their memory.
+//!
+//! Below data format 4 all spaces share one fjall database, which earlier releases can open: `shared`. From then on,
+//! `space` moves them out of it one at a time. A space's own tree, once it exists, overrides its part of the database.
+
+mod manifest;
+mod pool;
+mod shared;
+mod shrink;
+mod space;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, fs, io};
+
+use borough_proto::format;
+
+use self::pool::Workers;
+use self::shared::SharedEngine;
+use self::space::FjallSpace;
+use self::tree::Tree;
+use super::damage::{catch_panic, is_damage};
+use super::files::{allocated_bytes, failed, parse_space, remove_dir, sync_dir};
+use super::slots::Slots;
+use super::{Engine, Space, SpaceId, StoreError, Verification, unsynced};
+use crate::keeper::{Keeper, Part, entries};
+
+/// Tells a tree's directory from a sled database, which may lie beside it.
+const TREE_SUFFIX: &str = ".tree";
+/// Marks a complete and durable copy of a directory, which takes the original's place.
+const COMPLETE_SUFFIX: &str = ".new";
+
+/// fjall's trees, in a directory of their own.
+pub struct FjallEngine {
+    dir: PathBuf,
+    shared: SharedEngine,
+    /// Whether new spaces go into the shared database, and those in it stay there.
+    shares: AtomicBool,
+    slots: Slots<FjallSpace>,
+    workers: Arc<Workers>,
+}
+
+impl fmt::Debug for FjallEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FjallEngine").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+impl FjallEngine {
+    /// Opens the engine in `parent`, with a block cache of `cache_bytes` for all spaces together.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`] if files that all spaces share are corrupt, in which case all are lost.
+    pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
+        let shared = SharedEngine::open(parent, cache_bytes)?;
+        let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
+        for id in entries(parent).filter_map(copied).collect::<Vec<_>>() {
+            use_complete_copy(parent, &tree_name(id))?;
+        }
+        let (trees, in_database) = (list_trees(parent)?, shared.spaces()?);
+        for &id in in_database.iter().filter(|id| trees.contains(id)) {
+            // A move was interrupted at its end, perhaps before the tree's name was durable.
+            sync_dir(parent)?;
+            shared.discard(id)?;
+        }
+        Ok(Self {
+            dir: parent.to_owned(),
+            shared,
+            shares: AtomicBool::new(trees.is_empty() && !in_database.is_empty()),
+            slots: Slots::default(),
+            workers: Arc::new(Workers::new(parent, cache_bytes)),
+        })
+    }
+
+    /// The trees of the open spaces.
+    fn trees(&self) -> Vec<Arc<Tree>> {
+        self.slots.all().iter().filter_map(|space| space.tree().cloned()).collect()
+    }
+
+    fn room(&self, keep_free: u64) -> u64 {
+        self.workers.pool.free_bytes().saturating_sub(keep_free)
+    }
+}
+
+impl Engine for FjallEngine {
+    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
+        let mut slot = self.slots.enter(id);
+        if let Some(space) = slot.open() {
+            return Ok(space);
+        }
+        let dir = self.dir.join(tree_name(id));
+        let is_shared = !dir.try_exists().map_err(failed("examine", &dir))?
+            && (self.shares.load(Ordering::Relaxed) || self.shared.spaces()?.contains(&id));
+        let space = Arc::new(if is_shared {
+            FjallSpace::shared(id, self.shared.open_space(id)?, &self.workers)
+        } else {
+            let tree = unsynced::rewrite_subdirectory_if_marked(&dir)
+                .and_then(|()| Tree::open(id, &self.workers.pool));
+            FjallSpace::own(unsynced::mark_on_failure(&self.dir, tree)?, &self.workers)
+        });
+        slot.set(Arc::clone(&space));
+        Ok(space)
+    }
+
+    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
+        // In this order, a space that moves meanwhile is not missed.
+        let mut spaces = self.shared.spaces()?;
+        spaces.extend(list_trees(&self.dir)?);
+        spaces.extend(self.trees().iter().map(|tree| tree.id));
+        spaces.sort_unstable();
+        spaces.dedup();
+        Ok(spaces)
+    }
+
+    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
+        let mut slot = self.slots.enter(id);
+        if let Some(tree) = slot.take().as_deref().and_then(FjallSpace::tree) {
+            tree.close();
+        }
+        // The database first, or a crash could bring back its older copy.
+        if self.shares.load(Ordering::Relaxed) {
+            self.shared.drop_space(id)
+        } else {
+            self.shared.discard(id)
+        }?;
+        remove_dir(&self.dir, &(tree_name(id) + COMPLETE_SUFFIX))?;
+        remove_dir(&self.dir, &tree_name(id))
+    }
+
+    fn disk_bytes(&self) -> Result<u64, StoreError> {
+        allocated_bytes(&self.dir)
+    }
+
+    fn reclaim(&self) -> Result<(), StoreError> {
+        self.shared.reclaim()
+    }
+
+    fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
+        let mut trees = self.trees();
+        trees.retain(|tree| spaces.contains(&tree.id));
+        // Each makes room for a larger one.
+        trees.sort_by_cached_key(|tree| tree.table_bytes());
+        let mut fitted = true;
+        for tree in &trees {
+            fitted &= match tree.shrink(&|| self.room(keep_free), urgent) {
+                // `damaged` reports it.
+                Err(error) if error.is_dropped() || error.is_damage() => true,
+                shrunk => shrunk?,
+            };
+        }
+        if trees.is_empty() || trees.len() < spaces.len() {
+            fitted &= self.shared.shrink(spaces, keep_free, urgent)?;
+        }
+        Ok(fitted)
+    }
+
+    fn set_format(&self, format: u32) {
+        let shares = format < format::V4 && list_trees(&self.dir).unwrap_or_default().is_empty();
+        self.shares.store(shares, Ordering::Relaxed);
+    }
+
+    fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
+        let room = || self.room(keep_free);
+        if !self.shares.load(Ordering::Relaxed) {
+            self.move_one(&room)?;
+        }
+        let due =
+            self.trees().into_iter().find(|tree| tree.is_full_of_tombstones() && tree.table_bytes() < room());
+        due.map_or(Ok(()), |tree| tree.rewrite())
+    }
+
+    fn check(&self) -> Result<(), StoreError> {
+        self.trees().iter().try_for_each(|tree| tree.check())?;
+        self.shared.check()
+    }
+
+    fn verify(&self) -> Verification {
+        let trees: Vec<_> = self.trees().iter().map(Arc::downgrade).collect();
+        Box::new(self.shared.verify().chain(trees.into_iter().flat_map(tree::verify)))
+    }
+
+    fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
+        let mut damaged = self.shared.damaged();
+        damaged.extend(self.trees().iter().filter_map(|tree| Some((tree.id, tree.damage()?))));
+        damaged
+    }
+
+    fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
+        self.workers.pool.keeper.get_or_init(|| Arc::clone(keeper));
+        let (mut trees, mut lost) = (self.trees(), Vec::new());
+        trees.retain(|tree| {
+            let before = lost.len();
+            lost.extend(tree.lost_files());
+            lost.len() > before
+        });
+        let restore = || {
+            // One that does not fit must not hold up the others, which free their old files.
+            let results: Vec<_> = trees.iter().map(|tree| tree.restore()).collect();
+            results.into_iter().collect::<Result<(), String>>()
+        };
+        (lost.is_empty() || keeper.restore(Part::Engine, &lost, restore)) && self.shared.restore_files(keeper)
+    }
+
+    fn takes_long_batches(&self) -> bool {
+        true
+    }
+}
+
+fn tree_name(id: SpaceId) -> String {
+    format!("{id}{TREE_SUFFIX}")
+}
+
+fn parse_tree(name: &str) -> Option<SpaceId> {
+    parse_space(name.strip_suffix(TREE_SUFFIX)?)
+}
+
+fn list_trees(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
+    let mut trees = Vec::new();
+    for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
+        trees.extend(entry.map_err(failed("list", dir))?.file_name().to_str().and_then(parse_tree));
+    }
+    Ok(trees)
+}
+
+/// Where a copy of the directory `name` goes once it is complete and durable.
+fn complete_copy(parent: &Path, name: &str) -> PathBuf {
+    parent.join(format!("{name}{COMPLETE_SUFFIX}"))
+}
+
+/// Puts the complete copy of the directory `name` in its place, if there is one.
+fn use_complete_copy(parent: &Path, name: &str) -> Result<(), StoreError> {
+    let copy = complete_copy(parent, name);
+    if !copy.exists() {
+        return Ok(());
+    }
+    sync_dir(parent)?;
+    remove_dir(parent, name)?;
+    fs::rename(&copy, parent.join(name)).map_err(failed("rename", &copy))?;
+    sync_dir(parent)
+}
+
+enum Fault {
+    Fjall(fjall::Error),
+    Damaged(String),
+}
+
+impl From<fjall::Error> for Fault {
+    fn from(error: fjall::Error) -> Self {
+        Self::Fjall(error)
+    }
+}
+
+impl From<fjall::LsmError> for Fault {
+    fn from(error: fjall::LsmError) -> Self {
+        Self::Fjall(error.into())
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Fjall(fjall::Error::Io(error))
+    }
+}
+
+impl From<String> for Fault {
+    fn from(detail: String) -> Self {
+        Self::Damaged(detail)
+    }
+}
+
+fn run<T>(
+    operation: &'static str,
+    space: &dyn fmt::Display,
+    dir: &Path,
+    work: impl FnOnce() -> Result<T, Fault>,
+) -> Result<T, StoreError> {
+    let damaged = |detail| StoreError::Damaged { space: space.to_string(), detail };
+    match catch_panic(work) {
+        Ok(Ok(done)) => Ok(done),
+        Ok(Err(Fault::Fjall(
+            fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source)),
+        ))) => Err(if is_damage(&source) {
+            damaged(format!("{operation}: {source}"))
+        } else {
+            StoreError::Io { operation, path: dir.to_owned(), source }
+        }),
+        Ok(Err(Fault::Fjall(
+            error @ (fjall::Error::Poisoned | fjall::Error::Locked | fjall::Error::KeyspaceDeleted),
+        ))) => Err(StoreError::Engine { operation, space: space.to_string(), detail: error.to_string() }),
+        Ok(Err(Fault::Fjall(error))) => Err(damaged(format!("{operation}: {error}"))),
+        Ok(Err(Fault::Damaged(detail))) => Err(damaged(detail)),
+        Err(panicked) => Err(damaged(format!("{operation}: {panicked}"))),
+    }
+}

@@ -1,0 +1,172 @@
+//! What all trees share: the block cache, a limit on their memtables (I8), and the threads that flush and compact them.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
+use std::time::Duration;
+
+use lsm_tree::Cache;
+use parking_lot::{Condvar, Mutex};
+
+use super::tree::Tree;
+use crate::keeper::Keeper;
+use crate::store::StoreError;
+use crate::store::files::failed;
+
+/// A memtable of this size is flushed. Most are flushed sooner, so that the log can be purged.
+const MEMTABLE_BYTES: u64 = 32 << 20;
+/// Above this total, the largest memtable is flushed.
+const MEMTABLES_BYTES: u64 = 96 << 20;
+/// Above this total, which includes those that are being flushed, writers wait.
+pub(super) const HELD_BYTES_MAX: u64 = 160 << 20;
+/// Half of the threads flush, and half compact.
+const THREADS: usize = 4;
+const FLUSH_POLL: Duration = Duration::from_millis(2);
+/// How soon a thread looks again at work whose tree was busy.
+const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) struct Pool {
+    /// The engine's directory.
+    pub dir: PathBuf,
+    pub cache: Arc<Cache>,
+    /// Known from the first look for lost files on.
+    pub keeper: OnceLock<Arc<Keeper>>,
+    /// Above the table ids of all trees that were closed. A scan of a closed tree deletes its replaced tables when it
+    /// ends, so the next tree in that directory must not use their names.
+    pub next_table_id: AtomicU64,
+    /// The bytes in memtables that can still be flushed.
+    pub held_bytes: AtomicU64,
+    trees: Mutex<Vec<Weak<Tree>>>,
+    /// How many threads run. They start with the first tree.
+    threads: Mutex<usize>,
+    /// Counts the reasons to look for work.
+    events: Mutex<u64>,
+    woken: Condvar,
+    stopped: AtomicBool,
+}
+
+/// The pool's threads, which end once this is dropped.
+pub(super) struct Workers {
+    pub pool: Arc<Pool>,
+}
+
+impl Workers {
+    pub fn new(dir: &Path, cache_bytes: u64) -> Self {
+        let pool = Pool {
+            dir: dir.to_owned(),
+            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
+            keeper: OnceLock::new(),
+            next_table_id: AtomicU64::new(0),
+            held_bytes: AtomicU64::new(0),
+            trees: Mutex::default(),
+            threads: Mutex::default(),
+            events: Mutex::default(),
+            woken: Condvar::new(),
+            stopped: AtomicBool::new(false),
+        };
+        Self { pool: Arc::new(pool) }
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.pool.stopped.store(true, Relaxed);
+        self.pool.wake();
+    }
+}
+
+impl Pool {
+    pub fn add(self: &Arc<Self>, tree: &Arc<Tree>) -> Result<(), StoreError> {
+        let mut threads = self.threads.lock();
+        while *threads < THREADS {
+            if *threads < THREADS / 2 {
+                self.spawn("fjall-flush", Self::flush_one)?;
+            } else {
+                self.spawn("fjall-compact", Self::compact_one)?;
+            }
+            *threads += 1;
+        }
+        let mut trees = self.trees.lock();
+        trees.retain(|tree| tree.strong_count() > 0);
+        trees.push(Arc::downgrade(tree));
+        Ok(())
+    }
+
+    /// Repeats `step` whenever it may find work.
+    fn spawn(self: &Arc<Self>, name: &str, step: fn(&Self) -> bool) -> Result<(), StoreError> {
+        let pool = Arc::clone(self);
+        let work = move || {
+            while !pool.stopped.load(Relaxed) {
+                let seen = *pool.events.lock();
+                if !step(&pool) {
+                    pool.woken.wait_while_for(&mut pool.events.lock(), |events| *events == seen, RETRY);
+                }
+            }
+        };
+        let spawned = thread::Builder::new().name(name.to_owned()).spawn(work);
+        spawned.map(drop).map_err(failed("start a thread for", &self.dir))
+    }
+
+    pub fn free_bytes(&self) -> u64 {
+        crate::disk::free_bytes(&self.dir).unwrap_or(0)
+    }
+
+    /// Has the threads look for work. Returns a number that rises with each call, from 1.
+    pub fn wake(&self) -> u64 {
+        let mut events = self.events.lock();
+        *events += 1;
+        self.woken.notify_all();
+        *events
+    }
+
+    /// Counts `bytes` that were added to the memtable of `tree`.
+    pub fn hold(&self, tree: &Tree, bytes: u64) {
+        let all = self.held_bytes.fetch_add(bytes, Relaxed) + bytes;
+        let own = tree.active_bytes.fetch_add(bytes, Relaxed) + bytes;
+        if own >= MEMTABLE_BYTES || all >= MEMTABLES_BYTES {
+            self.wake();
+        }
+    }
+
+    pub fn wait_for_memory(&self) {
+        while self.held_bytes.load(Relaxed) > HELD_BYTES_MAX && !self.stopped.load(Relaxed) {
+            self.wake();
+            thread::sleep(FLUSH_POLL);
+        }
+    }
+
+    fn trees(&self) -> Vec<Arc<Tree>> {
+        self.trees.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Returns whether there was work.
+    fn flush_one(&self) -> bool {
+        let (trees, bytes) = (self.trees(), |tree: &&Arc<Tree>| tree.active_bytes.load(Relaxed));
+        let all: u64 = trees.iter().map(|tree| bytes(&tree)).sum();
+        let largest = trees.iter().max_by_key(bytes);
+        let due = largest.filter(|tree| all >= MEMTABLES_BYTES || bytes(tree) >= MEMTABLE_BYTES);
+        let Some((tree, _flushing)) = due.and_then(|tree| Some((tree, tree.flushing.try_lock()?))) else {
+            return false;
+        };
+        // The tree keeps a failure for its next call.
+        let _ = tree.write_memtable();
+        true
+    }
+
+    /// Does one step for the tree that has waited longest. Returns whether there was work.
+    fn compact_one(&self) -> bool {
+        let mut due = self.trees();
+        due.retain(|tree| tree.due_since.load(Relaxed) > 0);
+        due.sort_by_cached_key(|tree| tree.due_since.load(Relaxed));
+        let free = due.iter().find_map(|tree| Some((tree, tree.compacting.try_lock()?)));
+        let Some((tree, _compacting)) = free else { return false };
+        tree.due_since.store(0, Relaxed);
+        if let Err(error) = tree.compact_step()
+            && !error.is_dropped()
+        {
+            log!(WARN, space = %tree.id, %error, "failed to compact");
+        }
+        true
+    }
+}

@@ -1,0 +1,122 @@
+//! Verifies and copies the single tables of a tree, in either layout.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use lsm_tree::table::Writer;
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, Table, TableId};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::Fault;
+use super::manifest::{self, Listed};
+use crate::store::files::failed;
+use crate::store::{SpaceId, StoreError};
+
+const STEP_BYTES: usize = 256 << 10;
+
+/// A durable copy of a table. It lies beside the tables, under a new id.
+pub(super) struct Replacement {
+    pub old: Listed,
+    new: Listed,
+    file: Unlisted,
+}
+
+/// A file that is deleted unless it gets into the table list.
+struct Unlisted(Option<PathBuf>);
+
+impl Drop for Unlisted {
+    fn drop(&mut self) {
+        // Otherwise fjall deletes it at the next opening.
+        let _ = self.0.as_ref().map(fs::remove_file);
+    }
+}
+
+fn entry(table: &Table) -> Listed {
+    Listed { id: table.id(), checksum: table.checksum().into_u128() }
+}
+
+/// Newest level first.
+pub(super) fn listed(tree: &AnyTree) -> Vec<(PathBuf, Listed)> {
+    tree.current_version().iter_tables().map(|table| (table.path.to_path_buf(), entry(table))).collect()
+}
+
+/// `None` once a compaction has replaced it.
+pub(super) fn find(tree: &AnyTree, id: TableId) -> Option<Table> {
+    tree.current_version().iter_tables().find(|table| table.id() == id).cloned()
+}
+
+/// Writes a replacement for `table` with these of its entries.
+pub(super) fn write(
+    tree: &AnyTree,
+    table: &Table,
+    entries: impl Iterator<Item = Result<InternalValue, Fault>>,
+) -> Result<Replacement, Fault> {
+    let id = tree.get_next_table_id();
+    let path = table.path.with_file_name(id.to_string());
+    let mut writer =
+        Writer::new(path.clone(), id, 0)?.use_data_block_compression(table.metadata.data_block_compression);
+    let (file, mut entries) = (Unlisted(Some(path)), entries.peekable());
+    if entries.peek().is_none() {
+        // A table cannot be empty. This key is removed or in a gap, like all its others.
+        writer.write(InternalValue::new_tombstone(table.metadata.key_range.min().clone(), 0))?;
+    }
+    for entry in entries {
+        writer.write(entry?)?;
+    }
+    let (id, checksum) = writer.finish()?.ok_or_else(|| "the copy of a table is empty".to_owned())?;
+    Ok(Replacement { old: entry(table), new: Listed { id, checksum: checksum.into_u128() }, file })
+}
+
+/// Atomically puts the copies into the table list of the tree in `dir`, which nothing may write until it is reopened.
+pub(super) fn list(dir: &Path, mut copies: Vec<Replacement>) -> Result<(), StoreError> {
+    copies.iter_mut().for_each(|copy| copy.file.0 = None);
+    manifest::replace(dir, copies.iter().map(|copy| (copy.old, copy.new)))
+}
+
+/// Verifies tables against the whole-file checksums in their list, which fjall itself never checks. `blame` names the
+/// space that a bad table concerns, or none if the table is no longer in use. Other errors concern `space`.
+pub(super) fn verify<F: Fn(Listed) -> Option<SpaceId>>(
+    tables: Vec<(PathBuf, Listed)>,
+    space: SpaceId,
+    blame: F,
+) -> impl Iterator<Item = Result<usize, (SpaceId, StoreError)>> {
+    let steps = tables.into_iter().flat_map(|table| {
+        let listed = table.1;
+        read(table).map(move |step| (listed, step))
+    });
+    steps.filter_map(move |(table, step)| match step {
+        Err(StoreError::Damaged { detail, .. }) => {
+            let space = blame(table)?;
+            Some(Err((space, StoreError::Damaged { space: space.to_string(), detail })))
+        }
+        step => Some(step.map_err(|error| (space, error))),
+    })
+}
+
+/// Reads a table in steps. The last one fails if the table is damaged or missing.
+pub(super) fn read((path, listed): (PathBuf, Listed)) -> impl Iterator<Item = Result<usize, StoreError>> {
+    let (mut opened, mut hasher, mut offset) = (Some(File::open(&path)), Xxh3::new(), 0);
+    std::iter::from_fn(move || {
+        let mut chunk = Vec::with_capacity(STEP_BYTES);
+        let read = |file: File| {
+            crate::disk::uncache(&file, offset, STEP_BYTES);
+            (&file).take(STEP_BYTES as u64).read_to_end(&mut chunk).map(|_| file)
+        };
+        let detail = match opened.take()?.and_then(read) {
+            Ok(file) if !chunk.is_empty() => {
+                hasher.update(&chunk);
+                offset += chunk.len() as u64;
+                opened = Some(Ok(file));
+                return Some(Ok(chunk.len()));
+            }
+            Ok(_) if hasher.digest128() == listed.checksum => return None,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Some(Err(failed("read", &path)(error)));
+            }
+            Ok(_) => format!("{} does not match its checksum", path.display()),
+            Err(_) => format!("{} is missing", path.display()),
+        };
+        Some(Err(StoreError::Damaged { space: "any".to_owned(), detail }))
+    })
+}

@@ -1,0 +1,229 @@
+//! Trees of their own: their compactions and memory, and the move out of the shared database.
+
+mod measure;
+
+use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use borough_proto::format::{V3, V4};
+
+use super::*;
+use crate::store::tests::damage::flip;
+use crate::store::tests::{batch, content, id, noise, put, removal};
+
+fn open(dir: &Path) -> FjallEngine {
+    // Without a cache, which would hide damage.
+    FjallEngine::open(dir, 0).unwrap()
+}
+
+fn key(number: u64) -> String {
+    format!("{number:05}")
+}
+
+fn fill(space: &dyn Space, numbers: std::ops::Range<u64>, value_bytes: usize) {
+    space.apply(batch(numbers.map(|n| put(key(n), noise(n, value_bytes))))).unwrap();
+    space.flush().unwrap();
+}
+
+fn tree(engine: &FjallEngine, replica: u64) -> Arc<Tree> {
+    engine.trees().into_iter().find(|tree| tree.id == id(replica, 0)).unwrap()
+}
+
+fn tables(dir: &Path, replica: u64) -> Vec<PathBuf> {
+    let mut tables: Vec<_> = entries(&dir.join(tree_name(id(replica, 0))).join("tables")).collect();
+    tables.sort();
+    tables
+}
+
+fn until(what: &str, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !is_done() {
+        assert!(Instant::now() < deadline, "waited too long for {what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn shrinking_goes_by_bytes_and_like_a_removal_touches_one_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let [shrunk, dropped, other] = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
+    fill(&*dropped, 0..100, 1000);
+    fill(&*other, 0..100, 1000);
+    fill(&*shrunk, 0..2000, 10);
+    fill(&*shrunk, 2000..2020, 100_000);
+    shrunk.apply(batch((2000..2020).map(|n| removal(key(n))))).unwrap();
+    let before = tables(dir.path(), 3);
+    assert!(engine.shrink(&[id(1, 0)], 0, false).unwrap());
+    engine.drop_space(id(2, 0)).unwrap();
+    assert!(engine.disk_bytes().unwrap() < 300_000, "{:?}", engine.disk_bytes());
+    assert_eq!(tables(dir.path(), 3), before);
+    assert_eq!(content(&*shrunk).unwrap().len(), 2000);
+}
+
+#[test]
+fn shrinking_needs_room_for_only_one_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let space = engine.open_space(id(1, 0)).unwrap();
+    (0..6).for_each(|table| fill(&*space, table * 600..(table + 1) * 600, 3000));
+    let is_kept = |n: &u64| *n >= 600 && n.is_multiple_of(2);
+    space.apply(batch((0..3600).filter(|n| !is_kept(n)).map(|n| removal(key(n))))).unwrap();
+    let used = || engine.disk_bytes().unwrap();
+    let (before, mut scan) = (used(), space.scan((Unbounded, Unbounded), false));
+    scan.next().unwrap().unwrap();
+    assert!(!tree(&engine, 1).shrink(&|| 1000, false).unwrap());
+    assert!(tree(&engine, 1).shrink(&|| (before + (2 << 20)).saturating_sub(used()), false).unwrap());
+    assert!(used() < before / 2, "{} of {before}", used());
+    assert_eq!(scan.map(Result::unwrap).count(), 1499, "a scan continues");
+    drop((space, engine));
+    let engine = open(dir.path());
+    let found = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
+    assert!(found.into_values().eq((0..3600).filter(is_kept).map(|n| noise(n, 3000))));
+    assert!(engine.verify().all(|step| step.is_ok()));
+}
+
+#[test]
+fn writes_do_not_wait_for_a_compaction_and_small_flushes_do_not_rewrite_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let (space, tree) = (engine.open_space(id(1, 0)).unwrap(), tree(&engine, 1));
+    fill(&*space, 0..500, 3000);
+    tree.rewrite().unwrap();
+    let (large, compacting) = (tables(dir.path(), 1), tree.compacting.lock());
+    // fjall halts writes at 30.
+    for round in 0..40 {
+        space.apply(batch([put(key(0), key(round)), removal(key(499 - round))])).unwrap();
+        space.flush().unwrap();
+    }
+    drop(compacting);
+    until("the small tables to be merged", || tables(dir.path(), 1).len() == 2);
+    assert!(tables(dir.path(), 1).contains(&large[0]));
+    assert_eq!(space.get(key(0).as_bytes()).unwrap().unwrap(), key(39));
+    assert_eq!(content(&*space).unwrap().len(), 460);
+}
+
+#[test]
+fn a_tree_that_is_mostly_tombstones_is_rewritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let space = engine.open_space(id(1, 0)).unwrap();
+    fill(&*space, 0..2000, 10);
+    space.apply(batch((1..2000).map(|n| removal(key(n))))).unwrap();
+    space.flush().unwrap();
+    engine.tidy(u64::MAX).unwrap();
+    assert!(tree(&engine, 1).is_full_of_tombstones(), "there was no room");
+    engine.tidy(0).unwrap();
+    assert!(tree(&engine, 1).table_bytes() < 1000);
+    assert_eq!(content(&*space).unwrap().len(), 1);
+}
+
+#[test]
+fn the_memtables_of_all_replicas_have_one_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, value) = (open(dir.path()), noise(0, 1 << 20));
+    // None reaches the size at which it would be flushed alone.
+    for number in 0..180 {
+        let space = engine.open_space(id(1 + number % 10, 0)).unwrap();
+        space.apply(batch([put(key(number), &value)])).unwrap();
+        let held = engine.workers.pool.held_bytes.load(Ordering::Relaxed);
+        assert!(held < pool::HELD_BYTES_MAX + (2 << 20), "{held}");
+    }
+    assert!(engine.disk_bytes().unwrap() > 10 << 20);
+    (1..=10).for_each(|replica| engine.drop_space(id(replica, 0)).unwrap());
+    assert_eq!(engine.workers.pool.held_bytes.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn a_compaction_that_meets_damage_concerns_only_its_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let [hit, other] = [1, 2].map(|replica| engine.open_space(id(replica, 0)).unwrap());
+    fill(&*hit, 0..200, 3000);
+    flip(dir.path(), &noise(100, 3000));
+    (0..9).for_each(|_| fill(&*hit, 0..50, 3000));
+    until("the damage to be found", || !engine.damaged().is_empty());
+    assert_eq!(engine.damaged()[0].0, id(1, 0));
+    engine.check().unwrap();
+    fill(&*other, 0..10, 10);
+    fill(&*hit, 0..10, 10);
+    assert!(hit.get(key(100).as_bytes()).unwrap_err().is_damage());
+    assert_eq!(hit.get(key(150).as_bytes()).unwrap(), Some(noise(150, 3000)));
+    engine.drop_space(id(1, 0)).unwrap();
+    assert!(engine.damaged().is_empty());
+}
+
+#[test]
+fn a_tree_without_its_table_list_is_damaged_and_not_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&*open(dir.path()).open_space(id(1, 0)).unwrap(), 0..10, 10);
+    fs::remove_file(dir.path().join("r1-g0.tree/current")).unwrap();
+    assert!(open(dir.path()).open_space(id(1, 0)).unwrap_err().is_damage());
+}
+
+/// A directory as earlier releases leave it.
+fn shared(dir: &Path, keys: u64) -> FjallEngine {
+    let engine = open(dir);
+    engine.set_format(V3);
+    (1..=2).for_each(|replica| fill(&*engine.open_space(id(replica, 0)).unwrap(), 0..keys, 1000));
+    engine
+}
+
+#[test]
+fn spaces_leave_the_shared_database_only_at_format_4_and_while_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(shared(dir.path(), 3000));
+    let engine = open(dir.path());
+    let spaces = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
+    engine.tidy(0).unwrap();
+    engine.set_format(V4);
+    assert!(engine.tidy(u64::MAX).is_err(), "there is no room");
+    assert_eq!(list_trees(dir.path()).unwrap(), []);
+    drop((spaces, engine));
+
+    let engine = open(dir.path());
+    engine.set_format(V4);
+    let [busy, read, empty] = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
+    let (mut expected, mut scan) = (content(&*busy).unwrap(), read.scan((Unbounded, Unbounded), true));
+    scan.next().unwrap().unwrap();
+    thread::scope(|scope| {
+        let moving = scope.spawn(|| (0..3).for_each(|_| engine.tidy(0).unwrap()));
+        for round in (0..).take_while(|_| !moving.is_finished()) {
+            let changes = [put(key(round * 7 % 3000), key(round)), removal(key(round * 11 % 3000))];
+            for (key, value) in changes.clone() {
+                expected.remove(&key);
+                expected.extend(value.map(|value| (key, value)));
+            }
+            busy.apply(batch(changes.clone())).unwrap();
+            assert_eq!(busy.get(&changes[0].0).unwrap().as_ref(), expected.get(&changes[0].0));
+            thread::sleep(Duration::from_micros(200));
+        }
+    });
+    assert!(scan.map(|found| found.unwrap().1).eq((0..2999).rev().map(|n| noise(n, 1000))));
+    assert!(!dir.path().join("db").exists());
+    drop((busy, read, empty, engine));
+
+    let engine = open(dir.path());
+    assert_eq!(engine.spaces().unwrap(), [id(1, 0), id(2, 0), id(3, 0)]);
+    let found: BTreeMap<_, _> = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
+    assert!(found == expected);
+}
+
+#[test]
+fn an_interrupted_move_counts_only_if_its_copy_was_complete() {
+    for (name, keys) in [("trash-copy-r1-g0.tree", 5), ("r1-g0.tree.new", 7), ("r1-g0.tree", 7)] {
+        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        drop(shared(dir.path(), 5));
+        fill(&*open(other.path()).open_space(id(1, 0)).unwrap(), 0..7, 10);
+        fs::rename(other.path().join("r1-g0.tree"), dir.path().join(name)).unwrap();
+        let engine = open(dir.path());
+        let found =
+            [1, 2].map(|replica| content(&*engine.open_space(id(replica, 0)).unwrap()).unwrap().len());
+        assert_eq!(found, [keys, 5], "{name}");
+        engine.drop_space(id(1, 0)).unwrap();
+        drop(engine);
+        assert_eq!(open(dir.path()).spaces().unwrap(), [id(2, 0)], "{name}");
+    }
+}

@@ -1,0 +1,316 @@
+//! One space's own tree: its reads, writes and flushes.
+//!
+//! A batch enters the memtable as a whole, and a memtable becomes a table atomically, so the files always hold a prefix
+//! of the batches (I4). Readers take none of the locks here, and may finish on a tree that was reopened meanwhile.
+//!
+//! After a failed write or sync the files may be ahead of the memory, so the tree accepts no more writes. A damaged
+//! table stays in place and fails the reads that need it (I10). The tree is then no longer compacted.
+
+mod compact;
+mod copy;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::file::TABLES_FOLDER;
+use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter};
+use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
+
+#[cfg(test)]
+pub(super) use self::compact::leveled;
+use self::copy::Files;
+pub(super) use self::copy::page;
+use super::pool::Pool;
+use super::{Fault, manifest, run, tables, tree_name};
+use crate::keeper::entries;
+use crate::store::files::{create_dir, sync_dir};
+use crate::store::value::{self, WHOLE};
+use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
+
+/// Reads see the newest value of a key, and compactions keep no other.
+const NEWEST: SeqNo = SeqNo::MAX;
+
+pub(super) struct Tree {
+    pub id: SpaceId,
+    pool: Arc<Pool>,
+    /// `None` once it is closed.
+    open: ArcSwapOption<Open>,
+    /// The four locks are taken in this order.
+    pub compacting: ReentrantMutex<()>,
+    pub flushing: ReentrantMutex<()>,
+    writing: ReentrantMutex<()>,
+    files: Mutex<Files>,
+    /// The size of the memtable that takes writes.
+    pub active_bytes: AtomicU64,
+    /// Its place in the queue for compactions, or 0.
+    pub due_since: AtomicU64,
+    damage: OnceLock<String>,
+}
+
+/// One opening of the tree.
+struct Open {
+    tree: AnyTree,
+    seqno: SequenceNumberCounter,
+    failure: OnceLock<String>,
+}
+
+impl fmt::Debug for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tree").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+pub(super) fn config(dir: &Path, seqno: SequenceNumberCounter) -> Config {
+    // Below the first level, indexes and filters are read through the cache, so memory does not grow with the data.
+    let (first, others) = (PinningPolicy::new([true, false]), PinningPolicy::new([false, true]));
+    Config::new(dir, seqno, SequenceNumberCounter::default())
+        // Every table then stays open, so that a deleted one can be restored.
+        .use_descriptor_table(None)
+        .index_block_pinning_policy(first.clone())
+        .filter_block_pinning_policy(first)
+        .index_block_partitioning_policy(others.clone())
+        .filter_block_partitioning_policy(others)
+}
+
+impl Open {
+    fn new(id: SpaceId, dir: &Path, pool: &Pool) -> Result<Self, StoreError> {
+        // Opening deletes what the newest table list has replaced, so that list must be durable.
+        if !create_dir(dir)? {
+            sync_dir(dir)?;
+        }
+        run("open", &id, dir, || {
+            if let Some(damage) = manifest::damage(dir)? {
+                return Err(Fault::Damaged(damage));
+            }
+            if !dir.join(manifest::CURRENT).try_exists()?
+                && entries(&dir.join(TABLES_FOLDER)).next().is_some()
+            {
+                return Err(Fault::Damaged(format!("{} has no table list", dir.display())));
+            }
+            let seqno = SequenceNumberCounter::default();
+            let tree = config(dir, seqno.clone()).use_cache(Arc::clone(&pool.cache)).open()?;
+            seqno.fetch_max(tree.get_highest_seqno().map_or(1, |highest| highest + 1));
+            if let AnyTree::Standard(tree) = &tree {
+                tree.table_id_counter.fetch_max(pool.next_table_id.load(Relaxed));
+            }
+            Ok(Self { tree, seqno, failure: OnceLock::new() })
+        })
+    }
+
+    fn dir(&self) -> &Path {
+        &self.tree.tree_config().path
+    }
+}
+
+impl Tree {
+    /// Opens the tree of a space, creating it if it is new.
+    pub fn open(id: SpaceId, pool: &Arc<Pool>) -> Result<Arc<Self>, StoreError> {
+        Self::open_in(&pool.dir.join(tree_name(id)), id, pool)
+    }
+
+    fn open_in(dir: &Path, id: SpaceId, pool: &Arc<Pool>) -> Result<Arc<Self>, StoreError> {
+        let open = Open::new(id, dir, pool)?;
+        let tree = Arc::new(Self {
+            id,
+            pool: Arc::clone(pool),
+            files: Mutex::new(Files::of(&open)),
+            open: ArcSwapOption::from_pointee(open),
+            compacting: ReentrantMutex::new(()),
+            flushing: ReentrantMutex::new(()),
+            writing: ReentrantMutex::new(()),
+            active_bytes: AtomicU64::new(0),
+            due_since: AtomicU64::new(0),
+            damage: OnceLock::new(),
+        });
+        pool.add(&tree)?;
+        tree.request_compaction();
+        Ok(tree)
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.pool.dir.join(tree_name(self.id))
+    }
+
+    /// Waits for the work that changes the tree, and keeps out more.
+    fn exclude_writes(&self) -> [ReentrantMutexGuard<'_, ()>; 3] {
+        [self.compacting.lock(), self.flushing.lock(), self.writing.lock()]
+    }
+
+    /// Discards what is not flushed. Later calls fail.
+    pub fn close(&self) {
+        let _excluded = self.exclude_writes();
+        let _files = self.files.lock();
+        self.retire();
+        self.open.store(None);
+    }
+
+    /// Prepares the end of this opening. The caller excludes writes.
+    fn retire(&self) {
+        self.release_memory();
+        if let Some(open) = self.open.load_full() {
+            self.pool.next_table_id.fetch_max(open.tree.next_table_id(), Relaxed);
+        }
+    }
+
+    /// Stops counting a memtable that will not be flushed, or all writers would wait for it.
+    fn release_memory(&self) {
+        self.pool.held_bytes.fetch_sub(self.active_bytes.swap(0, Relaxed), Relaxed);
+    }
+
+    fn read<T>(
+        &self,
+        operation: &'static str,
+        work: impl FnOnce(&Open) -> Result<T, Fault>,
+    ) -> Result<T, StoreError> {
+        match self.open.load().as_deref() {
+            Some(open) => run(operation, &self.id, open.dir(), || work(open)),
+            None => Err(StoreError::Dropped { operation, space: self.id.to_string() }),
+        }
+    }
+
+    /// Runs `work` unless the tree has failed, and fails the tree if `work` does. The caller holds one of the locks.
+    fn write<T>(
+        &self,
+        operation: &'static str,
+        work: impl FnOnce(&Open) -> Result<T, Fault>,
+    ) -> Result<T, StoreError> {
+        let result = self.failure(operation).map_or_else(|| self.read(operation, work), Err);
+        result.map_err(|error| self.fail(error))
+    }
+
+    fn fail(&self, error: StoreError) -> StoreError {
+        if let Some(open) = self.open.load_full() {
+            open.failure.get_or_init(|| error.to_string());
+        }
+        self.release_memory();
+        unsynced::mark_for(&self.pool.dir, &error);
+        error
+    }
+
+    fn failure(&self, operation: &'static str) -> Option<StoreError> {
+        let detail = self.open.load().as_deref()?.failure.get()?.clone();
+        self.damage().or(Some(StoreError::Engine { operation, space: self.id.to_string(), detail }))
+    }
+
+    /// What a compaction or a copy has found.
+    pub fn damage(&self) -> Option<StoreError> {
+        let detail = self.damage.get()?.clone();
+        Some(StoreError::Damaged { space: self.id.to_string(), detail })
+    }
+
+    /// Fails if the tree has, unless restoring its files or setting its replica aside will end that.
+    pub fn check(&self) -> Result<(), StoreError> {
+        let is_final = self.failure("check").is_some() && self.lost_files().is_empty();
+        // The files may have been restored just now.
+        self.failure("check").filter(|error| is_final && !error.is_damage()).map_or(Ok(()), Err)
+    }
+
+    pub fn table_bytes(&self) -> u64 {
+        self.read("measure", |open| Ok(open.tree.disk_space())).unwrap_or(0)
+    }
+
+    /// [`Space::apply`], without restoring lost files.
+    pub fn insert(&self, batch: &Batch) -> Result<(), StoreError> {
+        self.pool.wait_for_memory();
+        let writing = self.writing.lock();
+        let (bytes, runs) = self.write("apply", |Open { tree, seqno, .. }| {
+            let mut bytes = 0;
+            for (key, value) in &batch.changes {
+                let (added, _) = match value {
+                    Some(value) => tree.insert(stored(key), value::encode(WHOLE, key, value), seqno.next()),
+                    None => tree.remove(stored(key), seqno.next()),
+                };
+                bytes += added;
+            }
+            Ok((bytes, tree.l0_run_count()))
+        })?;
+        self.pool.hold(self, bytes);
+        drop(writing);
+        self.slow_down(bytes, runs);
+        Ok(())
+    }
+
+    /// [`Space::flush`], without restoring lost files.
+    pub fn write_memtable(&self) -> Result<(), StoreError> {
+        let (_flushing, mut bytes) = (self.flushing.lock(), 0);
+        let written = self.write("flush", |Open { tree, .. }| {
+            let writing = self.writing.lock();
+            bytes = self.active_bytes.swap(0, Relaxed);
+            tree.rotate_memtable();
+            drop(writing);
+            Ok(tree.flush(&tree.get_flush_lock(), NEWEST)?)
+        });
+        self.pool.held_bytes.fetch_sub(bytes, Relaxed);
+        if written?.is_some() {
+            self.request_compaction();
+        }
+        Ok(())
+    }
+}
+
+/// `lsm-tree` refuses an empty key.
+fn stored(key: &[u8]) -> Vec<u8> {
+    [&[0_u8][..], key].concat()
+}
+
+impl Space for Tree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.read("get", |open| {
+            let Some(found) = open.tree.get(stored(key), NEWEST)? else { return Ok(None) };
+            Ok(Some(Bytes::copy_from_slice(value::decode_whole(key, &found)?)))
+        })
+    }
+
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        if is_empty_range(&range) {
+            return Box::new(std::iter::empty());
+        }
+        let bounds = (range.0.map(|key| stored(&key)), range.1.map(|key| stored(&key)));
+        let mut cursor =
+            match self.read("scan", |open| Ok(open.tree.range::<Vec<u8>, _>(bounds, NEWEST, None))) {
+                Ok(cursor) => Some(cursor),
+                Err(error) => return Box::new(std::iter::once(Err(error))),
+            };
+        Box::new(std::iter::from_fn(move || {
+            let found = cursor.as_mut()?;
+            let item = self.read("scan", |_| {
+                let next = if reverse { found.next_back() } else { found.next() };
+                let Some(next) = next else { return Ok(None) };
+                let (key, stored) = next.into_inner()?;
+                let key = key.get(1..).unwrap_or_default();
+                let payload = value::decode_whole(key, &stored)?;
+                Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(payload))))
+            });
+            if !matches!(item, Ok(Some(_))) {
+                cursor = None;
+            }
+            item.transpose()
+        }))
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), StoreError> {
+        self.restoring(|| self.insert(&batch))
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.restoring(|| self.write_memtable())
+    }
+}
+
+/// Verifies the tables that the tree has now.
+pub(super) fn verify(tree: Weak<Tree>) -> impl Iterator<Item = Result<usize, (SpaceId, StoreError)>> {
+    let listed = |tree: &Tree| tree.read("verify", |open| Ok(tables::listed(&open.tree))).unwrap_or_default();
+    let all = tree.upgrade().map(|tree| (listed(&tree), tree.id));
+    let blame = move |table: manifest::Listed| {
+        let tree = tree.upgrade()?;
+        // A lost table is restored whole.
+        let is_restored = !tree.lost_files().is_empty() && tree.pool.keeper.get().is_some();
+        (!is_restored && listed(&tree).iter().any(|(_, listed)| *listed == table)).then_some(tree.id)
+    };
+    all.map(|(all, id)| tables::verify(all, id, blame)).into_iter().flatten()
+}

@@ -1,0 +1,189 @@
+//! Compacts a tree, one compaction at a time. Flushes continue meanwhile, and no write waits for one to end.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{fs, thread};
+
+use lsm_tree::compaction::{Leveled, PullDown};
+use lsm_tree::file::TABLES_FOLDER;
+use lsm_tree::{AbstractTree, AnyTree};
+
+use super::{NEWEST, Tree};
+use crate::keeper::entries;
+use crate::store::fjall::shrink::{self, Shrinkable};
+use crate::store::fjall::tables::{self, Replacement};
+use crate::store::fjall::{Fault, manifest};
+use crate::store::{Space as _, StoreError};
+
+/// How many flushed memtables are merged at once. Hashed keys make each overlap nearly all other tables, so smaller
+/// merges would write more. The level that they are merged into holds as many tables.
+const MERGED: u8 = 8;
+/// Tables grow with their tree up to this size. Each takes a file descriptor.
+const TABLE_BYTES_MAX: u64 = 16 << 20;
+const TABLE_BYTES_MIN: u64 = 4 << 20;
+/// The most that a step rewrites besides the flushed memtables.
+const STEP_BYTES: u64 = 12 * TABLE_BYTES_MAX;
+/// What a step leaves free, so that flushes still fit.
+const KEEP_FREE_BYTES: u64 = 32 << 20;
+/// Writes are slowed once so many flushed memtables wait, because a read checks the filter of each.
+const RUNS_MAX: usize = 24;
+/// The delay for each byte and each further memtable, and its limit for one batch.
+const DELAY_NANOS: u64 = 5;
+const DELAY_MAX: Duration = Duration::from_millis(250);
+/// A tree is rewritten for its tombstones if they are this many, and one in this many entries.
+const TOMBSTONES_MIN: u64 = 1_000;
+const TOMBSTONES_ONE_OF: u64 = 4;
+/// That must write at most this much for each.
+const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
+
+fn table_bytes(tree_bytes: u64) -> u64 {
+    (tree_bytes / 32).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX)
+}
+
+/// Sizes the upper levels by the last one, so that the values that they replace stay a small part of the tree.
+pub(in crate::store::fjall) fn leveled(tree: &AnyTree) -> Leveled {
+    let last = tree.current_version().iter_levels().last().map_or(0, |level| level.size());
+    let times = last as f32 / (table_bytes(last) * u64::from(MERGED)) as f32;
+    let ratios = if times > 10.0 { vec![times.sqrt(), 100.0] } else { vec![10.0] };
+    Leveled::default()
+        .with_l0_threshold(MERGED)
+        .with_table_target_size(table_bytes(last))
+        .with_level_ratio_policy(ratios)
+}
+
+impl Tree {
+    pub(super) fn request_compaction(&self) {
+        let _ = self.due_since.compare_exchange(0, self.pool.wake(), Relaxed, Relaxed);
+        self.pool.wake();
+    }
+
+    /// Delays a writer in proportion to what it wrote, while compactions are behind.
+    pub(super) fn slow_down(&self, bytes: u64, runs: usize) {
+        if runs > RUNS_MAX && self.damage.get().is_none() {
+            thread::sleep(
+                Duration::from_nanos(bytes * (runs - RUNS_MAX) as u64 * DELAY_NANOS).min(DELAY_MAX),
+            );
+        }
+    }
+
+    /// Does the most urgent compaction, if any is due and the disk has room for it.
+    pub fn compact_step(&self) -> Result<(), StoreError> {
+        if self.damage.get().is_some() || self.failure("compact").is_some() {
+            return Ok(());
+        }
+        let changed = self.with_tree(|tree| {
+            let (before, bytes) = (tree.current_version().id(), tree.disk_space());
+            let flushed_bytes = tree.current_version().l0().size();
+            if self.pool.free_bytes() < bytes.min(flushed_bytes + STEP_BYTES) + KEEP_FREE_BYTES {
+                return Ok(false);
+            }
+            let are_tiny = flushed_bytes < table_bytes(bytes).min(bytes / u64::from(MERGED));
+            if are_tiny && tree.level_table_count(0) >= Some(MERGED.into()) {
+                // They are merged only with each other. The result would hide a table that is flushed meanwhile.
+                let _flushing = self.flushing.lock();
+                tree.compact(Arc::new(PullDown(0, 0)), NEWEST)?;
+            } else {
+                tree.compact(Arc::new(leveled(tree)), NEWEST)?;
+            }
+            Ok(tree.current_version().id() != before)
+        })?;
+        if changed {
+            self.request_compaction();
+        }
+        Ok(())
+    }
+
+    /// Whether tombstones slow down its scans enough to pay for a rewrite.
+    pub fn is_full_of_tombstones(&self) -> bool {
+        let is_full = self.read("measure", |open| {
+            let (tombstones, tree) = (open.tree.tombstone_count(), &open.tree);
+            Ok(tombstones >= TOMBSTONES_MIN
+                && tombstones * TOMBSTONES_ONE_OF >= tree.approximate_len() as u64
+                && tombstones * BYTES_PER_TOMBSTONE >= tree.disk_space())
+        });
+        is_full.unwrap_or(false) && self.damage.get().is_none() && self.failure("compact").is_none()
+    }
+
+    /// Replaces all tables. Afterwards no file of the tree has a value that was removed or overwritten before.
+    pub fn rewrite(&self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.with_tree(|tree| Ok(tree.major_compact(TABLE_BYTES_MAX, NEWEST)?))?;
+        self.request_compaction();
+        Ok(())
+    }
+
+    /// Frees the space of removed values, using at most the bytes that `room` reports. Returns false if that is too
+    /// little. Unless it is `urgent`, the caller knows that much was removed.
+    pub fn shrink(&self, room: &dyn Fn() -> u64, urgent: bool) -> Result<bool, StoreError> {
+        let _compacting = self.compacting.lock();
+        self.flush()?;
+        let gains = self.with_tree(|tree| {
+            let runs: usize = tree.current_version().iter_levels().map(|level| level.run_count()).sum();
+            if runs <= 1 && tree.tombstone_count() == 0 {
+                Ok(Some(false))
+            } else if !urgent && tree.disk_space() <= room() {
+                Ok(Some(true))
+            } else {
+                Ok(shrink::compaction_gains(tree, room())?.map(|gains| gains || !urgent))
+            }
+        })?;
+        match gains {
+            Some(true) => self.rewrite().map(|()| true),
+            Some(false) => Ok(true),
+            None => shrink::table_by_table(self, room),
+        }
+    }
+
+    /// Deletes what a compaction wrote before the disk was full. Returns false if the table list may name some of it.
+    fn remove_unlisted(&self) -> bool {
+        let _flushing = self.flushing.lock();
+        let removed = self.read("compact", |open| {
+            if !manifest::is_at(open.dir(), open.tree.current_version().id()) {
+                return Ok(false);
+            }
+            let listed = tables::listed(&open.tree);
+            for path in entries(&open.dir().join(TABLES_FOLDER)) {
+                if listed.iter().all(|(listed, _)| *listed != path) {
+                    // Otherwise it is deleted at the next opening.
+                    let _ = fs::remove_file(path);
+                }
+            }
+            Ok(true)
+        });
+        self.failure("compact").is_none() && removed.unwrap_or(false)
+    }
+}
+
+impl Shrinkable for Tree {
+    fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError> {
+        let _compacting = self.compacting.lock();
+        if let Some(error) = self.damage().or_else(|| self.failure("compact")) {
+            return Err(error);
+        }
+        self.read("compact", |open| work(&open.tree)).map_err(|error| {
+            let is_full =
+                matches!(&error, StoreError::Io { source, .. } if source.kind() == ErrorKind::StorageFull);
+            if error.is_damage() && self.lost_files().is_empty() {
+                self.damage.get_or_init(|| error.to_string());
+                error
+            } else if is_full && self.remove_unlisted() {
+                error
+            } else {
+                self.fail(error)
+            }
+        })
+    }
+
+    fn install(&self, copies: Vec<Replacement>) -> Result<(), StoreError> {
+        // This leaves little to flush while writes wait.
+        self.write_memtable()?;
+        let _excluded = self.exclude_writes();
+        self.write_memtable()?;
+        if !self.lost_files().is_empty() {
+            return Err(self.refused("the tree has lost files, and would not open again"));
+        }
+        self.reopen(|| tables::list(&self.dir(), copies))
+    }
+}
