@@ -1,9 +1,12 @@
 //! Decides when the engine returns the space of deleted documents to the file system.
 //!
 //! Rewriting files costs about as much as the data that remains. It is therefore done for a shard that has lost half of
-//! its bytes, and on a full disk for every shard that has changed.
+//! its bytes, and on a full disk for every shard that has changed. A file remembers the largest sizes, so that
+//! deletions add up across restarts.
 
 use std::collections::HashMap;
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,12 +14,16 @@ use std::time::Duration;
 use borough_proto::ReplicaId;
 use tokio::time::Instant;
 
+use super::housekeeping::stored_bytes;
 use crate::node::Node;
+use crate::registry::Standing;
 use crate::shard::Shard;
 use crate::shard::sweep::unswept;
 use crate::store::{Engine as _, Space as _, SpaceId};
 
-/// The smallest loss of document bytes that is worth a rewrite while the disk has space.
+/// In the data directory. It is only a hint, so it is not synced, and ignored if it is unreadable.
+const PEAKS: &str = "peak-sizes.json";
+/// The smallest loss of bytes that is worth a rewrite while the disk has space.
 const DELETED_BYTES_MIN: u64 = 4 << 20;
 /// How long shrinking stays urgent after the disk was full. The first shard may free just enough to end that.
 const URGENT_FOR: Duration = Duration::from_secs(600);
@@ -27,20 +34,21 @@ const PAUSE_MIN: Duration = Duration::from_secs(3);
 /// What was seen of one replica.
 #[derive(Default)]
 struct Seen {
-    /// Document bytes at the last look, and the most since it was last shrunk.
+    /// Stored bytes at the last look, and the most since it was last shrunk.
     bytes: u64,
     peak_bytes: u64,
     /// The applied index at which it was last shrunk urgently.
     shrunk_at: u64,
     paused_until: Option<Instant>,
-    /// Document bytes at the last attempt.
+    /// Stored bytes at the last attempt.
     tried_bytes: u64,
 }
 
 impl Seen {
     /// Takes note of the replica's size and position, and returns whether to shrink it.
     fn is_due(&mut self, bytes: u64, applied: u64, full: bool, was_full: bool) -> bool {
-        let deleting = bytes < std::mem::replace(&mut self.bytes, bytes);
+        // Steady expiry must not put it off forever.
+        let deleting = bytes + bytes / 64 < std::mem::replace(&mut self.bytes, bytes);
         self.peak_bytes = self.peak_bytes.max(bytes);
         let deleted = self.peak_bytes - bytes;
         let wanted = (full && applied != self.shrunk_at)
@@ -56,6 +64,8 @@ impl Seen {
 pub(super) struct Shrinker {
     seen: HashMap<ReplicaId, Seen>,
     full_at: Option<Instant>,
+    /// What the file has, by replica. `None` until it is read.
+    saved: Option<HashMap<u64, u64>>,
 }
 
 impl Shrinker {
@@ -70,10 +80,13 @@ impl Shrinker {
         let urgent = self.full_at.is_some_and(|at| at.elapsed() < URGENT_FOR);
         let mut due: Vec<Shard> = node.shards.load().values().cloned().collect();
         self.seen.retain(|&replica, _| node.groups.replica(replica).is_some());
+        let saved = self.saved.get_or_insert_with(|| read_peaks(node.dir.path()));
         due.retain(|shard| {
-            let (bytes, applied) = (shard.machine.header().document_bytes, shard.group.state.applied());
-            self.seen.entry(shard.group.replica).or_default().is_due(bytes, applied, full, urgent)
+            let peak_bytes = saved.get(&shard.group.replica.get()).copied().unwrap_or(0);
+            let seen = self.seen.entry(shard.group.replica).or_insert(Seen { peak_bytes, ..Seen::default() });
+            seen.is_due(stored_bytes(shard), shard.group.state.applied(), full, urgent)
         });
+        self.save_peaks(node).await;
         let (reserve, free) = (&node.groups.reserve, node.disk_free_bytes.load(Ordering::Relaxed));
         // Wait for the removal of a collection to end, unless it waits for space itself.
         if reserve.removes_collections(free) {
@@ -121,6 +134,35 @@ impl Shrinker {
             }
         }
     }
+
+    /// Writes the file if it is off by more than a sixteenth for any replica.
+    async fn save_peaks(&mut self, node: &Node) {
+        let saved = self.saved.get_or_insert_default();
+        let is_off = |(replica, seen): (&ReplicaId, &Seen)| {
+            let off = seen.peak_bytes.abs_diff(saved.get(&replica.get()).copied().unwrap_or(0));
+            off > seen.peak_bytes.max(DELETED_BYTES_MIN) / 16
+        };
+        if !self.seen.iter().any(is_off) {
+            return;
+        }
+        saved.retain(|&replica, _| {
+            matches!(node.registry.standing(ReplicaId(replica)), Standing::Held { .. })
+        });
+        saved.extend(self.seen.iter().map(|(replica, seen)| (replica.get(), seen.peak_bytes)));
+        let (path, peaks) = (node.dir.path().join(PEAKS), saved.clone());
+        let write = move || -> std::io::Result<()> {
+            let new = path.with_extension("new");
+            fs::write(&new, serde_json::to_vec(&peaks)?)?;
+            fs::rename(&new, &path)
+        };
+        if let Ok(Err(error)) = crate::blocking::spawn(write).await {
+            tracing::debug!(%error, "failed to record the largest sizes of the replicas");
+        }
+    }
+}
+
+fn read_peaks(dir: &Path) -> HashMap<u64, u64> {
+    fs::read(dir.join(PEAKS)).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -190,6 +232,30 @@ mod tests {
         assert_eq!(due, [false, false, false, false, true]);
         let mut seen = Seen { shrunk_at: 1, ..Seen::default() };
         assert_eq!([1, 2].map(|applied| seen.is_due(100, applied, true, true)), [false, true]);
+    }
+
+    #[test]
+    fn steady_expiry_does_not_put_off_shrinking() {
+        let mut seen = Seen::default();
+        assert!((400..1000).rev().any(|mib: u64| seen.is_due(mib << 20, 1, false, false)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_largest_size_is_remembered_across_restarts() {
+        let alone = Alone::on(Arc::new(MemoryEngine::new()), Duration::from_millis(1), |_| {}).await;
+        let large = format!(r#"{{"v":"{}"}}"#, "x".repeat(500_000));
+        for body in [large.as_str(), "{}"] {
+            alone.write(1, vec![crate::state::tests::put("id", body)]).await;
+            let mut restarted = Shrinker::default();
+            restarted.run_if_due(&alone.node).await;
+            let seen = &restarted.seen[&alone.shard.group.replica];
+            assert!(
+                seen.peak_bytes > 500_000 && seen.bytes < body.len() as u64 + 10_000,
+                "{}",
+                seen.peak_bytes
+            );
+        }
+        alone.end().await;
     }
 
     #[test]
