@@ -11,8 +11,11 @@ use jepsen_tests::check_eq;
 use jepsen_tests::process::{Process, run_plain};
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
+use tokio::sync::Mutex;
 
 const LIMIT: Duration = Duration::from_secs(90);
+/// Two copies of the stored cluster would find each other at its stored ports, and the nodes of one would exit.
+static STORED_CLUSTER: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test]
 async fn a_command_warns_if_it_has_raised_the_format() -> Result<()> {
@@ -42,6 +45,7 @@ fn unpack(release: &str, dir: &Path) -> Result<()> {
 
 /// Runs each command, and compares the rises that it reports.
 async fn expect(commands: &[(&str, &[&str])]) -> Result<()> {
+    let _alone = STORED_CLUSTER.lock().await;
     let dir = tempfile::tempdir()?;
     ["0.2", "0.3"].iter().try_for_each(|release| unpack(release, dir.path()))?;
     let [data, backup] = ["0.2/sled", "0.3/backup"].map(|path| dir.path().join(path).display().to_string());
