@@ -217,8 +217,13 @@ async fn deleting_and_growing_work_on_fjall() -> Result<()> {
     good(http, &["collection", "delete", "more", "--yes"]).await?;
     let operator = Operator::at(http.base());
     operator.finds("too little room to free the space of deleted data").await?;
-    let remedy = operator.finds("shards refuse writes").await?.fix;
-    ensure!(remedy.starts_with("grow the volumes") && !remedy.contains("collection delete"), "{remedy}");
+    // The doctor has that from the node itself. The meta leader, which chooses this remedy, hears it with the next report.
+    until(HEAL_LIMIT, "a remedy that works", || async {
+        let remedy = operator.finds("shards refuse writes").await?.fix;
+        ensure!(remedy.starts_with("grow the volumes") && !remedy.contains("collection delete"), "{remedy}");
+        Ok(())
+    })
+    .await?;
     drill.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, ROOMY))?;
     drill.is_writable().await
 }
