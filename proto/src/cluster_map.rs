@@ -186,6 +186,7 @@ impl ClusterMap {
             || old.epoch() > self.epoch()
             || resharded
             || old.wire.replication_factor != self.wire.replication_factor
+            || (old.wire.engine, old.wire.converting) != (self.wire.engine, self.wire.converting)
         {
             return wire::MapUpdate {
                 full: Some(self.wire.clone()),

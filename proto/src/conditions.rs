@@ -55,6 +55,8 @@ kinds! {
     OPERATION_STUCK "operation_stuck" "operations";
     INDEX_BLOCKED "index_blocked" "operations";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";
+    ENGINE_OUTGROWN "engine_outgrown" "engines";
+    CONVERSION_UNFINISHED "conversion_unfinished" "engines";
 
     LINK_SLOW "link_slow" "latency";
 

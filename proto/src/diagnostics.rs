@@ -64,7 +64,7 @@ pub struct NodeDiagnostics {
     pub clock_offset_ms: i64,
     /// The largest possible error of `clockOffsetMs`.
     pub clock_error_ms: i64,
-    /// `sled` or `fjall`.
+    /// `sled` or `fjall`. A node that has both reports `sled`.
     pub engine: String,
     pub engine_cache_bytes: u64,
     /// Whether it rejects writes for lack of space.

@@ -10,6 +10,7 @@ use crate::wire;
 mod access;
 mod changes;
 mod collection_patch;
+mod engine;
 mod health;
 mod index;
 mod object;
@@ -28,6 +29,7 @@ pub use access::{
 };
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use collection_patch::CollectionPatch;
+pub use engine::{SetEngine, StorageEngine};
 pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, LastBackup, StandbyInfo};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
@@ -334,8 +336,9 @@ pub struct ShardStatus {
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
     pub id: String,
-    /// `rebalance`, `drain`, `repair`, `index`, `split`, `merge` or `replicas`. An index build counts shards as its moves.
-    /// The moves of a split or merge are its new shards, without `from` and `to`.
+    /// `rebalance`, `drain`, `repair`, `index`, `split`, `merge`, `replicas` or `engine`. An index build counts shards as
+    /// its moves. The moves of a split or merge are its new shards, without `from` and `to`. Those of a change of the
+    /// engine are the nodes, in `from` and `to`.
     #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::operation_kinds))]
     pub kind: String,
     /// `running`, `paused`, `done`, `failed` or `cancelled`.

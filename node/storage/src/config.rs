@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::wire::StorageEngine;
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,26 @@ pub enum EngineKind {
     #[default]
     Sled,
     Fjall,
+}
+
+#[doc(hidden)]
+impl EngineKind {
+    pub const ALL: [Self; 2] = [Self::Sled, Self::Fjall];
+
+    pub fn name(self) -> &'static str {
+        self.to_wire().name()
+    }
+
+    pub fn to_wire(self) -> StorageEngine {
+        match self {
+            Self::Sled => StorageEngine::Sled,
+            Self::Fjall => StorageEngine::Fjall,
+        }
+    }
+
+    pub fn from_wire(engine: StorageEngine) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.to_wire() == engine)
+    }
 }
 
 /// The write-ahead log.

@@ -5,11 +5,16 @@ use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics};
 use crate::limits::IDEMPOTENCY_RETENTION;
 
 const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
+const CONVERT: &str = "run `borough cluster set-engine fjall`";
+/// The most documents, in bytes, that a node holds comfortably on sled. Its start reads what was written since the last
+/// one, which takes 10 s to a minute at this size. Much more would outlast `raft.down-after`.
+const SLED_BYTES_MAX: u64 = 5 << 30;
 
 /// `held_bytes` is the size of the documents in the node's replicas.
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
-    [files(node), engine(node, held_bytes), disk(node), link(node), keys].into_iter().flatten().collect()
+    let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));
+    [files(node), size, cache, disk(node), link(node), keys].into_iter().flatten().collect()
 }
 
 fn files(node: &NodeDiagnostics) -> Option<Condition> {
@@ -35,14 +40,21 @@ fn files(node: &NodeDiagnostics) -> Option<Condition> {
     })
 }
 
-fn engine(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
+fn engine_size(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
+    (node.engine == "sled" && held_bytes > SLED_BYTES_MAX).then(|| {
+        let (id, held, max) = (node.id, text::bytes(held_bytes), text::bytes(SLED_BYTES_MAX));
+        let message = format!(
+            "node {id} holds {held} on sled, which restarts slowly and needs much disk space beyond {max}"
+        );
+        Kind::ENGINE_OUTGROWN.warning(format!("node {id}"), message, CONVERT)
+    })
+}
+
+fn engine_cache(node: &NodeDiagnostics, held_bytes: u64) -> Option<Condition> {
     (node.engine == "sled" && held_bytes > node.engine_cache_bytes).then(|| {
         let (id, held, cache) = (node.id, text::bytes(held_bytes), text::bytes(node.engine_cache_bytes));
         let message = format!("node {id} holds {held}, and sled slows down beyond its cache of {cache}");
-        let remedy = format!(
-            "raise engine-cache-bytes and restart it, or add a node with `borough node --engine fjall` \
-             and run `borough cluster remove {id}`"
-        );
+        let remedy = format!("raise engine-cache-bytes and restart it, or {CONVERT}");
         Kind::ENGINE_CACHE_SMALL.warning(format!("node {id}"), message, remedy)
     })
 }

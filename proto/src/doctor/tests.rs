@@ -59,6 +59,20 @@ fn the_checks_of_an_older_cluster_keep_their_names_and_order() {
 }
 
 #[test]
+fn a_large_sled_node_is_told_to_convert() {
+    let fixes = |engine: &str, gib: u64| -> Vec<String> {
+        let mut cluster = healthy();
+        cluster["status"]["nodes"][0]["bytes"] = json!(gib << 30);
+        cluster["found"]["nodes"][0]["engine"] = json!(engine);
+        cluster["found"]["nodes"][0]["engineCacheBytes"] = json!(64_u64 << 30);
+        let findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings.into_iter();
+        findings.filter(|found| found.level > Level::Ok).map(|found| found.fix).collect()
+    };
+    assert_eq!(fixes("sled", 6), ["run `borough cluster set-engine fjall`"]);
+    assert!(fixes("sled", 4).is_empty() && fixes("fjall", 6).is_empty());
+}
+
+#[test]
 fn the_latency_check_shows_round_trips_and_names_settings_for_a_slow_link() {
     let mut cluster = healthy();
     cluster["status"]["conditions"] = json!([]);

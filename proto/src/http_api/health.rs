@@ -27,6 +27,9 @@ pub struct ClusterDetails {
     /// Errors first. `None` from a cluster before release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conditions: Option<Vec<Condition>>,
+    /// The storage engine of new nodes: `sled` or `fjall`. `None` below data format 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<String>,
 }
 
 impl ClusterDetails {

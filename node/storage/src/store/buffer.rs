@@ -21,7 +21,7 @@ mod layers;
 mod merged;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use borough_proto::ReplicaId;
 use bytes::Bytes;
@@ -64,6 +64,7 @@ impl Engine for BufferedEngine {
         let space = Arc::new(BufferedSpace {
             id,
             inner,
+            engine: Arc::downgrade(&self.inner),
             budget: Arc::clone(&self.budget),
             layers: RwLock::new(Layers::new(self.inner.takes_long_batches())),
             writing: Mutex::new(()),
@@ -125,6 +126,10 @@ impl Engine for BufferedEngine {
         self.inner.restore_files(keeper)
     }
 
+    fn convertible(self: Arc<Self>) -> Option<Arc<super::ConvertibleEngine>> {
+        Arc::clone(&self.inner).convertible()
+    }
+
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
         self.inner.share_cache(shares);
     }
@@ -138,6 +143,7 @@ impl Engine for BufferedEngine {
 struct BufferedSpace {
     id: SpaceId,
     inner: Arc<dyn Space>,
+    engine: Weak<dyn Engine>,
     budget: Arc<Budget>,
     layers: RwLock<Layers>,
     /// Held while a layer is written, so that layers reach the engine in order. Lock it before `layers`.
@@ -219,7 +225,13 @@ impl BufferedSpace {
             return Err(error);
         }
         // Drop the layer only now: a reader that misses a key here must find it in the engine.
-        let written = self.layers.write().pop_oldest();
+        let large_batches = self.engine.upgrade().is_some_and(|engine| engine.takes_long_batches());
+        let written = {
+            let mut layers = self.layers.write();
+            // A conversion changes it.
+            layers.large_batches = large_batches;
+            layers.pop_oldest()
+        };
         self.budget.release(oldest.bytes());
         drop((written, oldest));
         Ok(true)

@@ -8,6 +8,7 @@
 
 mod buffer;
 mod checkpoint;
+mod convert;
 mod damage;
 mod files;
 mod fjall;
@@ -35,10 +36,12 @@ use bytes::Bytes;
 use crate::keeper::Keeper;
 
 pub use self::buffer::BufferedEngine;
+#[doc(hidden)]
+pub use self::convert::{Conversion, ConvertibleEngine};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
 #[doc(hidden)]
-pub use self::open::{MARKER, kind_in};
+pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted};
 pub use self::open::{is_new, open_engine};
 pub use self::sled::SledEngine;
 #[doc(hidden)]
@@ -219,6 +222,12 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     #[doc(hidden)]
     fn restore_files(&self, _keeper: &Arc<Keeper>) -> bool {
         true
+    }
+
+    /// What can move its spaces between sled and fjall, if it is the engine of a directory.
+    #[doc(hidden)]
+    fn convertible(self: Arc<Self>) -> Option<Arc<ConvertibleEngine>> {
+        None
     }
 
     /// Sets each replica's fraction of the page cache, in engines with one cache per space. Open spaces keep

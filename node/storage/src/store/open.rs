@@ -1,19 +1,25 @@
-//! Opens the configured engine in its directory, which a marker file ties to that engine.
+//! Opens the engine of a directory, which a marker file names.
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use super::convert::other;
 use super::files::{create_dir, failed, sync_dir};
-use super::{Engine, FjallEngine, SledEngine, StoreError, unsynced};
+use super::{ConvertibleEngine, Engine, FjallEngine, SledEngine, StoreError, unsynced};
 use crate::config::EngineKind;
+use crate::keeper::Keeper;
 
 pub const MARKER: &str = "ENGINE";
+/// Either file's name until it is durable.
 const MARKER_NEW: &str = "ENGINE.new";
+/// Names the engine of the last conversion that was begun. The marker keeps naming the owner of the files beside it.
+pub const CONVERTED: &str = "CONVERTED";
 
-/// Opens the engine in `dir`, creating both if needed. `cache_bytes` limits the page cache of all spaces
-/// together, and `spaces_expected` estimates their number.
+/// Opens the engine in `dir`, creating both if needed. A directory that was converted opens with its own engine,
+/// whatever `kind` is. `cache_bytes` limits the page cache of all spaces together, and `spaces_expected` estimates
+/// their number.
 ///
 /// # Errors
 /// [`StoreError::Engine`] when the directory belongs to another engine, otherwise as the engine fails.
@@ -25,18 +31,23 @@ pub fn open_engine(
 ) -> Result<Arc<dyn Engine>, StoreError> {
     create_dir(dir)?;
     unsynced::rewrite_if_marked(dir)?;
-    match claim(kind, dir) {
+    let host = read_name(dir, MARKER).filter(|_| is_converted(dir)).unwrap_or(kind);
+    match claim(host, dir) {
         // The directory is not ours and was not touched, so leave no marker in it.
         Err(error @ StoreError::Engine { .. }) => return Err(error),
         claimed => unsynced::mark_on_failure(dir, claimed)?,
     }
-    let open = || -> Result<Arc<dyn Engine>, StoreError> {
-        Ok(match kind {
-            EngineKind::Sled => Arc::new(SledEngine::open(dir, cache_bytes, spaces_expected)?),
-            EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes)?),
-        })
+    let opener = move |kind: EngineKind, dir: &Path| {
+        unsynced::rewrite_if_marked(dir)?;
+        let open = || -> Result<Arc<dyn Engine>, StoreError> {
+            Ok(match kind {
+                EngineKind::Sled => Arc::new(SledEngine::open(dir, cache_bytes, spaces_expected)?),
+                EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes)?),
+            })
+        };
+        unsynced::mark_on_failure(dir, open())
     };
-    unsynced::mark_on_failure(dir, open())
+    Ok(Arc::new(ConvertibleEngine::open(dir, host, kind_in(dir).unwrap_or(host), Box::new(opener))?))
 }
 
 /// Whether no engine was ever opened in `dir`.
@@ -44,19 +55,29 @@ pub fn is_new(dir: &Path) -> bool {
     !dir.join(MARKER).exists()
 }
 
-/// The engine that `dir` belongs to.
+/// The engine that `dir` belongs to. During a conversion, some spaces are still in the other.
 pub fn kind_in(dir: &Path) -> Option<EngineKind> {
-    let found = fs::read_to_string(dir.join(MARKER)).ok()?;
-    KINDS.into_iter().find(|kind| found.trim_end() == name(*kind))
+    let host = read_name(dir, MARKER)?;
+    // A guess is enough if the file is damaged: spaces are looked for in both engines.
+    Some(if is_converted(dir) { read_name(dir, CONVERTED).unwrap_or(other(host)) } else { host })
 }
 
-const KINDS: [EngineKind; 2] = [EngineKind::Sled, EngineKind::Fjall];
+/// Whether a conversion of `dir` has ever begun.
+pub fn is_converted(dir: &Path) -> bool {
+    dir.join(CONVERTED).exists()
+}
 
-fn name(kind: EngineKind) -> &'static str {
-    match kind {
-        EngineKind::Sled => "sled",
-        EngineKind::Fjall => "fjall",
-    }
+/// Durably makes `dir` open with the engine `kind`, whichever one is asked for.
+///
+/// # Errors
+/// [`StoreError::Io`] when the file cannot be written.
+pub fn mark_converted(dir: &Path, kind: EngineKind, keeper: &Keeper) -> Result<(), StoreError> {
+    write_name(dir, CONVERTED, kind, |new, path| keeper.replace(new, path))
+}
+
+fn read_name(dir: &Path, file: &str) -> Option<EngineKind> {
+    let found = fs::read_to_string(dir.join(file)).ok()?;
+    EngineKind::ALL.into_iter().find(|kind| found.trim_end() == kind.name())
 }
 
 /// Marks a new directory as belonging to this engine, and refuses one that belongs to another.
@@ -65,18 +86,18 @@ fn claim(kind: EngineKind, dir: &Path) -> Result<(), StoreError> {
         |detail: String| StoreError::Engine { operation: "open engine", space: "any".to_owned(), detail };
     let marker = dir.join(MARKER);
     match fs::read(&marker).map(|found| String::from_utf8_lossy(&found).into_owned()) {
-        Ok(found) if found.trim_end() == name(kind) => return Ok(()),
-        Ok(found) if !KINDS.iter().any(|kind| found.trim_end() == name(*kind)) => {
+        Ok(found) if found.trim_end() == kind.name() => return Ok(()),
+        Ok(found) if !EngineKind::ALL.iter().any(|kind| found.trim_end() == kind.name()) => {
             return Err(StoreError::Damaged {
                 space: "any".to_owned(),
                 detail: format!("{} contains the unknown engine name {found:?}", marker.display()),
             });
         }
         Ok(found) => {
-            let (dir, found, asked) = (dir.display(), found.trim_end(), name(kind));
+            let (dir, found, asked) = (dir.display(), found.trim_end(), kind.name());
             return Err(refuse(format!(
-                "{dir} belongs to the engine {found:?}, not {asked:?}: set engine back to {found:?}, \
-                 or drain this node and start it with an empty data directory"
+                "{dir} belongs to the engine {found:?}, not {asked:?}: set engine back to {found:?} or \
+                 remove that setting. `borough cluster set-engine {asked}` converts a running cluster"
             )));
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -91,14 +112,24 @@ fn claim(kind: EngineKind, dir: &Path) -> Result<(), StoreError> {
             )));
         }
     }
-    let new = dir.join(MARKER_NEW);
+    write_name(dir, MARKER, kind, |new, marker| fs::rename(new, marker))
+}
+
+/// Writes the engine's name to a new file, which `rename` then makes `file`.
+pub(super) fn write_name(
+    dir: &Path,
+    file: &str,
+    kind: EngineKind,
+    rename: impl FnOnce(&Path, &Path) -> io::Result<()>,
+) -> Result<(), StoreError> {
+    let (new, marker) = (dir.join(MARKER_NEW), dir.join(file));
     fs::File::create(&new)
         .and_then(|mut file| {
-            writeln!(file, "{}", name(kind))?;
+            writeln!(file, "{}", kind.name())?;
             file.sync_all()
         })
         .map_err(failed("write", &new))?;
-    fs::rename(&new, &marker).map_err(failed("rename", &marker))?;
+    rename(&new, &marker).map_err(failed("rename", &marker))?;
     // Sync the directory too, or a crash loses the new name (I3).
     sync_dir(dir)
 }

@@ -128,6 +128,7 @@ impl Engine for SledEngine {
         let mut slot = self.slots.enter(id);
         if let Some(space) = slot.take() {
             space.close();
+            *space.checkpoint.lock() = None;
         }
         self.unreadable.lock().remove(&id);
         remove_dir(&self.dir, &id.to_string())
@@ -199,7 +200,8 @@ struct SledSpace {
     applying: Mutex<Throttle>,
     /// Write-locked while a large batch is applied in parts. The value is true if that failed partway.
     in_parts: RwLock<bool>,
-    checkpoint: Mutex<Checkpoint>,
+    /// `None` once the space was dropped. Its open files would keep their disk space for as long as a handle exists.
+    checkpoint: Mutex<Option<Checkpoint>>,
     files: Mutex<FixedFiles>,
     rewrite: rewrite::Rewrite,
 }
@@ -263,7 +265,7 @@ impl SledSpace {
             writes: AtomicU64::new(0),
             applying: Mutex::default(),
             in_parts: RwLock::new(false),
-            checkpoint: Mutex::new(checkpoint),
+            checkpoint: Mutex::new(Some(checkpoint)),
             rewrite: rewrite::Rewrite::default(),
         })
     }
@@ -451,6 +453,8 @@ impl Space for SledSpace {
 
     fn flush(&self) -> Result<(), StoreError> {
         let mut checkpoint = self.checkpoint.lock();
+        let dropped = || StoreError::Dropped { operation: "flush", space: self.id.to_string() };
+        let checkpoint = checkpoint.as_mut().ok_or_else(dropped)?;
         let number = checkpoint.next_number();
         let flushed = self.with_open("flush", |Open { db, .. }| {
             let payload = number.to_le_bytes();

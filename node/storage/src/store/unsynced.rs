@@ -17,6 +17,7 @@ use std::path::Path;
 
 use super::StoreError;
 use super::files::{failed, sync_dir};
+use crate::config::EngineKind;
 
 /// Present in the engine's directory while the cached contents of its files may differ from the disk.
 pub(super) const MARKER: &str = "UNSYNCED";
@@ -73,7 +74,8 @@ fn rewrite_below(dir: &Path) -> Result<(), StoreError> {
         let entry = entry.map_err(failed("list", dir))?;
         let path = entry.path();
         let kind = entry.file_type().map_err(failed("examine", &path))?;
-        if kind.is_dir() {
+        // The other engine may be writing in its subdirectory, which has a marker of its own.
+        if kind.is_dir() && !EngineKind::ALL.iter().any(|guest| entry.file_name() == guest.name()) {
             rewrite_below(&path)?;
         } else if kind.is_file() {
             rewrite(&path).map_err(failed("rewrite", &path))?;

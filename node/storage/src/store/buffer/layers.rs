@@ -120,7 +120,7 @@ pub(super) struct Layers {
     /// The total size of all layers.
     bytes: u64,
     /// Whether the engine handles large batches well.
-    large_batches: bool,
+    pub(super) large_batches: bool,
     ended: Option<Ended>,
 }
 

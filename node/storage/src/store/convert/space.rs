@@ -1,0 +1,152 @@
+//! A handle that follows its space from one engine to the other, in the middle of a scan too.
+
+use std::ops::{Bound, RangeBounds as _};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError};
+
+#[derive(Debug)]
+pub(super) struct ConvertibleSpace {
+    id: SpaceId,
+    first: Link,
+    /// Held while a batch is applied, and while a conversion needs the space and its copy to stand still.
+    pub writes: Mutex<Writes>,
+}
+
+/// The space in one engine. Scans borrow it, so it stays when the next has replaced it. It holds no files once dropped.
+#[derive(Debug)]
+struct Link {
+    space: Arc<dyn Space>,
+    next: OnceLock<Box<Link>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub mirror: Option<Mirror>,
+    /// Why the mirror was given up, unless the space was dropped.
+    pub missed: Option<String>,
+    /// Why no batch may be applied any more.
+    pub frozen: Option<String>,
+}
+
+/// A copy that gets the changes of the keys that it has been given so far.
+#[derive(Debug)]
+pub(super) struct Mirror {
+    pub copy: Arc<dyn Space>,
+    pub end: Bound<Bytes>,
+}
+
+impl Link {
+    fn last(&self) -> &Self {
+        let mut link = self;
+        while let Some(next) = link.next.get() {
+            link = next;
+        }
+        link
+    }
+}
+
+impl ConvertibleSpace {
+    pub fn new(id: SpaceId, space: Arc<dyn Space>) -> Self {
+        Self { id, first: Link { space, next: OnceLock::new() }, writes: Mutex::default() }
+    }
+
+    pub fn inner(&self) -> &Arc<dyn Space> {
+        &self.first.last().space
+    }
+
+    /// Sends all further calls to `space`. The caller holds `writes`.
+    pub fn replace(&self, space: Arc<dyn Space>) {
+        let replaced = self.first.last().next.set(Box::new(Link { space, next: OnceLock::new() }));
+        assert!(replaced.is_ok(), "{} was replaced twice at once", self.id);
+    }
+
+    /// Repeats `call` if the space was replaced meanwhile, because the original may be gone.
+    fn run<T>(&self, call: impl Fn(&dyn Space) -> T) -> T {
+        loop {
+            let link = self.first.last();
+            let result = call(&*link.space);
+            if link.next.get().is_none() {
+                return result;
+            }
+        }
+    }
+}
+
+impl Space for ConvertibleSpace {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.run(|space| space.get(key))
+    }
+
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        let link = self.first.last();
+        Box::new(Following {
+            link,
+            scan: link.space.scan(range.clone(), reverse),
+            range,
+            reverse,
+            last: None,
+        })
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), StoreError> {
+        let mut writes = self.writes.lock();
+        if let Some(detail) = writes.frozen.clone() {
+            return Err(StoreError::Engine { operation: "apply", space: self.id.to_string(), detail });
+        }
+        let Some(mirror) = &writes.mirror else { return self.inner().apply(batch) };
+        let copied: KeyRange = (Bound::Unbounded, mirror.end.clone());
+        let changes: Vec<_> = batch.changes.iter().filter(|(key, _)| copied.contains(key)).cloned().collect();
+        let applied = self.inner().apply(batch);
+        let missed = match &applied {
+            Ok(()) if changes.is_empty() => None,
+            Ok(()) => mirror.copy.apply(Batch { changes }).err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+        if missed.is_some() {
+            (writes.mirror, writes.missed) = (None, missed);
+        }
+        applied
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.run(|space| space.flush())
+    }
+}
+
+/// A scan that goes on in the next link.
+struct Following<'a> {
+    link: &'a Link,
+    scan: Scan<'a>,
+    range: KeyRange,
+    reverse: bool,
+    /// The last key that it has returned.
+    last: Option<Vec<u8>>,
+}
+
+impl Iterator for Following<'_> {
+    type Item = Result<(Bytes, Bytes), StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let item = self.scan.next();
+            if self.link.next.get().is_none() {
+                if let Some(Ok((key, _))) = &item {
+                    let last = self.last.get_or_insert_default();
+                    last.clear();
+                    last.extend_from_slice(key);
+                }
+                return item;
+            }
+            if let Some(last) = self.last.take() {
+                *(if self.reverse { &mut self.range.1 } else { &mut self.range.0 }) =
+                    Bound::Excluded(last.into());
+            }
+            let link = self.link.last();
+            (self.link, self.scan) = (link, link.space.scan(self.range.clone(), self.reverse));
+        }
+    }
+}
