@@ -5,7 +5,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
     ClusterStatus, Collection, CollectionOptions, FormatUpgrade, OperationList, OperationStatus,
-    RebalancePlan,
+    RebalancePlan, StorageEngine,
 };
 use bytes::Bytes;
 use http::Method;
@@ -115,6 +115,18 @@ impl Admin {
         let operation = format!("set the replica count to {replicas}");
         let body = crate::request::encode(&operation, &borough_proto::http_api::SetReplicas::new(replicas))?;
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setReplicas".to_owned()).json(body);
+        self.typed(operation, out.repeatable(), Outcome::Applied).await
+    }
+
+    /// Starts to convert every node to a storage engine, one at a time, and raises the data format to 4. While that
+    /// runs, calling it again with the same engine returns the same operation.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when a node is too old, down or short of disk space, or the other engine is being set.
+    pub async fn set_engine(&self, engine: StorageEngine) -> Result<OperationStatus> {
+        let operation = format!("set the storage engine to {}", engine.name());
+        let body = crate::request::encode(&operation, &borough_proto::http_api::SetEngine::new(engine))?;
+        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setEngine".to_owned()).json(body);
         self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
 

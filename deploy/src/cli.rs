@@ -221,6 +221,14 @@ pub enum ClusterCommand {
     /// This raises the data format to 3, like `borough cluster upgrade`.
     #[command(after_help = "Example:\n  borough cluster set-replicas 5 --wait")]
     SetReplicas(SetReplicasArgs),
+    /// Convert every node to another storage engine
+    ///
+    /// Nodes convert one at a time, replica by replica, while requests continue. None restarts. All must be up and have
+    /// enough free disk space. New nodes get that engine too. Cancelling the operation keeps the converted replicas.
+    ///
+    /// This raises the data format to 4, like `borough cluster upgrade`.
+    #[command(after_help = "Example:\n  borough cluster set-engine fjall --wait")]
+    SetEngine(SetEngineArgs),
     /// Pause an operation. Moves in progress finish; no new ones start
     #[command(after_help = "Example:\n  borough cluster pause 7")]
     Pause(OperationArgs),
@@ -318,6 +326,19 @@ pub struct SetReplicasArgs {
 }
 
 #[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct SetEngineArgs {
+    /// The storage engine
+    #[arg(value_parser = ["sled", "fjall"])]
+    pub engine: String,
+    #[command(flatten)]
+    pub target: Target,
+    /// Wait for completion and show progress
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct ShardArgs {
     /// Shard id, as shown by `cluster status --shards`
     pub shard: u32,
@@ -352,6 +373,10 @@ pub struct InitArgs {
     /// Replicas per shard, once there are enough nodes [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::REPLICAS_MAX)))]
     pub replicas: Option<u32>,
+    /// Storage engine of the nodes without an `engine` setting. An existing cluster keeps its own [default: that of
+    /// the first node]
+    #[arg(long, value_parser = ["sled", "fjall"])]
+    pub engine: Option<String>,
     /// Succeed if a cluster with these settings already exists
     #[arg(long)]
     pub if_absent: bool,

@@ -49,6 +49,9 @@ pub trait Settings: Serialize + DeserializeOwned + Default + garde::Validate<Con
 
     /// Faults that concern more than one field, each as `key: what is wrong`.
     fn cross_field_faults(&self) -> Vec<String>;
+
+    /// Tells it that a source has set the dotted `key`, perhaps to its default.
+    fn note_given(&mut self, _key: &str) {}
 }
 
 impl Settings for borough_node::Config {
@@ -58,6 +61,10 @@ impl Settings for borough_node::Config {
         let mut faults = Self::cross_field_faults(self);
         faults.extend(scheduling::affinity(&self.cpu_affinity).err());
         faults
+    }
+
+    fn note_given(&mut self, key: &str) {
+        self.engine_is_set |= key == "engine";
     }
 }
 
@@ -180,7 +187,7 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
             }
         }
     }
-    let settings: T = match Value::Dict(Tag::Default, tree).deserialize() {
+    let mut settings: T = match Value::Dict(Tag::Default, tree).deserialize() {
         Ok(settings) => settings,
         Err(error) => {
             faults.push(Fault {
@@ -191,6 +198,7 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
             return Err(ConfigError { service: T::SERVICE, faults });
         }
     };
+    origins.keys().for_each(|key| settings.note_given(key));
     for (key, what) in value_faults(&settings) {
         // What was refused has its default in `settings`: judging that would only confuse.
         if !refused.contains(&key) {

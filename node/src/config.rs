@@ -40,8 +40,14 @@ pub struct Config {
     /// gRPC addresses of other nodes. Empty: this node may only be initialised by `cluster init`.
     #[garde(length(max = 64))]
     pub join: Vec<String>,
+    /// The engine of a new directory. A directory of the other engine is refused, unless it was converted.
     #[garde(skip)]
     pub engine: EngineKind,
+    /// Whether `engine` counts although it has its default. If not, the node uses its directory's engine, and a new node
+    /// its cluster's.
+    #[serde(skip)]
+    #[garde(skip)]
+    pub engine_is_set: bool,
     /// Threads that serve requests, besides those that wait for the disk; 0 is one for each processor. Fewer cost less where
     /// several processes share the processors.
     #[garde(range(max = 1024))]
@@ -201,6 +207,7 @@ impl Default for Config {
             zone: String::new(),
             join: Vec::new(),
             engine: EngineKind::Sled,
+            engine_is_set: false,
             threads: 0,
             batch_scheduling: true,
             cpu_affinity: String::new(),
@@ -276,6 +283,11 @@ impl LimitsConfig {
 }
 
 impl Config {
+    /// The engine that the operator has chosen, if any.
+    pub(crate) fn engine_setting(&self) -> Option<EngineKind> {
+        Some(self.engine).filter(|engine| self.engine_is_set || *engine != EngineKind::default())
+    }
+
     /// `cache-bytes`, with `auto` resolved.
     pub fn effective_cache_bytes(&self) -> u64 {
         self.cache_bytes.unwrap_or_else(|| memory::cache_bytes(memory::available()))

@@ -28,6 +28,8 @@ pub(crate) struct Reports {
     pub send_now: Notify,
     /// Tells the meta leader's loop that a report has a built index.
     pub index_built: Notify,
+    /// The progress of this node's turn in a change of the engine.
+    pub conversion: parking_lot::Mutex<Option<wire::ConversionReport>>,
 }
 
 impl Default for MapCell {

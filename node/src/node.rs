@@ -1,6 +1,7 @@
 //! The running node: what its services and loops share.
 
 pub(crate) mod damage;
+mod engine;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

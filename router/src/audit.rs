@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
+use borough_proto::http_api::StorageEngine;
 use borough_proto::http_api::headers::REQUEST_ID;
 use http::header::LOCATION;
 use http::request::Parts;
@@ -55,6 +56,8 @@ pub struct Change<'a> {
     status: Option<u16>,
     created: Option<String>,
     replicas: Option<Replicas>,
+    /// From a response extension too.
+    engine: Option<StorageEngine>,
 }
 
 impl<'a> Change<'a> {
@@ -62,7 +65,7 @@ impl<'a> Change<'a> {
         let changes = !head.method.is_safe()
             && head.uri.path().starts_with("/admin/")
             && head.uri != "/admin/v1/rebalances?validateOnly=true";
-        changes.then(|| Self { head, caller, status: None, created: None, replicas: None })
+        changes.then(|| Self { head, caller, status: None, created: None, replicas: None, engine: None })
     }
 
     pub fn end(mut self, result: &Result<Response, Refusal>) {
@@ -70,6 +73,7 @@ impl<'a> Change<'a> {
             Some(result.as_ref().map_or_else(Refusal::status, |response| response.status().as_u16()));
         self.replicas =
             result.as_ref().ok().and_then(|response| response.extensions().get::<Replicas>().copied());
+        self.engine = result.as_ref().ok().and_then(|response| response.extensions().get().copied());
         let created = result.as_ref().ok().filter(|response| response.status() == 201);
         self.created =
             created.and_then(|response| Some(response.headers().get(LOCATION)?.to_str().ok()?.to_owned()));
@@ -91,6 +95,7 @@ impl Drop for Change<'_> {
             outcome,
             status = self.status,
             replicas = self.replicas.map(|replicas| replicas.0),
+            engine = self.engine.map(StorageEngine::name),
             peer = peer(self.head).map(display),
             request_id = request_id(self.head),
             "admin request"

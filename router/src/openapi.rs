@@ -130,6 +130,7 @@ impl Modify for AddedMembers {
             status.properties.insert("standby".to_owned(), Ref::from_schema_name("StandbyInfo").into());
             let starting = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("StartProgress"));
             status.properties.insert("starting".to_owned(), starting.into());
+            status.properties.insert("engine".to_owned(), String::schema());
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());

@@ -161,6 +161,7 @@ table! { |method|
     Target::Cluster => "/admin/v1/cluster", admin(Get);
     Target::Upgrade => "/admin/v1/cluster:upgrade", admin(Post);
     Target::SetReplicas => "/admin/v1/cluster:setReplicas", admin(Post);
+    Target::SetEngine => "/admin/v1/cluster:setEngine", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get);
     Target::Findings => "/admin/v1/findings", admin(Get);

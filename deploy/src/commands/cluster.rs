@@ -3,11 +3,11 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 pub use borough_launch::init::channel;
 use borough_launch::init::{INIT_TIMEOUT, admin_token};
 use borough_proto::exchange::channel::cluster_client;
-use borough_proto::http_api::{FormatUpgrade, valid_bearer_token};
+use borough_proto::http_api::{FormatUpgrade, StorageEngine, valid_bearer_token};
 use borough_proto::secret::Secret;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{token, wire};
@@ -17,7 +17,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cli::{InitArgs, Target};
-use crate::commands::operations::admin;
+use crate::commands::operations::{admin, of_newer_route};
 use crate::exit::{print, say};
 use crate::local_cluster::SHARDS;
 
@@ -65,12 +65,8 @@ fn given_token(args: &InitArgs) -> Option<String> {
 /// # Errors
 /// When a node is too old or down, or the router is too old.
 pub async fn upgrade(target: Target) -> Result<()> {
-    let FormatUpgrade { previous_format, format, .. } = match admin(&target)?.upgrade_cluster().await {
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            bail!("the router is too old for this command, or --router has a wrong path: {error}")
-        }
-        result => result?,
-    };
+    let FormatUpgrade { previous_format, format, .. } =
+        of_newer_route(admin(&target)?.upgrade_cluster().await)?;
     crate::commands::rollback::warn_of_rise(previous_format, format);
     let done = if previous_format == format {
         format!("the data format is already {format}")
@@ -133,7 +129,9 @@ fn addresses(args: &InitArgs) -> Vec<&str> {
 async fn create(args: &InitArgs, secret: &Secret) -> Result<wire::InitReply> {
     let nodes = addresses(args);
     let several = nodes.len() > 1;
+    let engine = args.engine.as_deref().and_then(StorageEngine::named).map(wire::StorageEngine::from);
     let request = wire::InitRequest {
+        engine: engine.unwrap_or_default().into(),
         shards: args.shards.unwrap_or(SHARDS),
         auto_split: args.shards.is_none(),
         replicas: args.replicas.unwrap_or(REPLICAS),

@@ -1,17 +1,20 @@
-//! `borough cluster rebalance|set-replicas|pause|resume|cancel|drain|undrain|remove|split|merge`: starts, controls and follows operations.
+//! `borough cluster rebalance|set-replicas|set-engine|pause|resume|cancel|drain|undrain|remove|split|merge`: starts, controls and follows operations.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use borough_client::{Admin, Error};
-use borough_proto::http_api::{ClusterStatus, MoveStatus, OperationStatus, PlannedShare, RebalancePlan};
+use borough_proto::http_api::{
+    ClusterStatus, MoveStatus, OperationStatus, PlannedShare, RebalancePlan, StorageEngine,
+};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::cli::{
-    DrainArgs, NodeArg, OperationArgs, RebalanceArgs, SetReplicasArgs, ShardArgs, SplitArgs, Target,
+    DrainArgs, NodeArg, OperationArgs, RebalanceArgs, SetEngineArgs, SetReplicasArgs, ShardArgs, SplitArgs,
+    Target,
 };
 use crate::commands::client;
 use crate::exit::{print, say, warn};
@@ -70,16 +73,32 @@ fn agreed() -> Result<bool> {
 pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let before = client(&args.target)?.admin().status().await.ok().map(|status| status.replication_factor);
-    let started = match admin.set_replicas(args.replicas).await {
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            bail!("the router is too old for this command, or --router has a wrong path: {error}")
-        }
-        result => result?,
-    };
+    let started = of_newer_route(admin.set_replicas(args.replicas).await)?;
     if let Some(warning) = replicas_warning(before, args.replicas) {
         warn(&warning);
     }
     if args.wait { watch(&admin, started).await } else { told(&started) }
+}
+
+/// Converts every node to a storage engine.
+///
+/// # Errors
+/// When the cluster refuses or, with `--wait`, the conversion does not complete.
+pub(crate) async fn set_engine(args: SetEngineArgs) -> Result<()> {
+    let admin = admin(&args.target)?;
+    let engine = StorageEngine::named(&args.engine).context("the engine must be sled or fjall")?;
+    let started = of_newer_route(admin.set_engine(engine).await)?;
+    if args.wait { watch(&admin, started).await } else { told(&started) }
+}
+
+/// Explains the 404 of a route that older routers lack.
+pub(super) fn of_newer_route<T>(result: Result<T, Error>) -> Result<T> {
+    match result {
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            bail!("the router is too old for this command, or --router has a wrong path: {error}")
+        }
+        result => Ok(result?),
+    }
 }
 
 fn replicas_warning(before: Option<u32>, after: u32) -> Option<String> {
@@ -124,6 +143,9 @@ pub async fn cancel(args: OperationArgs) -> Result<()> {
     let cancelled = admin(&args.target)?.cancel(&args.operation).await?;
     match cancelled.kind.as_str() {
         "replicas" => warn("every shard returns to its previous number of replicas"),
+        "engine" => {
+            warn("converted replicas stay as they are; `borough cluster set-engine` takes all to one engine")
+        }
         "repair" => warn("the shards of this repair stay short of replicas until another repair has run"),
         "index" => warn("the unfinished index is deleted, and no longer checks writes"),
         _ => {}
@@ -222,7 +244,11 @@ fn is_reshard(operation: &OperationStatus) -> bool {
 
 /// What an operation's progress is counted in.
 pub fn unit(operation: &OperationStatus) -> &'static str {
-    if operation.kind == "index" || is_reshard(operation) { "shards" } else { "moves" }
+    match operation.kind.as_str() {
+        "index" | "split" | "merge" => "shards",
+        "engine" => "nodes",
+        _ => "moves",
+    }
 }
 
 /// One line about an operation.
@@ -246,8 +272,8 @@ fn told(operation: &OperationStatus) -> Result<()> {
 pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<OperationStatus> {
     let (id, unit) = (operation.id.clone(), unit(&operation));
     let target = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-    // New shards all complete at the same moment.
-    let by_bytes = is_reshard(&operation);
+    // New shards all complete at the same moment, and a node takes long.
+    let by_bytes = is_reshard(&operation) || operation.kind == "engine";
     let template = "{wide_bar} {pos}/{len} moves, {elapsed} elapsed, {prefix}\n{wide_msg}";
     let template = if by_bytes { "{wide_bar} {elapsed} elapsed, {prefix}\n{wide_msg}" } else { template };
     let bar = target.with_style(ProgressStyle::with_template(&template.replace("moves", unit))?);

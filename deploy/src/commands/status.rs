@@ -94,6 +94,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
     let tables = role.unwrap_or_default()
         + &compact::render(&status.base, args.shards, size.columns)
+        + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
         + &last_backup(&status);
     let conditions = conditions(&status);
     if conditions.is_empty() {

@@ -218,15 +218,9 @@ async fn clock(cluster: &Cluster, operator: &Operator) -> Result<()> {
 async fn engine(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     restart(cluster, 1, &[("BOROUGH_ENGINE_CACHE_BYTES", "8388608")]).await?;
     let fix = operator.finds("sled slows down").await?.fix;
-    ensure!(fix.contains("borough node --engine fjall"));
-    let mut node = cluster.another_node()?;
-    node.args.push("--engine=fjall".to_owned());
-    node.launch().await?;
-    cluster.nodes.push(node);
-    cluster.wait_whole(HEAL_LIMIT).await?;
-    operator.follow(&fix, "cluster remove", &[]).await?;
+    operator.follow(&fix, "cluster set-engine", &[]).await?;
     operator.passes("engines").await?;
-    happened(cluster, &["was removed"]).await.map(drop)
+    happened(cluster, &["(engine) finished"]).await.map(drop)
 }
 
 async fn tokens(anonymous: &Operator) -> Result<()> {

@@ -171,7 +171,7 @@ pub(super) fn check_disk(node: &Node) {
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
     let reserve = &node.groups.reserve;
-    if node.config.engine == EngineKind::Sled {
+    if node.engine_kind() == EngineKind::Sled {
         // Once writes have resumed, the copy that the room was kept for must not stop them again.
         let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
         let largest = node.shards.load().values().map(stored_bytes).max().filter(|_| !in_use);

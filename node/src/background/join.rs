@@ -66,6 +66,7 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
 }
 
 async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> {
+    let engine = reply.engine();
     let identity = Identity { cluster_id: reply.cluster_id, node: NodeId(reply.node) };
     {
         let _not_while_initialising = node.initialising.lock().await;
@@ -80,6 +81,7 @@ async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> 
                 ));
             }
             None => {
+                node.adopt_engine(engine).map_err(|error| error.to_string())?;
                 node.dir.keep_identity(&identity).map_err(|error| error.to_string())?;
                 tracing::info!(node = %identity.node, cluster = %identity.cluster_id, "joined the cluster");
                 // Only here and in init, both under the same lock.

@@ -2,6 +2,7 @@
 
 pub mod changes;
 pub(crate) mod confirm;
+pub(crate) mod convert;
 pub(crate) mod damage;
 pub(crate) mod events;
 pub mod housekeeping;

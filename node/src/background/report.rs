@@ -151,6 +151,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         wire::ReplicaReport {
             sizes: machine.filter(|_| tells_sizes).map(|machine| quotas::sizes(machine, &limited)),
             unreadable_times: machine.map(|machine| unreadable_times(machine)).unwrap_or_default(),
+            engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,
             shard: group.group.shard().map_or(0, |shard| shard.get()),
@@ -192,6 +193,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         map_epoch: node.map.get().epoch(),
         disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
         disk_full: node.disk_full.load(Ordering::Relaxed),
+        disk_reserve_bytes: node.groups.reserve.bytes(),
+        conversion: node.map.reports.conversion.lock().clone(),
         disk_level: node.disk_level().into(),
         disk_used_bytes: node.wal.disk_bytes(),
         cache_bytes: node.cache.bytes(),
@@ -208,7 +211,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
 pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let mut report = NodeDiagnostics::default();
     report.id = node.node_id().get();
-    report.engine = format!("{:?}", node.config.engine).to_lowercase();
+    report.engine = node.engine_kind().name().to_owned();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
     report.disk_full = node.disk_full.load(Ordering::Relaxed);
     report.disk_full_in_seconds = node.disk_trend.lock().seconds_until(node.groups.reserve.bytes());

@@ -122,6 +122,11 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
         None => uuid::Uuid::new_v4().to_string(),
     };
     let identity = Identity { cluster_id: cluster_id.clone(), node: NodeId(1) };
+    let engine = match request.engine() {
+        wire::StorageEngine::Unspecified => node.engine_kind().to_wire(),
+        engine => engine,
+    };
+    node.adopt_engine(engine).map_err(|error| Status::internal(error.to_string()))?;
     node.dir.keep_identity(&identity).map_err(|error| Status::internal(error.to_string()))?;
     let kept = node.identity.get_or_init(|| identity);
     if kept.cluster_id != cluster_id {
@@ -143,6 +148,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
             meta_replica: FIRST_META_REPLICA.get(),
             format: borough_proto::format::CURRENT,
             auto_split: request.auto_split,
+            engine: engine.into(),
         })),
     };
     let deadline = Instant::now() + PATIENCE;

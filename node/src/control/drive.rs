@@ -16,9 +16,9 @@ use super::reconfigure::reconfigure;
 use crate::clock::now_ms;
 use crate::fault::crash;
 use crate::node::Node;
-use crate::placement::builds;
 use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Step};
+use crate::placement::{builds, conversion};
 
 const TICK: Duration = Duration::from_millis(200);
 /// The tick while replicas of empty shards are added. They have no data to copy, so they mostly wait for ticks.
@@ -141,6 +141,10 @@ pub async fn run(node: Arc<Node>) {
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
         futures::future::join_all(steps).await;
         advance_index_builds(&node, &catalog, map).await;
+        let step = conversion::next(&catalog, map, &node.observed.lock(), now_ms());
+        if let Some(step) = step {
+            record(&node, step).await;
+        }
     }
 }
 

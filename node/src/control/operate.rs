@@ -19,8 +19,8 @@ use crate::node::Node;
 use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};
 use crate::placement::observe::Observed;
-use crate::placement::plan;
 use crate::placement::progress::{rebalance_plan, status};
+use crate::placement::{conversion, plan};
 
 /// Between two looks at who has reported.
 const HEAR_EVERY: Duration = Duration::from_millis(20);
@@ -52,9 +52,12 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     };
     let term = meta.view().term;
     match call {
-        Call::Rebalance(_) | Call::Drain(_) | Call::Remove(_) | Call::Reshard(_) | Call::SetReplicas(_) => {
-            hear_all(node, term, Duration::MAX).await
-        }
+        Call::Rebalance(_)
+        | Call::Drain(_)
+        | Call::Remove(_)
+        | Call::Reshard(_)
+        | Call::SetReplicas(_)
+        | Call::SetEngine(_) => hear_all(node, term, Duration::MAX).await,
         Call::Get(_) | Call::Undrain(_) | Call::Control(_) | Call::RaiseFormat(_) => {
             hear_all(node, term, REPORTS_DUE).await
         }
@@ -122,6 +125,15 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             Ok(change) => change,
             Err(why) => return refused(Kind::Refused, why),
         },
+        Call::SetEngine(engine) => {
+            let set = wire::SetEngine { engine, stamp_ms: now_ms() };
+            let obstacle = conversion::obstacle(map, &node.observed.lock(), set.engine());
+            // The catalog answers a call during a conversion.
+            match obstacle.filter(|_| catalog::engines::current(&catalog).is_none()) {
+                Some(why) => return refused(Kind::Refused, why),
+                None => Change::SetEngine(set),
+            }
+        }
         Call::RaiseFormat(format) => Change::RaiseFormat(format),
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
         Call::Control(control) => {

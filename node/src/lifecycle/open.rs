@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{RunError, preflight};
 use crate::cache::Cache;
-use crate::config::{Config, memory};
+use crate::config::{Config, EngineKind, memory};
 use crate::environment::Environment;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::survey::Survey;
@@ -30,7 +30,7 @@ use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
-use crate::store::{BufferedEngine, Engine, move_aside, open_engine};
+use crate::store::{self, BufferedEngine, Engine, move_aside, open_engine};
 use crate::traffic::Traffic;
 use crate::wal::{Options, Wal, WalError};
 
@@ -295,7 +295,7 @@ async fn recover_engine(
     map: &ClusterMap,
 ) -> Result<Arc<dyn Engine>, RunError> {
     let path = dir.path().join(ENGINE_DIR);
-    if crate::store::is_new(&path) {
+    if store::is_new(&path) {
         let needs_engine = |replica: &ReplicaId| {
             !registry.is_damaged(*replica)
                 && wal.group(*replica).is_ok_and(|log| log.state().purged.is_some())
@@ -310,8 +310,10 @@ async fn recover_engine(
             return Err(dir.error(detail).into());
         }
     }
+    let is_converted = store::is_converted(&path);
+    let kind = choose_engine(config.engine_setting(), store::kind_in(&path), is_converted, map);
     let open = || {
-        let (path, kind, cache_bytes) = (path.clone(), config.engine, config.effective_engine_cache_bytes());
+        let (path, cache_bytes) = (path.clone(), config.effective_engine_cache_bytes());
         blocking(move || open_engine(kind, &path, cache_bytes, SPACES_EXPECTED))
     };
     let opened = match open().await? {
@@ -321,8 +323,35 @@ async fn recover_engine(
         }
         opened => opened,
     };
-    dir.keeper().keep(&path.join(crate::store::MARKER));
-    Ok(opened.map_err(|error| dir.error(format!("engine: {error}")))?)
+    let failed = |error| dir.error(format!("engine: {error}"));
+    let engine = opened.map_err(failed)?;
+    if is_converted && !store::is_converted(&path) {
+        // The directory that was moved aside had the mark.
+        store::mark_converted(&path, kind, dir.keeper()).map_err(failed)?;
+    }
+    for name in [store::MARKER, store::CONVERTED] {
+        dir.keeper().keep(&path.join(name));
+    }
+    Ok(engine)
+}
+
+/// The setting, or else the directory's engine, or else the cluster's. A conversion overrides the setting.
+fn choose_engine(
+    setting: Option<EngineKind>,
+    found: Option<EngineKind>,
+    is_converted: bool,
+    map: &ClusterMap,
+) -> EngineKind {
+    let of_cluster = EngineKind::from_wire(map.wire().engine());
+    let kind = setting.filter(|_| !is_converted).or(found).or(of_cluster).unwrap_or_default();
+    if let Some(setting) = setting.filter(|setting| *setting != kind) {
+        tracing::warn!(
+            setting = setting.name(),
+            engine = kind.name(),
+            "ignoring the setting `engine`, because the data directory was converted; remove the setting"
+        );
+    }
+    kind
 }
 
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.

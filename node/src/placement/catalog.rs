@@ -8,6 +8,7 @@ use wire::catalog_command::Change;
 
 mod backups;
 pub mod changes;
+pub(crate) mod engines;
 pub mod format;
 pub mod indexes;
 pub mod operations;
@@ -64,12 +65,15 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Reshard(change)) => reshard::change(catalog, change),
         Some(Change::SetReplicas(set)) => replicas::set(catalog, set),
+        Some(Change::SetEngine(set)) => engines::set(catalog, set),
+        Some(Change::ConvertNode(step)) => engines::convert_node(catalog, step),
         Some(Change::Confirmed(epoch)) => unconfirmed::confirm(catalog, epoch),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),
         None => refuse("this version does not support the command"),
     };
     backups::reconcile(catalog);
+    engines::reconcile(catalog);
     reshard::reconcile(catalog);
     indexes::reconcile(catalog);
     subscriptions::reconcile(catalog);
@@ -126,6 +130,7 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
         meta: Some(meta),
         next_collection: 2,
         format: init.format,
+        engine: init.engine,
         resharding: init.auto_split.then(|| wire::Resharding { automatic: true, ..Default::default() }),
         ..Default::default()
     });

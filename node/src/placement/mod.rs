@@ -4,6 +4,7 @@ pub mod balance;
 pub mod builds;
 pub mod catalog;
 pub mod catalog_machine;
+pub(crate) mod conversion;
 pub(crate) mod disks;
 pub(crate) mod event_log;
 pub mod observe;

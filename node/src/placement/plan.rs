@@ -438,7 +438,9 @@ fn replanning_saves_moves(catalog: &wire::Catalog, observed: &Observed, missing:
 fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> Vec<Step> {
     let over = |operation: &&wire::Operation| match operation.state() {
         _ if operation.kind() == OperationKind::Index => false,
-        OperationState::Running if is_reshard(operation) => false,
+        OperationState::Running if is_reshard(operation) || operation.kind() == OperationKind::Engine => {
+            false
+        }
         OperationState::Running if operation.kind() == OperationKind::Drain => {
             !holds_replicas(map, operation.node)
         }

@@ -67,6 +67,7 @@ pub fn status(
         OperationKind::Split => "split",
         OperationKind::Merge => "merge",
         OperationKind::Replicas => "replicas",
+        OperationKind::Engine => "engine",
     };
     let state = match operation.state() {
         OperationState::Running | OperationState::Cancelling | OperationState::Unspecified => "running",
@@ -95,6 +96,8 @@ pub fn status(
         super::builds::describe(map, operation, observed, &mut status);
     } else if super::catalog::reshard::is_reshard(operation) {
         super::reshard::describe(operation, observed, &mut status);
+    } else if let Some(map) = &catalog.map {
+        super::conversion::describe(map, operation, observed, &mut status);
     }
     status
 }

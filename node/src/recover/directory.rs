@@ -11,6 +11,7 @@ use borough_proto::{ClusterMap, GroupId, ReplicaId};
 
 use super::report::Report;
 use super::{Observer, Progress, ensure_supported};
+use crate::config::EngineKind;
 use crate::identity::{self, ENGINE_DIR, LOG_DIR};
 use crate::raft::stored;
 use crate::registry::{self, Damaged};
@@ -115,9 +116,11 @@ impl Directory {
                     Some(space) => {
                         Some((space, if damaged.is_some() { Trust::Damaged } else { Trust::Intact }))
                     }
-                    None => {
-                        store::open_damaged_sled(&**engine, copy, *space).map(|space| (space, Trust::Partial))
-                    }
+                    // In a converted directory, sled may have a subdirectory.
+                    None => [copy.clone(), copy.join(EngineKind::Sled.name())]
+                        .iter()
+                        .find_map(|dir| store::open_damaged_sled(&**engine, dir, *space))
+                        .map(|space| (space, Trust::Partial)),
                 });
             }
             replicas.push(Stored { directory: self.path.clone(), id, group, log, has_tail, spaces: opened });

@@ -85,6 +85,7 @@ impl wire::cluster_server::Cluster for ClusterService {
             node: reply.node,
             cluster_id: map.cluster_id().to_owned(),
             map: Some(map.wire().clone()),
+            engine: node.engine_of_cluster().into(),
         }))
     }
 

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::format;
-use borough_proto::http_api::{FormatUpgrade, SetReplicas};
+use borough_proto::http_api::{FormatUpgrade, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
@@ -101,6 +101,22 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
     response.extensions_mut().insert(crate::audit::Replicas(replicas));
+    Ok(response)
+}
+
+/// `POST /admin/v1/cluster:setEngine`: the operation that was started, or is under way for the same engine.
+///
+/// # Errors
+/// 400; 409 when a node is too old, down or short of disk space, or the other engine is being set; 503, 504.
+pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let SetEngine { engine, .. } = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    check_nodes(call, format::V4).await?;
+    let reply = ask(call, Request::SetEngine(wire::StorageEngine::from(engine).into())).await?;
+    reached(call, reply.epoch).await?;
+    let mut response = started(reply)?;
+    response.extensions_mut().insert(engine);
     Ok(response)
 }
 

@@ -127,6 +127,8 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
     },
     Cluster,
+    /// `/admin/v1/cluster:setEngine`
+    SetEngine,
     /// `/admin/v1/cluster:setReplicas`
     SetReplicas,
     /// `/admin/v1/cluster:upgrade`
@@ -227,6 +229,7 @@ impl<'a> Target<'a> {
             "/readyz" => return Ok(Self::Readyz),
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
+            "/admin/v1/cluster:setEngine" => return Ok(Self::SetEngine),
             "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),

@@ -6,7 +6,7 @@ use borough_proto::diagnostics::{Diagnostics, HotKeys};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
-    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, SetReplicas,
+    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, SetEngine, SetReplicas,
 };
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
@@ -17,6 +17,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     cluster_status,
     upgrade_cluster,
     set_replicas,
+    set_engine,
     hot_keys,
     diagnostics,
     findings,
@@ -68,6 +69,16 @@ fn upgrade_cluster() {}
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
         (status = 409, response = Problem), BodyProblems, CallProblems))]
 fn set_replicas() {}
+
+/// Convert every node to a storage engine, one at a time
+///
+/// Requests continue meanwhile. Sending it again returns the same operation while that runs. It raises the data format
+/// to 4. 409 means that a node is too old, down or short of disk space, or that the other engine is being set.
+#[utoipa::path(post, path = "/admin/v1/cluster:setEngine", operation_id = "setEngine", tag = "admin", params(Timeout),
+    request_body(content = SetEngine, example = json!({"engine": "fjall"})),
+    responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
+        (status = 409, response = Problem), BodyProblems, CallProblems))]
+fn set_engine() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

@@ -79,6 +79,17 @@ impl Facts<'_> {
         let up = members.map(|info| NodeId(info.id)).filter(|&id| self.observed.is_up(id));
         up.filter_map(|id| self.observed.latest(id))
     }
+
+    /// The cluster's engine. One from an older release has not recorded it, so its replicas tell.
+    fn engine(&self) -> Option<wire::StorageEngine> {
+        match self.map.engine() {
+            _ if self.map.format < borough_proto::format::V4 => None,
+            wire::StorageEngine::Unspecified => {
+                self.reports().flat_map(|report| &report.replicas).map(wire::ReplicaReport::engine).min()
+            }
+            engine => Some(engine),
+        }
+    }
 }
 
 /// The status document with its conditions. Only the meta leader has the reports for it.
@@ -96,6 +107,7 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     if let Some(map) = &catalog.map {
         details.standby = StandbyInfo::of(map, now_ms);
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
+        details.engine = facts.engine().map(|engine| engine.name().to_owned());
         raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));
     }
     raised.sort_by_key(|found| Reverse(found.severity));

@@ -6,6 +6,7 @@ use borough_proto::http_api::NodeStatus;
 use borough_proto::{NodeId, wire};
 
 use super::Facts;
+use crate::placement::catalog::engines;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let of_report = |report: &wire::NodeReport| {
@@ -15,7 +16,19 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         let data = report.replicas.iter().filter(|replica| !replica.meta);
         conditions::of_node(&node, data.map(|replica| replica.bytes).sum())
     };
-    facts.reports().flat_map(of_report).collect()
+    let is_converting = engines::current(facts.catalog).is_some();
+    let unfinished = facts.reports().filter(|_| !is_converting).filter_map(half_converted);
+    facts.reports().flat_map(of_report).chain(unfinished).collect()
+}
+
+fn half_converted(report: &wire::NodeReport) -> Option<Condition> {
+    let first = report.replicas.first()?.engine;
+    report.replicas.iter().any(|replica| replica.engine != first).then(|| {
+        let subject = format!("node {}", report.node);
+        let message = format!("{subject} has replicas on both engines, so it needs the memory of both");
+        let remedy = "run `borough cluster set-engine fjall` or `borough cluster set-engine sled`";
+        Kind::CONVERSION_UNFINISHED.warning(subject, message, remedy)
+    })
 }
 
 pub(super) fn starting(facts: &Facts<'_>) -> Vec<Condition> {

@@ -264,6 +264,9 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
             } else if operation.kind() == OperationKind::Replicas {
                 let previous = operation.previous_replicas;
                 super::replicas::set_factor(catalog, previous);
+            } else if let Some(previous) = operation.conversion.as_ref().map(|conversion| conversion.previous)
+            {
+                super::engines::set_engine(catalog, previous);
             }
             done(true)
         }
@@ -324,8 +327,14 @@ pub(super) fn remove_node(catalog: &mut wire::Catalog, node: u64) -> wire::Catal
 pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire::CatalogReply {
     let resharding = catalog.map.as_ref().is_some_and(|map| map.running_reshard().is_some());
     let is_outdated = catalog.map.as_ref().is_some_and(|map| super::indexes::is_outdated(map, end));
+    // A node may have joined since the end was proposed.
+    let is_converting = super::engines::current(catalog).zip(catalog.map.as_ref()).is_some_and(
+        |((operation, conversion), map)| {
+            operation.id == end.operation && super::engines::left(map, conversion).next().is_some()
+        },
+    );
     let Some(operation) = operation_mut(catalog, end.operation) else { return wire::CatalogReply::default() };
-    if is_outdated || operation.moves.iter().any(is_unfinished) {
+    if is_outdated || is_converting || operation.moves.iter().any(is_unfinished) {
         return wire::CatalogReply::default();
     }
     let (id, node, drain, remove) =

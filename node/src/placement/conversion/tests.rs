@@ -1,0 +1,156 @@
+//! Conversions in the catalog and on the meta leader, with made-up reports.
+
+use std::time::Duration;
+
+use borough_proto::format;
+use borough_proto::wire::Control::{Cancel, Pause, Resume};
+use borough_proto::wire::StorageEngine::{Fjall, Sled};
+
+use super::*;
+use crate::placement::catalog::apply;
+use crate::placement::progress::status;
+
+const GIB: u64 = 1 << 30;
+
+struct Cluster {
+    catalog: wire::Catalog,
+    observed: Observed,
+}
+
+impl Cluster {
+    /// Three nodes on sled at data format 3, each with replicas of 1 and 2 GiB.
+    fn new() -> Self {
+        let observed = Observed::new(Duration::from_secs(3), Duration::from_secs(60));
+        let mut cluster = Self { catalog: wire::Catalog::default(), observed };
+        let node = Some(join(1));
+        cluster.apply(Change::Init(wire::InitCatalog { node, format: format::V3, ..Default::default() }));
+        for node in 2..=3 {
+            cluster.apply(Change::Join(join(node)));
+        }
+        (1..=3).for_each(|node| cluster.report(node, Sled, 100 * GIB, None));
+        cluster
+    }
+
+    fn apply(&mut self, change: Change) -> wire::CatalogReply {
+        apply(&mut self.catalog, wire::CatalogCommand { change: Some(change) })
+    }
+
+    fn map(&self) -> &wire::ClusterMap {
+        self.catalog.map.as_ref().unwrap()
+    }
+
+    fn report(&mut self, node: u64, engine: StorageEngine, free: u64, done: Option<u64>) {
+        let replica = |bytes| wire::ReplicaReport { bytes, engine: engine.into(), ..Default::default() };
+        self.observed.report(wire::NodeReport {
+            node,
+            replicas: vec![replica(GIB), replica(2 * GIB)],
+            disk_free_bytes: free,
+            disk_reserve_bytes: GIB,
+            conversion: done.map(|operation| wire::ConversionReport {
+                operation,
+                done: true,
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+    }
+
+    fn set(&mut self, engine: StorageEngine) -> wire::CatalogReply {
+        self.apply(Change::SetEngine(wire::SetEngine { engine: engine.into(), stamp_ms: 1 }))
+    }
+
+    fn control(&mut self, operation: u64, control: wire::Control) {
+        let reply = self
+            .apply(Change::ControlOperation(wire::ControlOperation { operation, control: control.into() }));
+        assert_eq!(reply.refused, "");
+    }
+
+    /// Takes all steps that are due, and returns whose turn it is.
+    fn turn(&mut self) -> Option<u64> {
+        while let Some(change) = next(&self.catalog, self.map(), &self.observed, 2) {
+            assert!(self.apply(change).changed);
+        }
+        self.map().converting.map(|turn| turn.node)
+    }
+
+    fn status(&self) -> OperationStatus {
+        status(&self.catalog, self.catalog.operations.last().unwrap(), &self.observed, true)
+    }
+}
+
+fn join(node: u64) -> wire::JoinRequest {
+    wire::JoinRequest {
+        incarnation: node.to_string(),
+        version: "0.4.0+f4.run".to_owned(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_starts_only_if_every_node_is_up_and_has_room() {
+    let mut cluster = Cluster::new();
+    let mut refusal = |from, to, free| {
+        cluster.report(2, from, free, None);
+        obstacle(cluster.map(), &cluster.observed, to).filter(|why| why.starts_with("node 2"))
+    };
+    assert!(
+        refusal(Sled, Fjall, 5 * GIB)
+            .unwrap()
+            .contains("needs 5.06 GiB of free disk space, but has 5.00 GiB")
+    );
+    assert!(refusal(Fjall, Sled, 10 * GIB).unwrap().contains("needs 10.56 GiB"));
+    assert_eq!([refusal(Sled, Fjall, 6 * GIB), refusal(Fjall, Sled, 11 * GIB)], [None, None]);
+    assert_eq!(refusal(Fjall, Fjall, 0), None, "it has nothing to convert");
+    cluster.observed.lose(NodeId(3));
+    assert!(obstacle(cluster.map(), &cluster.observed, Fjall).unwrap().contains("is not up"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_take_turns_also_if_they_fail_or_join_meanwhile() {
+    let mut cluster = Cluster::new();
+    let id = cluster.set(Fjall).operation;
+    assert_eq!((cluster.map().format, cluster.map().engine()), (format::V4, Fjall));
+    assert_eq!(cluster.set(Fjall).operation, id);
+    assert!(cluster.set(Sled).refused.contains("cancel it"));
+    assert_eq!(cluster.turn(), Some(1));
+
+    cluster.observed.lose(NodeId(1));
+    assert_eq!((cluster.turn(), cluster.status().waits.as_deref()), (Some(1), Some("node 1 is silent")));
+    cluster.report(1, Fjall, GIB, Some(id + 1));
+    assert_eq!(cluster.turn(), Some(1), "that report is of another operation");
+    cluster.observed.lose(NodeId(2));
+    cluster.report(1, Fjall, GIB, Some(id));
+    assert_eq!((cluster.turn(), cluster.status().waits), (Some(3), None));
+    cluster.report(3, Fjall, GIB, Some(id));
+    assert_eq!((cluster.turn(), cluster.status().waits.as_deref()), (None, Some("node 2 is silent")));
+    let shown = cluster.status();
+    assert_eq!((shown.moves_done, shown.moves_total, shown.bytes_done), (2, 3, 6 * GIB));
+
+    cluster.apply(Change::RemoveNode(wire::RemoveNode { node: 2 }));
+    let end = next(&cluster.catalog, cluster.map(), &cluster.observed, 2).unwrap();
+    cluster.apply(Change::Join(join(4)));
+    assert!(!cluster.apply(end).changed);
+    cluster.report(4, Fjall, GIB, Some(id));
+    assert_eq!(cluster.turn(), None);
+    let shown = cluster.status();
+    assert_eq!((&*shown.kind, &*shown.state, shown.moves_done, shown.moves_total), ("engine", "done", 3, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_ends_the_turn_and_cancelling_restores_the_engine() {
+    let mut cluster = Cluster::new();
+    let previous = cluster.map().engine();
+    let id = cluster.set(Fjall).operation;
+    assert_eq!(cluster.turn(), Some(1));
+    let epoch = cluster.map().epoch;
+    cluster.control(id, Pause);
+    assert_eq!((cluster.turn(), cluster.map().epoch), (None, epoch + 1));
+    cluster.control(id, Resume);
+    assert_eq!(cluster.turn(), Some(1));
+    cluster.control(id, Cancel);
+    assert_eq!((cluster.turn(), cluster.map().engine()), (None, previous));
+    assert_eq!(cluster.set(Sled).operation, id + 1);
+    cluster.apply(Change::EndOperation(wire::EndOperation { operation: id, ..Default::default() }));
+    assert_eq!(cluster.catalog.operations[0].state(), OperationState::Cancelled);
+    assert_eq!((cluster.turn(), cluster.map().engine()), (Some(1), Sled));
+}
