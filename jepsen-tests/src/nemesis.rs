@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 mod addresses;
+mod conversion;
 mod copies;
 mod damage;
 mod definitions;
@@ -70,6 +71,7 @@ pub enum Nemesis {
     Zones,
     Split,
     Reshard,
+    Convert,
     Mix,
 }
 
@@ -96,7 +98,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -132,6 +134,7 @@ impl Nemesis {
         Self::Zones,
         Self::Split,
         Self::Reshard,
+        Self::Convert,
         Self::Mix,
     ];
 
@@ -172,6 +175,7 @@ impl Nemesis {
             Self::Zones => "zones",
             Self::Split => "split",
             Self::Reshard => "reshard",
+            Self::Convert => "convert",
             Self::Mix => "mix",
         }
     }
@@ -221,10 +225,11 @@ impl Nemesis {
             Self::Zones => "three zones with uneven delays between them; one is killed or isolated",
             Self::Split => "shards are split one after another",
             Self::Reshard => "shards are split and merged in turns, sometimes with a pause or a cancel",
+            Self::Convert => "the storage engine changes back and forth, sometimes with a pause or a cancel",
             Self::Upgrade => "a rolling upgrade from --other-binary, and a rollback later",
             Self::Mix => {
                 "a random sequence of the above, except upgrade, bit-flip, clock faults, copied-directory, \
-                 new-addresses, router-links, partition-definitions and zones; ring and bridge need five nodes, \
+                 new-addresses, router-links, partition-definitions, zones and convert; ring and bridge need five nodes, \
                  disk faults need Linux"
             }
         }
@@ -273,7 +278,8 @@ impl Nemesis {
             | Self::CopiedDirectory
             | Self::NewAddresses
             | Self::Split
-            | Self::Reshard => false,
+            | Self::Reshard
+            | Self::Convert => false,
         }
     }
 
@@ -309,8 +315,9 @@ impl Nemesis {
 
     /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, the checks after
     /// operator mistakes and changed definitions assume that no other fault is active, and zones are slow for the whole run.
+    /// A conversion would leave the engine that the run is meant to test.
     fn mixes(self) -> bool {
-        !matches!(self, Self::None | Self::Mix | Self::BitFlip | Self::Zones)
+        !matches!(self, Self::None | Self::Mix | Self::BitFlip | Self::Zones | Self::Convert)
             && !matches!(self, Self::CopiedDirectory | Self::NewAddresses | Self::RouterLinks)
             && self != Self::PartitionDefinitions
             && !self.needs_clocks()
@@ -361,6 +368,7 @@ impl Nemesis {
                 | Self::PartitionDefinitions
                 | Self::Split
                 | Self::Reshard
+                | Self::Convert
         )
     }
 
@@ -399,7 +407,8 @@ impl Nemesis {
             | Self::RouterLinks
             | Self::PartitionDefinitions
             | Self::Split
-            | Self::Reshard => 1000..2000,
+            | Self::Reshard
+            | Self::Convert => 1000..2000,
         }
     }
 }

@@ -87,7 +87,7 @@ async fn delay(rng: &mut StdRng) {
 }
 
 /// A random one, because another fault may have cut one off.
-fn router(field: &Field<'_>) -> Result<Http> {
+pub(super) fn router(field: &Field<'_>) -> Result<Http> {
     field.routers().choose(&mut rand::rng()).cloned().context("no router is running")
 }
 

@@ -47,7 +47,14 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Backup => backup::check(calls),
         Workload::Combined => {
             let is_fault = |nemesis: &Nemesis| {
-                !matches!(nemesis, Nemesis::None | Nemesis::Split | Nemesis::Reshard | Nemesis::Membership)
+                !matches!(
+                    nemesis,
+                    Nemesis::None
+                        | Nemesis::Split
+                        | Nemesis::Reshard
+                        | Nemesis::Membership
+                        | Nemesis::Convert
+                )
             };
             combined::check(calls, nemeses.iter().any(is_fault))
         }

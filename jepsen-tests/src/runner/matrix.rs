@@ -11,7 +11,7 @@ const MIX_LENGTHS: u32 = 3;
 
 /// What the matrix has for each workload: every nemesis alone, two mixes whose faults overlap, and wrong clocks while leaders change:
 /// by an election among those who are cut off, and as one is killed and starts with the wall clock that it finds.
-/// Leaders are also killed during splits and merges.
+/// Leaders are also killed during splits and merges, and conversions meet kills, power loss and bit flips.
 fn rows() -> impl Iterator<Item = Vec<Nemesis>> {
     let together = [
         vec![Nemesis::Mix; 2],
@@ -19,6 +19,9 @@ fn rows() -> impl Iterator<Item = Vec<Nemesis>> {
         vec![Nemesis::ClockDrift, Nemesis::PartitionMajority],
         vec![Nemesis::Reshard, Nemesis::KillLeader],
         vec![Nemesis::Reshard, Nemesis::KillMeta],
+        vec![Nemesis::Convert, Nemesis::KillMinority],
+        vec![Nemesis::Convert, Nemesis::PowerLossAll],
+        vec![Nemesis::Convert, Nemesis::BitFlip],
     ];
     Nemesis::ALL.into_iter().map(|nemesis| vec![nemesis]).chain(together)
 }
