@@ -26,6 +26,8 @@ spec:
             - --if-absent
             - --node=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --wait=10m
+            # Only for a new cluster. An existing one changes with `borough cluster set-engine`.
+            - --engine=fjall
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
