@@ -140,6 +140,16 @@ async fn ask(http: &Http, admin: &str, query: &str, limit: Duration) -> Result<R
     serde_json::from_slice(&body).with_context(|| format!("{admin} is not a node's admin address"))
 }
 
+/// Returns once the node stops responding. Reading a large replica takes minutes, so this tells slow from hung.
+async fn unresponsive(http: &Http, admin: &str) -> Unresponsive {
+    loop {
+        sleep(PROBE_EVERY).await;
+        if let Err(error) = ask(http, admin, "", LIST_LIMIT).await {
+            return Unresponsive(format!("{error:#}"));
+        }
+    }
+}
+
 /// Collects hashes from the nodes.
 struct Hasher {
     http: Http,
@@ -187,24 +197,15 @@ impl Hasher {
         Found { shard, verdict, hashes }
     }
 
-    /// Hashing a large replica takes minutes, so the node is probed meanwhile to tell slow from hung.
     async fn hash(&self, replica: &Replica) -> Result<ContentHash> {
         let Replica { node, id, admin } = replica;
         if let Some(error) = self.unresponsive.get(node) {
             return Err(error.clone().into());
         }
-        let probe = async {
-            loop {
-                sleep(PROBE_EVERY).await;
-                if let Err(error) = ask(&self.http, admin, "", LIST_LIMIT).await {
-                    return Unresponsive(format!("{error:#}"));
-                }
-            }
-        };
         let query = format!("?hash=true&replica={id}");
         let list = tokio::select! {
             list = ask(&self.http, admin, &query, HASH_LIMIT) => list?,
-            error = probe => return Err(error.into()),
+            error = unresponsive(&self.http, admin) => return Err(error.into()),
         };
         let content = list.replicas.into_iter().find_map(|found| found.content);
         content.with_context(|| format!("{admin} returned no hash for replica {id}"))

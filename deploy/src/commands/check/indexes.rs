@@ -9,7 +9,7 @@ use borough_proto::replicas::{IndexCheck, ShardIndexCheck};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{HASH_LIMIT, PROBE_EVERY, list};
+use super::{HASH_LIMIT, PROBE_EVERY, list, unresponsive};
 use crate::cli::CheckArgs;
 use crate::commands::client;
 use crate::exit::print;
@@ -38,7 +38,9 @@ pub async fn check(args: &CheckArgs) -> Result<()> {
 async fn ask_all(http: &Http, nodes: &[NodeStatus], results: &mut Results) -> Vec<String> {
     let members = nodes.iter().filter(|node| node.state != "removed");
     let mut errors = Vec::new();
-    for (node, answer) in join_all(members.map(async |node| (node.id, ask(http, node).await))).await {
+    for (node, answer) in
+        join_all(members.map(async |node| (node.id, ask(http, node, HASH_LIMIT).await))).await
+    {
         match answer {
             Ok(check) => {
                 for shard in check.shards {
@@ -51,9 +53,15 @@ async fn ask_all(http: &Http, nodes: &[NodeStatus], results: &mut Results) -> Ve
     errors
 }
 
-async fn ask(http: &Http, node: &NodeStatus) -> Result<IndexCheck> {
-    let (admin, _) = list(http, node).await?;
-    let body = http.get(&format!("http://{admin}/debug/indexes"), HASH_LIMIT).await?;
+/// The node reads its shards one after another, and responds after the last.
+async fn ask(http: &Http, node: &NodeStatus, replica_limit: Duration) -> Result<IndexCheck> {
+    let (admin, held) = list(http, node).await?;
+    let limit = replica_limit.saturating_mul(u32::try_from(held.replicas.len().max(1)).unwrap_or(u32::MAX));
+    let url = format!("http://{admin}/debug/indexes");
+    let body = tokio::select! {
+        body = http.get(&url, limit) => body?,
+        error = unresponsive(http, &admin) => return Err(error.into()),
+    };
     serde_json::from_slice(&body).with_context(|| format!("{admin} sent an invalid report"))
 }
 
@@ -86,7 +94,29 @@ fn conclude(results: &Results, errors: &[String]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use borough_proto::replicas::{ReplicaList, ReplicaReport};
+    use tokio_util::task::TaskTracker;
+
     use super::*;
+    use crate::commands::check::tests::serve;
+
+    #[tokio::test]
+    async fn a_node_gets_time_for_each_of_its_replicas() {
+        const REPLICA_LIMIT: Duration = Duration::from_millis(50);
+        let replicas =
+            || async { Json(ReplicaList { node: 1, replicas: vec![ReplicaReport::default(); 1000] }) };
+        let indexes = || async {
+            sleep(REPLICA_LIMIT * 3).await;
+            Json(IndexCheck { shards: Vec::new() })
+        };
+        let pages =
+            Router::new().route("/debug/replicas", get(replicas)).route("/debug/indexes", get(indexes));
+        let admin_addr = serve(pages, &TaskTracker::new()).await;
+        let node = NodeStatus { id: 1, admin_addr, ..NodeStatus::default() };
+        ask(&Http::new(), &node, REPLICA_LIMIT).await.unwrap();
+    }
 
     #[test]
     fn a_problem_or_an_unchecked_shard_fails_the_check() {

@@ -65,7 +65,7 @@ async fn replicas_page(State((node, script)): State<(u64, Script)>) -> Json<Repl
     Json(ReplicaList { node, replicas: vec![report] })
 }
 
-async fn serve(app: Router, tasks: &TaskTracker) -> String {
+pub(super) async fn serve(app: Router, tasks: &TaskTracker) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tasks.spawn(async move { axum::serve(listener, app).await });
