@@ -9,10 +9,10 @@ mod cold;
 mod counters;
 #[path = "cluster/growth.rs"]
 mod growth;
+#[path = "cluster/import.rs"]
+mod import;
 #[path = "cluster/jobs.rs"]
 mod jobs;
-#[path = "cluster/large.rs"]
-mod large;
 #[path = "cluster/queries.rs"]
 mod queries;
 #[path = "cluster/recover.rs"]
@@ -87,24 +87,6 @@ enum Command {
     Jobs(jobs::Args),
     /// Latencies in round trips on three zones with a delay between them, and the share of stale reads that stay local.
     Regions(regions::Args),
-    /// More documents than the cache holds: import, zipfian reads with everything and with a part in the cache, memory, disk,
-    /// restart of a killed node.
-    Large {
-        #[arg(long, default_value_t = 1_000_000)]
-        documents: u64,
-        #[arg(long, default_value_t = 300)]
-        value_bytes: usize,
-        /// `cache-bytes` for the partly cached phase: about a tenth of the data that a node leads.
-        #[arg(long, default_value_t = 16 << 20)]
-        cache_bytes: u64,
-        #[arg(long, default_value_t = 0.99)]
-        zipf: f64,
-        /// Duration of each load, in seconds.
-        #[arg(long, default_value_t = 20.0)]
-        seconds: f64,
-        #[arg(long, default_value_t = 64)]
-        connections: usize,
-    },
     /// Import rate, uniform reads and peak memory as the data grows, then recovery from `kill -9` of all nodes.
     Growth(growth::Args),
     /// Counter updates to large documents, as a transaction and as a batch right after it.
@@ -189,19 +171,6 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
             Command::Regions(args) => Box::pin(regions::run(&cluster, args)).await?,
-            Command::Large { documents, value_bytes, cache_bytes, zipf, seconds, connections } => {
-                let load = Options {
-                    seconds: *seconds,
-                    warm_up: 0.0,
-                    connections: *connections,
-                    keys: *documents,
-                    value_bytes: *value_bytes,
-                    zipf: *zipf,
-                    preloaded: true,
-                    ..Options::default()
-                };
-                large::run(&mut cluster, &binary(args)?, load, *cache_bytes).await?;
-            }
             Command::Growth(growth) => {
                 growth::run(&mut cluster, &binary(args)?, &args.engine, growth).await?
             }

@@ -8,7 +8,7 @@ use borough::local_cluster::{CACHE_BYTES, LocalCluster, Server};
 use borough_benches::options::Options;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::{READY_WITHIN, cold, large, memory_bytes, on};
+use crate::{READY_WITHIN, cold, import, memory_bytes, on};
 
 /// Documents read after the restart: enough to reach every shard of a small cluster.
 const PROBES: u64 = 1000;
@@ -50,7 +50,7 @@ pub async fn run(cluster: &mut LocalCluster, binary: &Path, engine: &str, args: 
         let (seconds, value_bytes) = (args.seconds, args.value_bytes);
         let load = Options { keys, seconds, value_bytes, seed: step, preloaded: true, ..Options::default() };
         println!("step {step}: {keys} documents");
-        large::import_from(cluster, binary, &load, keys - args.documents).await?;
+        import::run(cluster, binary, &load, keys - args.documents).await?;
         let report = if args.cold {
             cold::measure(cluster, load).await?
         } else {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::LocalCluster;
 use borough_benches::options::Options;
 
-use crate::large;
+use crate::import;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -16,7 +16,7 @@ pub struct Args {
 }
 
 pub async fn run(cluster: &mut LocalCluster, binary: &Path, args: &Args) -> Result<()> {
-    large::import(cluster, binary, &Options { keys: args.documents, ..Options::default() }).await?;
+    import::run(cluster, binary, &Options { keys: args.documents, ..Options::default() }, 0).await?;
     for node in cluster.nodes.values_mut() {
         node.process()?.kill()?;
     }

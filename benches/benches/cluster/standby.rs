@@ -10,7 +10,7 @@ use borough_benches::options::Options;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::{READY_WITHIN, large, on};
+use crate::{READY_WITHIN, import, on};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,7 @@ pub async fn run(primary: &mut LocalCluster, binary: &Path, args: &Args) -> Resu
     let (keys, rate, seconds) = (args.documents, Some(args.rate), args.seconds);
     let load = Options { seconds, warm_up: 0.0, keys, rate, mix, preloaded: true, ..Options::default() };
     let from = &primary.router_url();
-    large::import(primary, binary, &load).await?;
+    import::run(primary, binary, &load, 0).await?;
     let built = borough(from, "index create users byNumber --field n:number --unique --wait").await?;
     println!("index build on the primary: {built:.1} s");
     borough(from, "backup run --to backup").await?;

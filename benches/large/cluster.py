@@ -1,0 +1,1 @@
+../../jepsen-tests/launch/cluster.py
