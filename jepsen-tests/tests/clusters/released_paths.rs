@@ -3,7 +3,15 @@
 
 #![expect(unused_imports, reason = "the test is that they resolve")]
 
+use borough::cli::ColumnType as _;
+use borough::cli::DecimalMark as _;
+use borough::cli::ExportArgs as _;
+use borough::cli::Format as _;
+use borough::cli::ImportArgs as _;
 use borough::cli::Secret as _;
+use borough::cli::Target as _;
+use borough::exit::print as _;
+use borough::exit::say as _;
 use borough::local_cluster as _;
 use borough::process as _;
 use borough_client::BadToken as _;
