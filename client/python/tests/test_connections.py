@@ -49,6 +49,17 @@ def test_tls_and_tokens(connect: Connect, secure: Cluster, id: str) -> None:
     assert owner.update(id, lambda user: {"n": user["n"] + 1}).data["n"] == 3
 
 
+def test_a_refused_handshake_is_not_retried_until_the_deadline(
+    connect: Connect, cluster: Cluster, secure: Cluster, caplog: pytest.LogCaptureFixture, id: str
+) -> None:
+    caplog.set_level("DEBUG", "borough")
+    for url in (secure.url, cluster.url.replace("http:", "https:")):
+        caplog.clear()
+        with pytest.raises(borough.ConnectionFailed):
+            connect(url).collection("users").get(id)
+        assert caplog.text.count("retrying in") < 3
+
+
 def test_the_environment_applies_only_without_routers(
     connect: Connect, secure: Cluster, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, id: str
 ) -> None:

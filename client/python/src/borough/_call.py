@@ -10,6 +10,7 @@ import hashlib
 import logging
 import os
 import random
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -118,6 +119,16 @@ class Broken(Exception):
         super().__init__(f"{type(cause).__name__}: {cause}" if cause else "timed out")
         self.sent = sent
         self.timed_out = cause is None or isinstance(cause, httpx.TimeoutException)
+        self.tls_refused = _is_tls_refusal(cause)
+
+
+def _is_tls_refusal(error: BaseException | None) -> bool:
+    """Whether the certificate or the protocol is wrong. The other subclasses of SSLError mean a broken connection."""
+    if error is None:
+        return False
+    # httpcore drops `__cause__`, but keeps the original error as an argument.
+    wrapped = next((argument for argument in error.args if isinstance(argument, BaseException)), error.__cause__)
+    return type(error) in (ssl.SSLError, ssl.SSLCertVerificationError) or _is_tls_refusal(wrapped)
 
 
 def backoff(failures: int, first: float = 0.02, most: float = 1.0) -> float:
@@ -177,7 +188,7 @@ class Call(Generic[R]):
 
     def broken(self, cause: Broken) -> BoroughError:
         self._settings.routers.shun(self.router)
-        self._wrong_servers += not cause.sent and "[SSL" in str(cause)
+        self._wrong_servers += not cause.sent and cause.tls_refused
         kind = errors.DeadlineExceeded if cause.timed_out else errors.ConnectionFailed
         message = f"{self.request.operation}: no response from {self.router} ({cause})"
         return kind(message, outcome="unknown" if cause.sent else "not-applied")

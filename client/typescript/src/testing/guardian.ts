@@ -33,7 +33,10 @@ const dev = spawn(binary, ["dev", "--port", "0", "--data-dir", directory, ...opt
 });
 dev.stdout.on("data", (chunk: Buffer) => process.stdout.write(chunk));
 dev.stderr.on("data", (chunk: Buffer) => process.stderr.write(chunk));
-dev.on("error", (error) => console.error(error.message));
+dev.on("error", (error: NodeJS.ErrnoException) => {
+  console.error(error.message);
+  if (error.code === "ENOENT") console.error("Install borough-server, or set BOROUGH_BIN.");
+});
 dev.on("close", () => {
   // A server that is still dying may create one more file.
   rmSync(directory, { recursive: true, force: true, maxRetries: 20 });

@@ -76,8 +76,7 @@ async function launch(binary: string, args: string[]) {
       if (ready) resolve(ready);
     });
     closed.then(() => {
-      const hint = log.includes("ENOENT") ? "Install borough-server, or set BOROUGH_BIN." : "";
-      reject(new Error(`cannot start a cluster with ${binary}: ${log}${hint}`));
+      reject(new Error(`cannot start a cluster with ${binary}: ${log}`));
     }, reject);
   });
   // A test that forgets to stop the cluster still ends.
