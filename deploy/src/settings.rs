@@ -223,7 +223,7 @@ fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
     faults
 }
 
-/// Rewords the validation library's messages as requirements.
+/// Rewords garde's messages as requirements. Its errors are only text, without the rule that failed.
 fn reword(message: &str) -> String {
     if message == "length is lower than 1" {
         return "must be set".to_owned();

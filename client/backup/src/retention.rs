@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use crate::chain::head_file;
 use crate::format::{Damage, Head};
+use crate::hinted::hinted;
 use crate::plan::Plan;
 use crate::standby::followed_cut;
 use crate::{Chain, Event, Observer, Report, Storage, age};
@@ -32,9 +33,8 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
             let mut report = Report::default();
             report.add(storage, &newest, &[], false, observer).await?;
             if let Some(damage) = report.problems.first() {
-                bail!(
-                    "old chains are kept because the newest is damaged: {damage}\nhint: run a backup with --full"
-                );
+                let cause = format!("old chains are kept because the newest is damaged: {damage}");
+                return Err(hinted(cause, "run a backup with --full"));
             }
             // A restore may have started meanwhile.
             if !is_expired(storage, &chain, keep).await? {

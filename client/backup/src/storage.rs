@@ -1,6 +1,7 @@
 //! Where backup files are kept: a directory or a bucket. Writes are atomic, and durable when they return.
 
 mod directory;
+mod failure;
 mod files;
 #[cfg(feature = "s3")]
 mod s3;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
@@ -18,6 +19,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use crate::format::{Damage, FILE_BYTES_MAX};
 use crate::{Chain, age};
+use failure::{explain, lacks_bucket};
 
 /// How to open a [`Storage`].
 #[derive(Debug, Clone, Default)]
@@ -145,9 +147,7 @@ impl Storage {
     async fn optional<T>(&self, name: &str, result: object_store::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(found) => Ok(Some(found)),
-            Err(object_store::Error::NotFound { source, .. })
-                if !source.to_string().contains("NoSuchBucket") =>
-            {
+            Err(object_store::Error::NotFound { source, .. }) if !lacks_bucket(&*source) => {
                 self.check_directory().await.map(|()| None)
             }
             Err(error) => Err(self.error("read", name, error)),
@@ -200,72 +200,9 @@ impl Storage {
     }
 }
 
-/// The cause of a storage error and its remedy.
-fn explain(verb: &str, path: &str, error: impl Into<anyhow::Error>) -> anyhow::Error {
-    use io::ErrorKind as Kind;
-    let error = error.into();
-    let cause = error.root_cause().to_string();
-    // The rest of an S3 error body can repeat the request's session token.
-    let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let code = element("Code").unwrap_or_default();
-    let kind = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
-    let remedy = match (kind, code) {
-        (Some(Kind::PermissionDenied), _) => "give this user access to the directory",
-        (Some(Kind::ReadOnlyFilesystem), _) => "mount the file system read-write",
-        (Some(Kind::StorageFull | Kind::QuotaExceeded), _) => FULL,
-        (Some(Kind::NotFound), _) => "check the path, and that its disk is mounted",
-        (Some(Kind::AlreadyExists | Kind::NotADirectory), _) => "the location must be a directory",
-        (_, "NoSuchBucket") => "create the bucket, or check its name and the endpoint",
-        (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken") => {
-            "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
-        }
-        (_, "RequestTimeTooSkewed") => "correct this machine's clock",
-        _ if code.contains("Quota") || code.contains("Full") || cause.contains("507 Insufficient") => FULL,
-        _ if cause.contains("Content-MD5") || code == "MissingContentMD5" => {
-            "set AWS_CHECKSUM_ALGORITHM=sha256, which buckets with Object Lock need"
-        }
-        _ if cause.starts_with("the proxy") || cause.contains("407 Proxy") => {
-            "check the proxy in HTTPS_PROXY, HTTP_PROXY or AWS_PROXY_URL, or add the server to NO_PROXY"
-        }
-        _ if cause.contains("403 Forbidden") => {
-            "allow these credentials to list, get, put and delete objects there"
-        }
-        _ if cause.contains("region") => "set AWS_REGION to the bucket's region",
-        _ if cause.contains("certificate") => "to trust a private CA, set AWS_CA_BUNDLE to its PEM file",
-        _ if !code.is_empty() => {
-            "the server refused the request; look up this error code in its documentation"
-        }
-        _ if path.starts_with("s3://") => "check the endpoint, and that the server is running",
-        _ => "check the disk",
-    };
-    let summary = match code {
-        "" => cause.clone(),
-        code => format!("{code}: {}", element("Message").unwrap_or_default()),
-    };
-    anyhow!("cannot {verb} {path}: {summary:.300}\nhint: {remedy}")
-}
-
-const FULL: &str = "free some space or raise the quota; the backup then resumes where it stopped";
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn errors_have_a_cause_and_a_remedy() {
-        let s3 = |status: &str, code: &str| anyhow!("{status}: <Code>{code}</Code><Token>secret</Token>");
-        for (error, cause, remedy) in [
-            (io::Error::from_raw_os_error(13).into(), "Permission denied", "give this user access"),
-            (io::Error::from_raw_os_error(28).into(), "No space", "free some space"),
-            (s3("403 Forbidden", "AccessDenied"), "AccessDenied", "allow these credentials"),
-            (s3("403 Forbidden", "QuotaExceeded"), "QuotaExceeded", "raise the quota"),
-            (s3("400 Bad Request", "MissingContentMD5"), "MissingContentMD5", "AWS_CHECKSUM_ALGORITHM"),
-            (s3("501 Not Implemented", "NotImplemented"), "NotImplemented", "the server refused"),
-        ] {
-            let text = explain("write", "x", error).to_string();
-            assert!(text.contains(cause) && text.contains(remedy) && !text.contains("secret"), "{text}");
-        }
-    }
 
     #[tokio::test]
     async fn spellings_name_one_directory_which_is_not_recreated_after_it_vanishes() {

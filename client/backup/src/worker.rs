@@ -9,12 +9,13 @@ mod pages;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::V3;
 
 use crate::chain::{CUTS_MAX, head_file};
 use crate::format::{Damage, Head};
+use crate::hinted::hinted;
 use crate::{Chain, CutSummary, Event, Observer, Storage, age, now_ms, retention};
 use lease::Lease;
 pub use pages::Part;
@@ -143,10 +144,11 @@ impl<'a> Worker<'a> {
         }
         let chain = Box::pin(self.start_chain()).await?;
         match Box::pin(self.add_cut(&chain)).await {
-            Err(error) if is_lost(&error) => bail!(
-                "the cluster dropped changes made during the full backup\nhint: run it again; unless a restore \
-                 ended meanwhile, first raise limits.changes-held-bytes-max or share the work with --part"
-            ),
+            Err(error) if is_lost(&error) => Err(hinted(
+                "the cluster dropped changes made during the full backup",
+                "run it again; unless a restore ended meanwhile, first raise limits.changes-held-bytes-max or share \
+                 the work with --part",
+            )),
             result => result,
         }
     }
@@ -159,10 +161,15 @@ impl<'a> Worker<'a> {
             // Otherwise an empty replacement cluster would bury, and with --keep delete, the backup that it needs.
             ensure!(
                 head.deleted || head.cluster == map.cluster_id(),
-                "{} holds backups of cluster {}, but this is cluster {}\nhint: give each cluster its own directory or prefix",
-                self.storage,
-                head.cluster,
-                map.cluster_id()
+                hinted(
+                    format!(
+                        "{} holds backups of cluster {}, but this is cluster {}",
+                        self.storage,
+                        head.cluster,
+                        map.cluster_id()
+                    ),
+                    "give each cluster its own directory or prefix"
+                )
             );
         }
         Ok(newest)

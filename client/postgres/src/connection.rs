@@ -80,7 +80,7 @@ impl Database {
             }
         }
         causes.dedup();
-        if causes.iter().any(|cause| cause.ends_with("password missing")) {
+        if causes.iter().any(|cause| lacks_password(cause)) {
             causes.push("set PGPASSWORD, or add the password to ~/.pgpass".to_owned());
         }
         Err(anyhow!("cannot connect to {self}: {}", causes.join("; ")))
@@ -104,6 +104,11 @@ impl Database {
         client.batch_execute(SESSION).await?;
         Ok(client)
     }
+}
+
+/// The driver's error for this has no code, and its kind is private, so only its text tells.
+fn lacks_password(cause: &str) -> bool {
+    cause.ends_with("password missing")
 }
 
 fn servers(settings: &Settings) -> Result<Vec<Server>> {

@@ -113,9 +113,8 @@ async fn run_once(worker: &mut Worker<'_>, connection: &Connection) -> Result<()
 
 /// If the cluster does not hear of the failure, it still notices that its newest backup grows old.
 async fn report_failure(connection: &Connection, error: &anyhow::Error) {
-    let text = format!("{error:#}");
-    let reason = text.split_once("\nhint: ").map_or(&*text, |(reason, _)| reason);
-    drop(timeout(REPORT_MAX, Box::pin(connection.client.report_failure(reason))).await);
+    let reason = borough_backup::without_hint(error);
+    drop(timeout(REPORT_MAX, Box::pin(connection.client.report_failure(&reason))).await);
 }
 
 async fn repeat(

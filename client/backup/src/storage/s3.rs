@@ -24,6 +24,7 @@ mod proxy;
 mod tests;
 
 use proxy::Proxies;
+pub use proxy::ProxyFailed;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);

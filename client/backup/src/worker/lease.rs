@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::sha256;
+use crate::hinted::hinted;
 use crate::{Event, Observer, Storage};
 
 const TTL: Duration = Duration::from_secs(15);
@@ -54,7 +55,7 @@ impl<'a> Lease<'a> {
             match self.renew().await {
                 Err(BackupError::Refused(_)) if Instant::now() < deadline => {}
                 Err(BackupError::Refused(why)) => {
-                    bail!("{why}\nhint: wait for the other backup to finish, or stop it")
+                    return Err(hinted(why, "wait for the other backup to finish, or stop it"));
                 }
                 result => return Ok(result?),
             }

@@ -286,13 +286,18 @@ fn content(key: &Key, json: String) -> Result<Box<RawValue>> {
     );
     ensure!(json.len() <= DOCUMENT_BYTES_MAX, "its JSON is larger than 1 MiB");
     match document::inspect(json.as_bytes()) {
-        Err(DocumentError::Malformed { reason, .. }) if reason.contains("number out of range") => bail!(
+        Err(DocumentError::Malformed { reason, .. }) if is_number_too_large(&reason) => bail!(
             "a number's magnitude is above 1.8e308. List its column in the plan's `strings`, \
              or change the number if it is inside an array or JSON"
         ),
         other => drop(other?),
     }
     Ok(RawValue::from_string(json)?)
+}
+
+/// serde_json reports this as a syntax error like any other, so only its text tells.
+fn is_number_too_large(reason: &str) -> bool {
+    reason.contains("number out of range")
 }
 
 fn fields(mapping: &Mapping, shape: &Shape) -> Result<String> {

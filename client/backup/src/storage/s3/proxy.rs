@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures::future::BoxFuture;
 use http::header::PROXY_AUTHORIZATION;
 use http::uri::Scheme;
@@ -81,9 +81,16 @@ fn is_plain(url: &Uri) -> bool {
 }
 
 /// One message without a source, because storage errors show only their innermost cause.
-fn failed(error: impl Into<anyhow::Error>) -> anyhow::Error {
-    anyhow!("the proxy failed: {:#}", error.into())
+#[derive(Debug, thiserror::Error)]
+#[error("the proxy failed: {0:#}")]
+pub struct ProxyFailed(anyhow::Error);
+
+fn failed(error: impl Into<anyhow::Error>) -> ProxyFailed {
+    ProxyFailed(error.into())
 }
+
+/// Not `anyhow::Error`, which hides an error's type once it is boxed.
+type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, Clone)]
 pub struct Connector {
@@ -92,7 +99,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    async fn connect(self, url: Uri) -> Result<TokioIo<Stream>> {
+    async fn connect(self, url: Uri) -> Result<TokioIo<Stream>, Cause> {
         let (tcp, forwards) = match self.proxies.choose(&url) {
             None => (self.tcp.oneshot(url).await?, false),
             Some(proxy) if is_plain(&url) => {
@@ -112,10 +119,10 @@ impl Connector {
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Stream>;
-    type Error = anyhow::Error;
-    type Future = BoxFuture<'static, Result<Self::Response>>;
+    type Error = Cause;
+    type Future = BoxFuture<'static, Result<Self::Response, Cause>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Cause>> {
         Poll::Ready(Ok(()))
     }
 

@@ -106,3 +106,16 @@ async fn deletes_are_plain_requests_and_go_through_the_proxy() {
         assert_eq!(head.contains("proxy-authorization: basic ytpi"), !setting.is_empty(), "{head}");
     }
 }
+
+#[tokio::test]
+async fn a_refused_tunnel_is_blamed_on_the_proxy() {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = proxy.local_addr().unwrap();
+    let endpoint = format!("https://{address}");
+    let http =
+        Http::new(&variables("AWS_", &format!("PROXY_URL=http://{address}")), Some(&endpoint)).unwrap();
+    let request = http::Request::get(&endpoint).body(HttpRequestBody::empty()).unwrap();
+    let (sent, _) = tokio::join!(http.send(request), answer(&proxy, "502 Bad Gateway"));
+    let text = crate::storage::explain("read", "s3://bucket/x", sent.unwrap_err()).to_string();
+    assert!(text.contains("the proxy failed") && text.contains("NO_PROXY"), "{text}");
+}
