@@ -67,7 +67,7 @@ struct Common {
     /// Another build of borough for the `upgrade` nemesis (default: JEPSEN_OTHER_BIN). See jepsen-tests/other-build
     #[arg(long, value_name = "FILE")]
     other_binary: Option<PathBuf>,
-    /// Enable a planted bug on all nodes to test the harness. Needs the `defects` feature; see node/src/fault/defect.rs
+    /// Enable a planted bug on all nodes to test the harness. Needs the `defects` feature; see node/storage/src/fault/defect.rs
     #[arg(long, value_name = "NAME")]
     defect: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! The harness finds what it is there to find: nodes that break a rule on purpose do not pass.
 //!
-//! The binary has the defects built in (the feature `defects`, node/src/fault/defect.rs), and each run tells all nodes to have one.
+//! The binary has the defects built in (the feature `defects`, node/storage/src/fault/defect.rs), and each run tells all nodes to have one.
 //! Whether a fault meets a call in the moment that shows it is chance, so a defect has a few seeds to show itself.
 
 use std::time::Duration;

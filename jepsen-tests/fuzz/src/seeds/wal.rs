@@ -3,7 +3,7 @@
 use super::Seed;
 use crate::input::Output;
 
-const GOLDEN: &str = include_str!("../../../../node/src/wal/tests/golden_segment.hex");
+const GOLDEN: &str = include_str!("../../../../node/storage/src/wal/tests/golden_segment.hex");
 
 fn golden() -> Vec<u8> {
     let digits: Vec<u8> = GOLDEN.chars().filter_map(|digit| u8::try_from(digit.to_digit(16)?).ok()).collect();

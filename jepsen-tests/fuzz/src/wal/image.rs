@@ -1,4 +1,4 @@
-//! Writes the files of a log by its documented format (`node/src/wal`), apart from the code that is tested: with checksums
+//! Writes the files of a log by its documented format (`node/storage/src/wal`), apart from the code that is tested: with checksums
 //! that hold, so that what is wrong beyond them gets as far as it can.
 
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use borough_proto::ReplicaId;
 use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 
-/// The first byte of documents' keys, see `node/src/state/mod.rs`.
+/// The first byte of documents' keys, see `node/state/src/lib.rs`.
 const DOCUMENT: &[u8] = b"d";
 const BEHIND_DOCUMENTS: &[u8] = b"e";
 

@@ -70,7 +70,9 @@ fn configuration_examples_load() -> Result<()> {
 fn every_metric_is_documented() -> Result<()> {
     let root = root()?;
     let mut actual = BTreeSet::new();
-    let mut paths = vec![root.join("node/src"), root.join("router/src"), root.join("proto/src")];
+    let mut paths = Vec::from(
+        ["node", "node/state", "node/storage", "router", "proto"].map(|dir| root.join(dir).join("src")),
+    );
     while let Some(path) = paths.pop() {
         if path.file_stem().is_some_and(|stem| stem == "tests") {
             continue;
@@ -85,6 +87,8 @@ fn every_metric_is_documented() -> Result<()> {
     }
     // Only test builds have it.
     actual.remove("borough_overtaken_messages_total");
+    // The target of log lines.
+    actual.remove("borough_node");
     compare(&metric_names(&fs::read_to_string(root.join("docs/operate/monitoring.md"))?, '`'), &actual)
 }
 

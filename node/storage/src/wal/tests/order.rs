@@ -201,7 +201,7 @@ fn a_closed_log_and_a_removed_replica_refuse() {
 
 /// A benchmark. As in a node, submitters are tasks on a few threads. Each thread drives 32 of them, and each
 /// submits its next record when the previous one completes.
-/// `cargo test --release -p borough-node -- --ignored --nocapture throughput`
+/// `cargo test --release -p borough-storage -- --ignored --nocapture throughput`
 #[test]
 #[ignore = "a measurement"]
 fn throughput_of_64_submitters() {
