@@ -76,7 +76,13 @@ async fn run(
         Phase::Close => close(&leader, attempt, hold_max).await?,
         Phase::Report => {
             planted::delay_report(id, hold_max).await;
+            let drained = group.barrier.drained(attempt).map_or(0, |(_, index)| index);
             let (applied, header) = (group.state.settle().await, leader.machine().header());
+            // Confirm vouches only for the entries after the barrier's, so the position must include all before it (I15).
+            assert!(
+                applied >= drained,
+                "shard {id} reports entry {applied}, before its barrier at {drained}"
+            );
             // A sealed shard's log goes on, but its positions belong to its successors.
             if header.is_closed() {
                 return Err(Refusal::Sealed);

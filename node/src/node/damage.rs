@@ -104,6 +104,7 @@ impl Node {
         first: Option<NodeId>,
         epoch: u64,
     ) -> Result<(), OpenError> {
+        assert!(!self.groups.is_set_aside(replica), "{replica} of {group} would serve while it is set aside");
         match self.open(group, replica, first, epoch).await {
             Err(error) if error.is_damage() => {
                 self.record_damage(replica, &error.to_string());

@@ -462,6 +462,7 @@ impl Groups {
     /// [`OpenError`] from the engine; the replica's log is removed anyway.
     pub async fn remove(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
         let Some(group) = self.replica(replica) else { return Ok(()) };
+        assert!(!self.is_set_aside(replica), "{replica} is set aside, and must be kept until it is replaced");
         self.stop(&group).await;
         drop(group);
         self.delete(replica).await
@@ -484,6 +485,8 @@ impl Groups {
 
     /// Deletes the log and the spaces of a replica that does not run.
     pub(crate) async fn delete(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
+        // It would go on voting without the log that remembers its votes (I17).
+        assert!(self.voter(replica).is_none(), "{replica} is deleted while it runs");
         self.forget_log(replica).await?;
         self.set_aside.lock().remove(&replica);
         let groups = Arc::clone(self);

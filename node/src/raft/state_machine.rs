@@ -334,6 +334,8 @@ impl ReplicaState {
     /// Starts a point-in-time scan of the applied state, and returns it with its position. Writes continue
     /// meanwhile.
     pub fn begin_scan(&self) -> (PointInTime, SnapshotMeta) {
+        // A snapshot of a witness would replace an intact copy with an empty one (I17).
+        assert!(!self.is_witness(), "{} is a witness, and has no data to scan", self.id);
         let position = self.position.lock();
         let scan = self.space.load().space.begin_scan(self.overlay_bytes_max);
         (scan, SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() })

@@ -148,15 +148,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// [`StoreError`] of the engine, or `Damaged`. The batch is then unusable and must be dropped.
     ///
     /// # Panics
-    /// If `index` is not above the previous one.
+    /// If `index` is not above the previous one, or a bug breaks an invariant.
     pub fn apply(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         assert!(!self.loaded || index > self.entry, "entry {index} is applied after entry {}", self.entry);
-        let before = self.header.monotonic();
+        let before = self.header;
         let reply = self.apply_entry(index, command)?;
-        for ((name, before), (_, after)) in before.into_iter().zip(self.header.monotonic()) {
-            assert!(after >= before, "entry {index} lowered {name} from {before} to {after}");
-        }
-        assert!(!self.overlay.in_unit, "entry {index} left a unit open");
+        self.check_invariants(&before, command);
         Ok(reply)
     }
 

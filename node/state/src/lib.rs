@@ -48,6 +48,7 @@ mod emptied;
 mod expire;
 pub mod index;
 pub mod install;
+mod invariants;
 mod keys;
 mod merge;
 mod operation;

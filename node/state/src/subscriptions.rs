@@ -177,6 +177,13 @@ impl Queue {
         self.extra_bytes = self.extra_bytes.min(self.bytes);
     }
 
+    /// Whether its counters agree with each other.
+    fn is_consistent(&self) -> bool {
+        self.delivered.max(self.listed).max(self.queued_jobs) <= self.events
+            && self.extra_bytes <= self.bytes
+            && (self.bytes == 0 || self.events > 0 || self.waiting > 0)
+    }
+
     fn decode_entry(&self, bytes: Bytes) -> Result<Entry, StoreError> {
         let entry = Entry::decode(bytes).map_err(|error| damaged("subscription entry", &error))?;
         Ok(if entry.lease < self.seek_position { entry.undelivered() } else { entry })
@@ -420,6 +427,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn store_queue(&mut self, mut queue: Queue) {
+        debug_assert!(queue.is_consistent(), "entry {} left wrong counters: {queue:?}", self.entry);
         queue.version = self.entry;
         self.header.has_tables = true;
         self.overlay.put(key(QUEUE, queue.info.id, 0, 0), queue.encode_to_vec().into());

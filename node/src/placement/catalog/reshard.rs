@@ -129,11 +129,17 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
 
 fn commit(map: &mut wire::ClusterMap, operations: &mut [wire::Operation], mut reshard: wire::Reshard) {
     let ids: Vec<_> = reshard.sources.iter().map(|info| info.id).collect();
+    let was_partitioned = is_partition(&map.shards);
     // Their replicas may have moved since the start.
     reshard.sources = map.shards.extract_if(.., |info| ids.contains(&info.id)).collect();
     map.shards
         .extend(reshard.targets.iter().map(|info| wire::ShardInfo { epoch: info.epoch + 1, ..info.clone() }));
     map.shards.sort_by_key(|info| info.first);
+    debug_assert!(
+        is_partition(&map.shards) || !was_partitioned,
+        "{reshard:?} left a hash without a shard, or with two: {:?}",
+        map.shards
+    );
     for step in
         operations.iter_mut().flat_map(|operation| &mut operation.moves).filter(|step| is_unfinished(step))
     {
@@ -142,6 +148,14 @@ fn commit(map: &mut wire::ClusterMap, operations: &mut [wire::Operation], mut re
         }
     }
     map.resharding.get_or_insert_default().finished.push(reshard);
+}
+
+/// Whether each hash has exactly one of `shards`, which are in order (I16).
+fn is_partition(shards: &[wire::ShardInfo]) -> bool {
+    let follow = |next: u128, info: &wire::ShardInfo| {
+        (u128::from(info.first) == next).then_some(u128::from(info.last) + 1)
+    };
+    shards.iter().try_fold(0, follow) == Some(1 << u64::BITS)
 }
 
 fn forget(catalog: &mut wire::Catalog, id: u64) -> Option<wire::CatalogReply> {

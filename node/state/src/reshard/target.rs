@@ -9,7 +9,7 @@ use crate::fault::defect::{self, Defect};
 use crate::index::Index;
 use crate::record::Record;
 use crate::store::StoreError;
-use crate::{Apply, View, keys};
+use crate::{Apply, SLOT_MAX, View, keys};
 
 fn cursor_key(source: u32) -> Bytes {
     keys::scoped(keys::COPY_CURSOR, source, &[])
@@ -84,6 +84,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.inherit_changes(hashes, &finish.sources)?;
         self.inherit_queues(hashes, &finish.sources)?;
         self.header.set_phase(Phase::Idle);
+        finish.sources.iter().for_each(|source| self.assert_starts_above(source));
         Ok(())
+    }
+
+    /// Readers of changes and holders of versions continue from the source's (I16).
+    fn assert_starts_above(&self, source: &wire::SealedSource) {
+        // Log indexes, because the positions of a malformed source could overflow.
+        let own = (self.entry.saturating_add(self.header.lift), self.header.time_ms);
+        let theirs = (source.position >> SLOT_MAX.count_ones(), source.time_ms);
+        assert!(
+            (own.0 > theirs.0 && own.1 >= theirs.1) || defect::planted().is_some(),
+            "a target starts at the lifted index and time {own:?}, but its source ended at {theirs:?}"
+        );
     }
 }
