@@ -11,7 +11,7 @@ mod processes;
 #[cfg(test)]
 mod tests;
 
-/// In the errors of a router that cannot connect for this reason. Without a map it can serve no diagnostics.
+/// Routers of every release say this in the same words; see [`blames_expired_certificate`].
 pub(crate) const NODE_CERTIFICATE_EXPIRED: &str = "the node's certificate has expired";
 /// The checks that follow from the status document of any release.
 const STATUS_CHECKS: [&str; 5] = ["nodes", "shards", "redundancy", "zones", "operations"];
@@ -86,6 +86,12 @@ impl Evidence {
     }
 }
 
+/// Whether a router failed because node certificates have expired. Without a map it serves no diagnostics, and the
+/// problem that released routers send instead names the cause only in its detail.
+fn blames_expired_certificate(error: &str) -> bool {
+    error.contains(NODE_CERTIFICATE_EXPIRED)
+}
+
 impl Report {
     /// Starts a check. The findings that follow belong to it.
     pub fn check(&mut self, check: &str) {
@@ -152,7 +158,7 @@ impl Report {
 
     fn check_evidence(&mut self, evidence: &Evidence) {
         let errors = [evidence.status.as_ref().err(), evidence.diagnostics.as_ref().err()];
-        let has_expired = errors.into_iter().flatten().any(|error| error.contains(NODE_CERTIFICATE_EXPIRED));
+        let has_expired = errors.into_iter().flatten().any(|error| blames_expired_certificate(error));
         match (&evidence.status, &evidence.diagnostics) {
             (Err(_), _) if has_expired => self.add(
                 Level::Error,

@@ -12,13 +12,14 @@ use tokio::time::Instant;
 use wire::catalog_command::Change;
 
 use super::meta_leader::propose_local;
-use super::reconfigure::reconfigure;
+use super::reconfigure::{reconfigure, wait_of};
 use crate::clock::now_ms;
 use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Step};
 use crate::placement::{builds, conversion};
+use crate::raft::Wait;
 
 const TICK: Duration = Duration::from_millis(200);
 /// The tick while replicas of empty shards are added. They have no data to copy, so they mostly wait for ticks.
@@ -297,7 +298,7 @@ fn switch(
                 record(&driver, done).await;
                 crash::reached(if of_catalog { "catalog-change-recorded" } else { "change-recorded" });
             }
-            Err(why) => driver.observed.lock().waits(operation, position, Some(why)),
+            Err(wait) => driver.observed.lock().record_wait(operation, position, wait),
         }
     });
 }
@@ -307,7 +308,9 @@ fn ask(node: &Arc<Node>, busy: &Arc<Busy>, request: wire::ReconfigureRequest) {
     let driver = Arc::clone(node);
     let group = GroupId(request.group);
     work(node, busy, group, async move {
-        if let Err(waits) = ask_leader(&driver, group, replica_nodes(&driver, group), request).await {
+        if let Err(Wait { reason: waits, .. }) =
+            ask_leader(&driver, group, replica_nodes(&driver, group), request).await
+        {
             tracing::debug!(%group, %waits, "leadership transfer or membership change did not complete");
         }
     });
@@ -348,13 +351,13 @@ async fn ask_leader(
     group: GroupId,
     mut nodes: Vec<NodeId>,
     request: wire::ReconfigureRequest,
-) -> Result<(), String> {
+) -> Result<(), Wait> {
     let leader = match group.shard() {
         Some(shard) => node.observed.lock().leader(shard),
         None => Some(node.node_id()),
     };
     nodes.sort_by_key(|&candidate| Some(candidate) != leader);
-    let mut waits = "the group has no leader".to_owned();
+    let mut wait = Wait::from("the group has no leader");
     for candidate in nodes {
         let reply = if candidate == node.node_id() {
             reconfigure(node, request.clone()).await
@@ -364,7 +367,7 @@ async fn ask_leader(
             match client.reconfigure(request.clone()).await {
                 Ok(reply) => reply.into_inner(),
                 Err(status) => {
-                    status.message().clone_into(&mut waits);
+                    wait = status.message().into();
                     continue;
                 }
             }
@@ -372,10 +375,11 @@ async fn ask_leader(
         if reply.done {
             return Ok(());
         }
-        waits = reply.waits;
-        if reply.leader_node == candidate.get() {
+        let leads = reply.leader_node == candidate.get();
+        wait = wait_of(reply);
+        if leads {
             break;
         }
     }
-    Err(waits)
+    Err(wait)
 }

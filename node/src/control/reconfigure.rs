@@ -9,7 +9,7 @@ use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
 use crate::clock::now_ms;
 use crate::node::Node;
-use crate::raft::{Group, proposal};
+use crate::raft::{CATCHING_UP, Group, Wait, proposal};
 
 /// How long the replicas that would remain get to acknowledge an entry.
 const PROBE_MAX: Duration = Duration::from_secs(2);
@@ -21,6 +21,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         done: false,
         waits,
         leader_node: leader.map_or(0, NodeId::get),
+        catching_up: Some(false),
     };
     let Some(group) = replica_of(node, GroupId(request.group)) else {
         return waits(format!("no replica of group {} here", request.group), None);
@@ -61,8 +62,11 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         if drops && voters.keys().copied().all(is_damaged) {
             return waits("all replicas that would remain are damaged".to_owned(), Some(node.node_id()));
         }
-        if let Err(reason) = group.reconfigure(&voters).await {
-            return waits(reason, Some(node.node_id()));
+        if let Err(Wait { reason, catching_up }) = group.step_towards(&voters).await {
+            return wire::ReconfigureReply {
+                catching_up: Some(catching_up),
+                ..waits(reason, Some(node.node_id()))
+            };
         }
         // This replica remains and has applied the new membership, so it is the copy to vouch for.
         if drops && is_damaged(group.replica) {
@@ -75,7 +79,14 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
     {
         return waits(reason, Some(node.node_id()));
     }
-    wire::ReconfigureReply { done: true, waits: String::new(), leader_node: node.node_id().get() }
+    wire::ReconfigureReply { done: true, leader_node: node.node_id().get(), ..Default::default() }
+}
+
+/// What a reply that is not `done` waits for.
+pub(super) fn wait_of(reply: wire::ReconfigureReply) -> Wait {
+    // Nodes before release 0.4 say it only in words.
+    let catching_up = reply.catching_up.unwrap_or_else(|| reply.waits.starts_with(CATCHING_UP));
+    Wait { reason: reply.waits, catching_up }
 }
 
 /// A witness changes the members only as the last voter, because nobody else can bring an intact replica back.
@@ -112,6 +123,19 @@ mod tests {
 
     use super::*;
     use crate::shard::tests::Alone;
+
+    #[test]
+    fn the_words_of_a_reply_count_only_if_it_is_from_an_older_node() {
+        for (waits, catching_up, expected) in [
+            ("reworded", Some(true), true),
+            ("catching up: replica r9", Some(false), false),
+            ("catching up: replica r9", None, true),
+            ("this replica does not lead", None, false),
+        ] {
+            let reply = wire::ReconfigureReply { waits: waits.to_owned(), catching_up, ..Default::default() };
+            assert_eq!(wait_of(reply).catching_up, expected, "{waits}, {catching_up:?}");
+        }
+    }
 
     /// The new replica of a move is the only voter, and the map still lists the old one.
     #[tokio::test(start_paused = true)]

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::event_log::EventLog;
 use super::plan::Outlook;
+use crate::raft::Wait;
 use disk_space::DiskSpace;
 
 mod disk_space;
@@ -80,7 +81,7 @@ pub struct Observed {
     disk_space: DiskSpace,
     leader_zones: Vec<String>,
     /// Why a move (operation, position) waits.
-    waits: BTreeMap<(u64, u32), String>,
+    waits: BTreeMap<(u64, u32), Wait>,
     /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
     /// The latest report of each node that is opening its data directory. They outlive the term.
@@ -301,9 +302,13 @@ impl Observed {
     /// Records why a move of an operation is waiting, or that it is not.
     pub fn waits(&mut self, operation: u64, position: u32, why: Option<String>) {
         match why {
-            Some(why) => self.waits.insert((operation, position), why),
-            None => self.waits.remove(&(operation, position)),
-        };
+            Some(why) => self.record_wait(operation, position, why.into()),
+            None => drop(self.waits.remove(&(operation, position))),
+        }
+    }
+
+    pub(crate) fn record_wait(&mut self, operation: u64, position: u32, wait: Wait) {
+        self.waits.insert((operation, position), wait);
     }
 
     /// Records the totals of the running operations.
@@ -323,7 +328,11 @@ impl Observed {
 
     /// Why a move of an operation waits, if it does.
     pub fn waiting(&self, operation: u64, position: u32) -> Option<&str> {
-        self.waits.get(&(operation, position)).map(String::as_str)
+        self.wait(operation, position).map(|wait| wait.reason.as_str())
+    }
+
+    pub(crate) fn wait(&self, operation: u64, position: u32) -> Option<&Wait> {
+        self.waits.get(&(operation, position))
     }
 
     /// Backdates a node's last report so that it counts as down.

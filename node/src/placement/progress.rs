@@ -9,7 +9,7 @@ use borough_proto::{GroupId, NodeId};
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::observe::Observed;
 use super::plan;
-use crate::raft::CATCHING_UP;
+use crate::raft::Wait;
 
 /// The reason shown for an operation whose next moves are not known yet.
 const PLANNED: &str = "its moves are being planned";
@@ -56,7 +56,9 @@ pub fn status(
         _ => 0,
     };
     let moves = plan::listed(operation).map(|(position, step)| MoveStatus {
-        waits: waiting(observed, operation, position, step).filter(|_| is_unfinished(step)),
+        waits: waiting(observed, operation, position, step)
+            .filter(|_| is_unfinished(step))
+            .map(|wait| wait.reason),
         ..move_status(step)
     });
     let kind = match operation.kind() {
@@ -151,12 +153,10 @@ fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &
         });
     }
     // The operation is progressing as long as one of its moves is not waiting.
-    let reasons: Option<Vec<String>> = unfinished
-        .map(|(position, step)| {
-            waiting(observed, operation, position, step).filter(|why| !why.starts_with(CATCHING_UP))
-        })
+    let reasons: Option<Vec<Wait>> = unfinished
+        .map(|(position, step)| waiting(observed, operation, position, step).filter(|wait| !wait.catching_up))
         .collect();
-    reasons.and_then(|reasons| reasons.into_iter().next())
+    reasons.and_then(|reasons| reasons.into_iter().next()).map(|wait| wait.reason)
 }
 
 /// Why a move is waiting. If its node is silent, that is reported instead of the replica's lag, which cannot
@@ -166,19 +166,19 @@ fn waiting(
     operation: &wire::Operation,
     position: u32,
     step: &wire::Move,
-) -> Option<String> {
+) -> Option<Wait> {
     let awaited = match step.step() {
         MoveStep::Copying => step.to,
         MoveStep::Undoing => step.from,
         _ => 0,
     };
     if awaited != 0 && !observed.is_up(NodeId(awaited)) {
-        return Some(format!("node {awaited} is silent"));
+        return Some(format!("node {awaited} is silent").into());
     }
     if step.step() == MoveStep::Copying && observed.is_full(NodeId(step.to)) {
-        return Some(format!("the disk of node {} is full", step.to));
+        return Some(format!("the disk of node {} is full", step.to).into());
     }
-    observed.waiting(operation.id, position).map(str::to_owned)
+    observed.wait(operation.id, position).cloned()
 }
 
 /// What a rebalance would do now.
@@ -271,8 +271,8 @@ mod tests {
             ..Default::default()
         };
         observed.lead(1).report(wire::NodeReport { node: 4, ..Default::default() });
-        let catching_up = format!("{CATCHING_UP}replica r9 is at entry 116 of 832");
-        observed.waits(7, 0, Some(catching_up.clone()));
+        let catching_up = "replica r9 is at entry 116 of 832".to_owned();
+        observed.record_wait(7, 0, Wait { reason: catching_up.clone(), catching_up: true });
         let told = |observed: &Observed| {
             let told = status(&catalog, &operation, observed, true);
             (told.waits, told.moves.unwrap_or_default().pop().and_then(|step| step.waits))

@@ -26,6 +26,7 @@ mod members;
 mod messages;
 mod reads;
 
+pub(crate) use members::Wait;
 pub use members::{CATCHING_UP, CAUGHT_UP_LAG_MAX};
 #[cfg(test)]
 pub(super) use reads::holds;

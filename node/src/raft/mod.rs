@@ -36,6 +36,7 @@ mod validate;
 
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::Scrub;
+pub(crate) use group::Wait;
 pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};

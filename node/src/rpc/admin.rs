@@ -61,21 +61,22 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
     let node = &admin.node;
     let behind = node.behind.lock().len();
     let catching_up = format!("the node is catching up; replicas behind: {behind}");
-    let reason = if node.leaving.load(Ordering::Relaxed) {
-        "the node is leaving"
+    let obstacle = if node.leaving.load(Ordering::Relaxed) {
+        Some("the node is leaving")
     } else if node.identity.get().is_none() {
-        "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
+        Some("the node has not joined a cluster: run `borough cluster init`, or start it with --join")
     } else if !node.ready.load(Ordering::Relaxed) {
-        "the node is starting"
+        Some("the node is starting")
     } else if behind > 0 {
-        &catching_up
+        Some(catching_up.as_str())
     } else if !node.is_admitted() && admin.started.elapsed() < REGISTRATION_WAIT {
-        "the node is registering with the cluster"
+        Some("the node is registering with the cluster")
     } else {
-        READY
+        None
     };
     // Warnings leave the status alone: when a quorum is lost, restarting the survivors would not help.
-    let status = if reason == READY { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let (status, reason) =
+        obstacle.map_or((StatusCode::OK, READY), |reason| (StatusCode::SERVICE_UNAVAILABLE, reason));
     let warnings: String =
         health::warnings(node).iter().map(|warning| format!("warning: {warning}\n")).collect();
     (status, format!("{reason}\n{warnings}"))

@@ -14,8 +14,28 @@ use crate::raft::types::Member;
 pub const CAUGHT_UP_LAG_MAX: u64 = 256;
 /// The same limit in bytes. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
-/// The prefix of messages which say that a new replica is still catching up. That is progress, not a failure.
+/// The prefix of messages which say that a new replica is still catching up. Meta leaders before release 0.4 look for it.
 pub const CATCHING_UP: &str = "catching up: ";
+
+/// What a change of members or of the leader is still waiting for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub reason: String,
+    /// A new replica is catching up. That is progress, not a failure.
+    pub catching_up: bool,
+}
+
+impl From<String> for Wait {
+    fn from(reason: String) -> Self {
+        Self { reason, catching_up: false }
+    }
+}
+
+impl From<&str> for Wait {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
+}
 
 impl Group {
     /// Changes the membership to exactly `voters`, with no learners. It adds learners, waits for them to
@@ -26,17 +46,22 @@ impl Group {
     /// # Errors
     /// A description of what the change is still waiting for.
     pub async fn reconfigure(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), String> {
+        self.step_towards(voters).await.map_err(|wait| wait.reason)
+    }
+
+    /// [`Self::reconfigure`], with the kind of the wait.
+    pub(crate) async fn step_towards(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), Wait> {
         let _one_at_a_time = self.reconfiguring.lock().await;
         // Confirm leadership first. A partitioned leader's log may hold a membership that its successor has
         // changed or never had.
         self.read_index().await.map_err(|error| error.to_string())?;
         let view = self.view();
         if !view.is_leader {
-            return Err("this replica does not lead".to_owned());
+            return Err("this replica does not lead".into());
         }
         // Otherwise two leaders could continue from one joint membership in different ways.
         if self.applied().is_none_or(|(term, _)| term != view.term) {
-            return Err("the new leader has not committed an entry yet".to_owned());
+            return Err("the new leader has not committed an entry yet".into());
         }
         let wanted: BTreeSet<u64> = voters.keys().map(|replica| replica.get()).collect();
         let current: BTreeSet<u64> = view.voters.iter().map(|replica| replica.get()).collect();
@@ -45,18 +70,18 @@ impl Group {
             // A membership takes effect once it is in the log, but a leader without it can be elected until
             // it commits.
             if !view.committed {
-                return Err("the new members are not committed yet".to_owned());
+                return Err("the new members are not committed yet".into());
             }
             // Applying the entries before it may still meet damage (I17).
             let changed_at = *self.raft.metrics().borrow_watched().membership_config.log_id();
             if changed_at.is_some_and(|id| self.state.applied() < id.index) {
-                return Err("the new members are not applied yet".to_owned());
+                return Err("the new members are not applied yet".into());
             }
             // Remove the learners of cancelled moves.
             return if learners.is_empty() {
                 Ok(())
             } else {
-                self.change(ChangeMembers::RemoveNodes(learners)).await
+                Ok(self.change(ChangeMembers::RemoveNodes(learners)).await?)
             };
         }
         for (replica, &node) in voters {
@@ -71,7 +96,7 @@ impl Group {
             }
         }
         if let Some(reason) = self.not_caught_up(&wanted, &current) {
-            return Err(reason);
+            return Err(Wait { reason, catching_up: true });
         }
         if !wanted.contains(&self.replica.get()) {
             let successor =
@@ -80,16 +105,16 @@ impl Group {
                 // Only new replicas will remain. Make them voters first, so that one of them can take over.
                 let both: BTreeSet<u64> = wanted.into_iter().chain([self.replica.get()]).collect();
                 if both == current && !view.joint {
-                    return Err("none of the replicas that would remain can lead".to_owned());
+                    return Err("none of the replicas that would remain can lead".into());
                 }
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
-                return Err("the new replica votes, the old one is still to go".to_owned());
+                return Err("the new replica votes, the old one is still to go".into());
             };
             self.transfer_leader(successor).await?;
             crash::reached("leadership-handed-over");
-            return Err(format!("the leadership moves to replica {successor} first"));
+            return Err(format!("the leadership moves to replica {successor} first").into());
         }
-        self.change(ChangeMembers::ReplaceAllVoters(wanted)).await
+        Ok(self.change(ChangeMembers::ReplaceAllVoters(wanted)).await?)
     }
 
     /// Makes [`Self::reconfigure`] wait until the result is dropped.

@@ -604,6 +604,7 @@ fn data_bytes(dir: &Path) -> u64 {
     std::fs::metadata(dir.join("db")).map_or(0, |data| data.len())
 }
 
+/// sled reports a held lock only in words. Its version is pinned.
 fn is_locked(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock")
 }
