@@ -253,6 +253,15 @@ tests:
       - expr: count(ALERTS{alertname="NoRoomForKeys", severity="warning", alertstate="firing"})
         eval_time: 180s
         exp_samples: [{labels: '{}', value: 2}]
+  - name: TooManyOpenFiles (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="open_files_high"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: TooManyOpenFiles, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="TooManyOpenFiles", severity="warning", alertstate="firing"})
+        eval_time: 360s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: no node can be scraped
     interval: 30s
     external_labels: {borough_docs: 'https://example.com/docs'}

@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: A node's disk will be full within a day
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-full-disk'
+      - alert: TooManyOpenFiles
+        expr: max(borough_cluster_conditions{kind="open_files_high"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node uses over three quarters of its limit on open files
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#too-many-open-files'
       - alert: Overloaded
         expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9
         for: 5m

@@ -30,6 +30,10 @@ pub(crate) struct Reports {
     pub index_built: Notify,
     /// The progress of this node's turn in a change of the engine.
     pub conversion: parking_lot::Mutex<Option<wire::ConversionReport>>,
+    /// Set while they are near their limit.
+    pub open_files: parking_lot::Mutex<Option<borough_proto::diagnostics::OpenFiles>>,
+    /// The scrub's age, while it is overdue.
+    pub scrub_overdue_seconds: parking_lot::Mutex<Option<u64>>,
 }
 
 impl Default for MapCell {

@@ -48,12 +48,14 @@ kinds! {
     REPAIR_BLOCKED "repair_blocked" "integrity";
     REPLICAS_DIFFER "replicas_differ" "integrity";
     FILES_LOST "files_lost" "integrity";
+    SCRUB_OVERDUE "scrub_overdue" "integrity";
 
     LOW_REDUNDANCY "low_redundancy" "redundancy";
     SHARED_ZONE "shared_zone" "zones";
     LEADER_ZONE_UNKNOWN "leader_zone_unknown" "zones";
     OPERATION_STUCK "operation_stuck" "operations";
     INDEX_BLOCKED "index_blocked" "operations";
+    OPEN_FILES_HIGH "open_files_high" "engines";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";
     ENGINE_OUTGROWN "engine_outgrown" "engines";
     CONVERSION_UNFINISHED "conversion_unfinished" "engines";

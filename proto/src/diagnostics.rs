@@ -88,6 +88,14 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = LostFiles, required = false))]
     pub lost_files: Option<LostFiles>,
+    /// Present while it uses over three quarters of its limit on open files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = OpenFiles, required = false))]
+    pub open_files: Option<OpenFiles>,
+    /// Present while its scrub is overdue: the longest that any of its data has gone unverified or uncompared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
+    pub scrub_overdue_seconds: Option<u64>,
 }
 
 impl NodeDiagnostics {
@@ -109,6 +117,15 @@ pub struct LostFiles {
     pub restored: bool,
     /// Why its last attempt to do so failed; otherwise `null`.
     pub error: Option<String>,
+}
+
+/// A process's file descriptors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct OpenFiles {
+    pub open: u64,
+    pub limit: u64,
 }
 
 /// The measured round trip from a node to one of its peers.

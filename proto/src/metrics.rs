@@ -86,7 +86,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_replicas_damaged" [] "Damaged replicas that are not replaced yet";
     Node Counter "borough_damage_found_total" [] "Replicas found damaged, and losses of files";
     Node Counter "borough_scrub_bytes_total" [] "Bytes that the scrub has read";
-    Node Gauge "borough_scrub_age_seconds" [] "Time since the last scrub ended";
+    Node Gauge "borough_scrub_age_seconds" [] "The longest time since the scrub verified the node's files or hashed one of its replicas";
     Node Gauge "borough_replicas_leaderless" [] "Shard replicas that have had no leader for longer than an election takes";
     Node Counter "borough_elections_total" [] "Elections started because a leader fell silent";
     Node Gauge "borough_peer_round_trip_seconds" [peer] "Round trip to a peer: the shortest of the last eight pings";

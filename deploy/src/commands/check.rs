@@ -1,7 +1,8 @@
 //! `borough cluster check`: verifies that the replicas of each shard hold the same data.
 //!
-//! Hashes are comparable only at the same applied index, which the caller cannot choose. Every shard is hashed
-//! once. Those that could not be compared are then retried in turn until one shared deadline.
+//! Hashes are comparable only at the same applied index. Every shard is hashed as it stands. If that is inconclusive,
+//! as under writes, it is hashed again at a marker in its log. Shards that still could not be compared are then retried in
+//! turn until one shared deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use borough_proto::http_api::{ClusterStatus, NodeStatus};
 use borough_proto::replicas::{ContentHash, ReplicaList, Role};
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
+use http::Request;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::CheckArgs;
@@ -186,23 +188,47 @@ impl Hasher {
             [] => Verdict::NotCompared("no node with a replica was reached".to_owned()),
             [_] => Verdict::Alone,
             [..] => {
-                let answers = join_all(replicas.iter().map(|replica| self.hash(replica))).await;
-                let answers: Vec<_> = replicas.iter().map(|replica| replica.node).zip(answers).collect();
-                self.unresponsive.extend(answers.iter().filter_map(|(node, answer)| {
-                    Some((*node, answer.as_ref().err()?.downcast_ref::<Unresponsive>()?.clone()))
-                }));
-                judge(answers, &mut hashes)
+                let mut verdict = judge(self.hashes(replicas, "hash=true").await, &mut hashes);
+                if matches!(verdict, Verdict::NotCompared(_))
+                    && replicas.iter().all(|replica| !self.unresponsive.contains_key(&replica.node))
+                    && let Some(index) = self.mark(replicas).await
+                {
+                    verdict = judge(self.hashes(replicas, &format!("marker={index}")).await, &mut hashes);
+                }
+                verdict
             }
         };
         Found { shard, verdict, hashes }
     }
 
-    async fn hash(&self, replica: &Replica) -> Result<ContentHash> {
+    /// Has the leader append a marker, and returns its index. That needs a quorum, disk space and data format 4.
+    async fn mark(&self, replicas: &[Replica]) -> Option<u64> {
+        let asked = replicas.iter().map(|Replica { id, admin, .. }| {
+            Box::pin(async move {
+                let request = Request::post(format!("http://{admin}/debug/markers?replica={id}"));
+                let body = self.http.send(request.body(Vec::<u8>::new().into())?).await?;
+                anyhow::Ok(serde_json::from_slice::<u64>(&body)?)
+            })
+        });
+        timeout(LIST_LIMIT, select_ok(asked)).await.ok()?.ok().map(|(index, _)| index)
+    }
+
+    /// The answer of each replica's node to the query `which`.
+    async fn hashes(&mut self, replicas: &[Replica], which: &str) -> Vec<(u64, Result<ContentHash>)> {
+        let answers = join_all(replicas.iter().map(|replica| self.hash(replica, which))).await;
+        let answers: Vec<_> = replicas.iter().map(|replica| replica.node).zip(answers).collect();
+        self.unresponsive.extend(answers.iter().filter_map(|(node, answer)| {
+            Some((*node, answer.as_ref().err()?.downcast_ref::<Unresponsive>()?.clone()))
+        }));
+        answers
+    }
+
+    async fn hash(&self, replica: &Replica, which: &str) -> Result<ContentHash> {
         let Replica { node, id, admin } = replica;
         if let Some(error) = self.unresponsive.get(node) {
             return Err(error.clone().into());
         }
-        let query = format!("?hash=true&replica={id}");
+        let query = format!("?{which}&replica={id}");
         let list = tokio::select! {
             list = ask(&self.http, admin, &query, HASH_LIMIT) => list?,
             error = unresponsive(&self.http, admin) => return Err(error.into()),

@@ -4,7 +4,7 @@ use nix::sys::resource::Resource::RLIMIT_NOFILE;
 use nix::sys::resource::{getrlimit, rlim_t, setrlimit};
 use tracing::warn;
 
-/// Enough for the storage engine (fjall keeps up to 900 files open), the log and connections.
+/// Enough for a node with little data. fjall needs more as it grows, which the condition `open_files_high` reports.
 pub const NODE_FILES_MIN: rlim_t = 2048;
 /// macOS reports an unlimited hard limit but may reject a soft limit above this.
 const FALLBACK: rlim_t = 10_240;

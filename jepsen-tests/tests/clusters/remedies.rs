@@ -19,6 +19,8 @@ use crate::monitoring::{env, metric};
 
 mod long;
 mod machine;
+pub mod open_files;
+mod scrub;
 
 /// Somebody who has the command line, and does what it says.
 pub struct Operator {
@@ -141,6 +143,8 @@ async fn for_one_node() -> Result<()> {
     cases.run("a router without nodes", stopped(&mut cluster, operator)).await;
     cases.run("missing and failing backups", backups(&cluster, operator)).await;
     cases.run("settings that need a restart", settings(&mut cluster, operator)).await;
+    cases.run("too many open files", open_files::remedy(&cluster, operator)).await;
+    cases.run("an overdue scrub", scrub::overdue(&mut cluster, operator)).await;
     cases.run("a wrong clock", clock(&cluster, operator)).await;
     cases.run("more data than sled's cache", engine(&mut cluster, operator)).await;
     cases.run("tokens", tokens(operator)).await;

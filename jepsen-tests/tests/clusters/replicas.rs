@@ -20,6 +20,7 @@ async fn replicas_of_a_shard_hold_the_same_also_after_one_was_away() -> anyhow::
     write(&cluster, 0).await?;
     same(&cluster).await?;
     pages(&cluster).await?;
+    same_under_writes(&cluster).await?;
     cluster.nodes.last_mut().context("no node")?.kill()?;
     write(&cluster, 1).await?;
     let told = check(&cluster).await?.context("a node that is away was not missed")?;
@@ -74,6 +75,30 @@ async fn same(cluster: &Cluster) -> anyhow::Result<()> {
     .await
 }
 
+/// Replicas that are being written are hashed at a marker, so they need not be caught at one index.
+async fn same_under_writes(cluster: &Cluster) -> anyhow::Result<()> {
+    let http = &cluster.http();
+    let write = async |writer: u32| {
+        for round in 0_u32.. {
+            let path = format!("/v1/users/{}", (writer + round) % 40);
+            let _any_outcome = http.put(&path, &json!({"round": round})).send().await;
+        }
+    };
+    let checked = until(LIMIT, "the command to compare all shards in one pass", || async {
+        let output = run_plain(&["cluster", "check", "--wait-seconds", "0", "--router", http.base()]).await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        // Only a hash at a marker counts for this metric.
+        for node in &cluster.nodes {
+            ensure!(node.metric("borough_scrub_bytes_total").await? > Some(0.0), "no marker was needed");
+        }
+        Ok(())
+    });
+    tokio::select! {
+        result = checked => result,
+        _ = futures::future::join_all((0..16).map(write)) => anyhow::bail!("the writes ended"),
+    }
+}
+
 /// What a node answers.
 async fn pages(cluster: &Cluster) -> anyhow::Result<()> {
     for (name, list) in lists(cluster, true).await? {
@@ -96,7 +121,9 @@ async fn pages(cluster: &Cluster) -> anyhow::Result<()> {
     })
     .await?;
     let admin = cluster.nodes.first().context("no node")?.admin.clone();
-    for (query, status) in [("replica=999999", 404), ("nosuch=1", 400), ("hash=perhaps", 400)] {
+    for (query, status) in
+        [("replica=999999", 404), ("nosuch=1", 400), ("hash=perhaps", 400), ("marker=1", 400)]
+    {
         let answer = reqwest::get(format!("http://{admin}/debug/replicas?{query}")).await?;
         check_eq!(answer.status().as_u16(), status, "{query}");
     }

@@ -10,6 +10,7 @@ pub mod indexes;
 pub mod join;
 pub(crate) mod lost_files;
 pub mod map_sync;
+pub(crate) mod open_files;
 pub mod peer_watch;
 pub(crate) mod pings;
 pub mod raft_timers;

@@ -219,6 +219,8 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
         report.disk_full && node.groups.reserve.is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
     report.lost_files = node.dir.keeper().report();
+    report.open_files.clone_from(&node.map.reports.open_files.lock());
+    report.scrub_overdue_seconds = *node.map.reports.scrub_overdue_seconds.lock();
     report.round_trips = slowest_links(node);
     report
 }

@@ -54,6 +54,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("damage", damage::run(shared()).map(Ok).boxed()),
         ("lost files", crate::background::lost_files::run(shared()).map(Ok).boxed()),
         ("engine conversion", crate::background::convert::run(shared()).map(Ok).boxed()),
+        ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

@@ -35,7 +35,7 @@ pub mod types;
 mod validate;
 
 pub use content_hash::ContentHashError;
-pub(crate) use content_hash::Scrub;
+pub(crate) use content_hash::{Hashing, Scrub};
 pub(crate) use group::Wait;
 pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};

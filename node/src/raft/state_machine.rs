@@ -377,7 +377,7 @@ impl ReplicaState {
 
     fn apply_batch(&self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let Some((last, _)) = items.last() else { return Ok(()) };
-        let (ends_with_marker, last) = (Scrub::is_marker(last), last.log_id);
+        let (marker, last) = (Scrub::marker_in(last), last.log_id);
         let mut position = self.position.lock();
         if self.stopped.load(Ordering::Relaxed) {
             return Ok(());
@@ -414,8 +414,8 @@ impl ReplicaState {
             *position = next;
         }
         drop(position);
-        if ends_with_marker && !self.is_witness() {
-            self.scrub.begin(self.begin_hash());
+        if let Some(summed) = marker.filter(|_| !self.is_witness()) {
+            self.scrub.begin(self.begin_hash(summed));
         }
         for (entry, _) in &items {
             if let EntryPayload::Membership(membership) = &entry.payload
@@ -595,7 +595,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // Batch the entries that are ready, up to the batch limits.
             let full = items.len() >= BATCH_ENTRIES_MAX
                 || bytes >= BATCH_BYTES
-                || items.last().is_some_and(|(entry, _)| Scrub::is_marker(entry));
+                || items.last().is_some_and(|(entry, _)| Scrub::marker_in(entry).is_some());
             let next = match items.is_empty() {
                 true => Some(entries.next().await),
                 false if full => None,

@@ -1,21 +1,26 @@
 //! `GET /debug/replicas`: where this node's replicas stand and, with `hash=true`, a hash of what they hold.
+//! `POST /debug/markers`: has all replicas of a group hash their data at one log index, which `marker=INDEX` then reads.
 //! `GET /debug/indexes`: whether the indexes of the shards that it leads match their documents.
 //!
 //! A hash reads all of a replica. So one request at a time makes hashes, others are told to come again; it is made on a
 //! thread of its own kind, in chunks, and given up when whoever asked has gone.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use borough_proto::replicas::{ContentHash, IndexCheck, ReplicaList, ReplicaReport, Role};
+use borough_proto::{ReplicaId, format};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::background::scrub::compare;
 use crate::node::Node;
 use crate::raft::{ContentHashError, Group};
 use crate::transactions::{Leader, verify};
@@ -34,6 +39,14 @@ struct Wanted {
     hash: bool,
     /// Only the replica of this id.
     replica: Option<u64>,
+    /// The hash at the marker with this log index, instead of a new one.
+    marker: Option<NonZeroU64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Leading {
+    replica: u64,
 }
 
 /// The route and what it needs.
@@ -41,6 +54,7 @@ pub fn routes(node: Arc<Node>) -> Router {
     let replicas = Replicas { node, hashing: Arc::new(Semaphore::new(1)) };
     Router::new()
         .route("/debug/replicas", get(list))
+        .route("/debug/markers", post(mark))
         .route("/debug/indexes", get(check_indexes))
         .with_state(replicas)
 }
@@ -51,10 +65,18 @@ async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) ->
     if let Some(replica) = wanted.replica {
         groups.retain(|group| group.replica.get() == replica);
         if groups.is_empty() {
-            return (StatusCode::NOT_FOUND, format!("this node has no replica {replica}\n")).into_response();
+            return no_replica(replica);
         }
     }
-    let contents = if wanted.hash {
+    let contents = if let Some(marker) = wanted.marker {
+        let Some(group) = groups.first().filter(|_| wanted.replica.is_some()) else {
+            return (StatusCode::BAD_REQUEST, "marker needs replica\n").into_response();
+        };
+        match compare::hash_at(&replicas.node, group, marker).await {
+            Ok(content) => vec![Some(content)],
+            Err(reason) => return come_again(&reason),
+        }
+    } else if wanted.hash {
         match hashes(&replicas, groups.clone()).await {
             Ok(contents) => contents.into_iter().map(Some).collect(),
             Err(reason) => return come_again(&reason),
@@ -64,6 +86,27 @@ async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) ->
     };
     let reports = groups.iter().zip(contents).map(|(group, content)| report(group, content));
     Json(ReplicaList { node: replicas.node.node_id().get(), replicas: reports.collect() }).into_response()
+}
+
+/// Responds with the marker's log index.
+async fn mark(State(Replicas { node, .. }): State<Replicas>, Query(leading): Query<Leading>) -> Response {
+    let Some(group) = node.groups.replica(ReplicaId(leading.replica)) else {
+        return no_replica(leading.replica);
+    };
+    if format::of(&node.map.get()) < format::V4 {
+        return (StatusCode::CONFLICT, "this needs data format 4\n").into_response();
+    }
+    if node.disk_full.load(Ordering::Relaxed) {
+        return come_again("the disk is full");
+    }
+    match Box::pin(compare::mark(&node, &group)).await {
+        Ok(index) => Json(index).into_response(),
+        Err(reason) => come_again(&reason),
+    }
+}
+
+fn no_replica(replica: u64) -> Response {
+    (StatusCode::NOT_FOUND, format!("this node has no replica {replica}\n")).into_response()
 }
 
 async fn check_indexes(State(replicas): State<Replicas>) -> Response {

@@ -1,7 +1,7 @@
-//! The conditions that follow from what one node reports about itself: its files, engine, disk, links and idempotency keys.
+//! The conditions that follow from what one node reports about itself: its files, scrub, engine, disk, links and idempotency keys.
 
 use super::{Condition, Kind, text};
-use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics};
+use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics, OpenFiles};
 use crate::limits::IDEMPOTENCY_RETENTION;
 
 const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
@@ -14,7 +14,23 @@ const SLED_BYTES_MAX: u64 = 5 << 30;
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
     let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));
-    [files(node), size, cache, disk(node), link(node), keys].into_iter().flatten().collect()
+    let found = [files(node), scrub(node), open_files(node), size, cache, disk(node), link(node), keys];
+    found.into_iter().flatten().collect()
+}
+
+fn scrub(node: &NodeDiagnostics) -> Option<Condition> {
+    let (id, age) = (node.id, text::duration(node.scrub_overdue_seconds?));
+    let message = format!("some data of node {id} was not verified or not compared with its peers for {age}");
+    let remedy = "free disk space if a node lacks it, and look for \"the scrub could not\" in the nodes' logs; \
+                  if the scrub is only slow, raise limits.snapshot-bytes-per-second or scrub-period";
+    Some(Kind::SCRUB_OVERDUE.warning(format!("node {id}"), message, remedy))
+}
+
+fn open_files(node: &NodeDiagnostics) -> Option<Condition> {
+    let (id, OpenFiles { open, limit }) = (node.id, node.open_files.as_ref()?);
+    let message = format!("node {id} has {open} open files, and fails when it reaches its limit of {limit}");
+    let remedy = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE in systemd) and restart the node";
+    Some(Kind::OPEN_FILES_HIGH.warning(format!("node {id}"), message, remedy))
 }
 
 fn files(node: &NodeDiagnostics) -> Option<Condition> {

@@ -79,13 +79,20 @@ fn label<'a>(line: &'a str, opening: &str) -> Option<&'a str> {
     line.split_once(opening)?.1.split('"').next()
 }
 
+/// The process's open files and their limit. `None` except on Linux.
+#[doc(hidden)]
+pub fn open_files() -> Option<(u64, u64)> {
+    // Since Linux 6.2 the directory's size is the count, which saves listing thousands of connections.
+    let size = std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|&count| count > 0);
+    let count = size.or_else(|| Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64))?;
+    Some((count, getrlimit(Resource::RLIMIT_NOFILE).ok()?.0))
+}
+
 fn measure_process() {
     if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
         gauge!("process_max_fds").set(limit as f64);
     }
-    // Since Linux 6.2 the directory's size is the count, which saves listing thousands of connections.
-    let size = std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|&count| count > 0);
-    if let Some(count) = size.or_else(|| Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)) {
+    if let Some((count, _)) = open_files() {
         gauge!("process_open_fds").set(count as f64);
     }
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -26,7 +26,9 @@ const FSYNC_TEST_MAX: Duration = Duration::from_secs(3);
 pub(super) fn check(report: &mut Report, args: &DoctorArgs, status: Option<&ClusterStatus>) {
     report.check("open files");
     if let Ok((limit @ ..NODE_FILES_MIN, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let problem = format!("the open-file limit is {limit}, and a node can need {NODE_FILES_MIN}");
+        let problem = format!(
+            "the open-file limit is {limit}, and a node can need {NODE_FILES_MIN}, plus 256 for each GiB on fjall"
+        );
         report.add(Warning, problem, "raise the hard limit (`ulimit -Hn`, or LimitNOFILE in systemd)");
     }
     let Some(config) = load(report, args) else { return };

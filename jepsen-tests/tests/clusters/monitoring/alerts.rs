@@ -150,6 +150,7 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     shim.set(Word::WallOffsetNs, (-60_000_000_000_i64).cast_unsigned())?;
     prometheus.expect(&["ClockWrong"]).await?;
     shim.set(Word::WallOffsetNs, 0)?;
+    crate::slow::remedies::open_files::near_limit(&cluster, prometheus.expect(&["TooManyOpenFiles"])).await?;
     shim.set(Word::DiskFull, 1)?;
     prometheus.expect(&["DiskFull", "DiskFillsUp"]).await?;
     shim.set(Word::DiskFull, 0)?;

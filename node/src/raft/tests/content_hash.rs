@@ -1,9 +1,10 @@
 //! Equal replicas have equal hashes on every engine, and different replicas do not.
 
+use borough_proto::format;
 use borough_proto::replicas::ContentHash;
 
 use super::*;
-use crate::raft::ContentHashError;
+use crate::raft::{ContentHashError, Scrub};
 use crate::state;
 use crate::store::Batch;
 
@@ -127,5 +128,64 @@ fn hashing_can_be_cancelled() {
     let state = open_replica(1, &engine, &wal);
     write(&state, b"key", Some(b"value"));
     assert!(matches!(state.content_hash(|| false), Err(ContentHashError::Cancelled)));
+    wal.close();
+}
+
+/// Hashes 2 MB at a marker, calling `meanwhile` with the step's number before each step. The overlay holds 100 kB.
+fn hash_at_marker(format: u32, meanwhile: impl Fn(&ReplicaState, u32)) -> Result<ContentHash, StoreError> {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, wal) = (engine(None, dir.path()), open_wal(&dir.path().join("log")));
+    let state = open_replica_with_overlay(1, &engine, &wal, 100_000).unwrap();
+    for number in 0..2_000_u32 {
+        write(&state, &(number * 2).to_be_bytes(), Some(&[7; 1000]));
+    }
+    let marker = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Scrub::marker(format)) };
+    runtime().block_on(apply(&state, &[marker]));
+    let (mut hashing, mut steps) = (state.scrub.take().unwrap(), 0);
+    let hashed = loop {
+        meanwhile(&state, steps);
+        steps += 1;
+        match hashing.step() {
+            Ok(Some(_)) => {}
+            ended => break ended.map(|_| hashing.finish()),
+        }
+    };
+    wal.close();
+    hashed
+}
+
+#[test]
+fn from_format_4_steady_writes_cannot_outrun_the_hash_at_a_marker() {
+    // Overwrites, deletes and inserts on both sides of the scan, some keys again and again.
+    let churn = |state: &ReplicaState, step: u32| {
+        for number in (0..100_u32).map(|n| (n * 397 + step * 46) % 4_100).chain([3_998, 3_999]) {
+            let value = number.to_le_bytes().repeat(step as usize + 1);
+            write(
+                state,
+                &number.to_be_bytes(),
+                (!(number + step).is_multiple_of(3)).then_some(value.as_slice()),
+            );
+        }
+    };
+    let at_rest = hash_at_marker(format::V4, |_, _| {}).unwrap();
+    assert_eq!(hash_at_marker(format::V4, churn).unwrap(), at_rest);
+    assert!(matches!(hash_at_marker(format::V3, churn), Err(StoreError::ScanOverrun { .. })));
+    let ordered = hash_at_marker(format::V3, |_, _| {}).unwrap();
+    assert_eq!(ContentHash { hash: at_rest.hash.clone(), ..ordered }, at_rest);
+}
+
+#[test]
+fn the_summed_hash_tells_values_and_their_keys_apart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, wal) = (engine(None, dir.path()), open_wal(&dir.path().join("log")));
+    let state = open_replica(1, &engine, &wal);
+    let hashes = [[b"1", b"2"], [b"2", b"1"], [b"1", b"1"], [b"2", b"2"]].map(|[a, b]| {
+        write(&state, b"a", Some(a));
+        write(&state, b"b", Some(b));
+        let mut hashing = state.begin_hash(true);
+        while hashing.step().unwrap().is_some() {}
+        hashing.finish().hash
+    });
+    assert_eq!(std::collections::BTreeSet::from(hashes).len(), 4);
     wal.close();
 }

@@ -6,7 +6,7 @@
 //!
 //! The overlay is bounded (I8). A scan that outgrows it fails, and writes never wait for the reader. A reader
 //! that does not need key order can take values out early, leaving only their keys until the scan passes
-//! them.
+//! them. A reader that can correct its result for changes takes the keys out too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -54,6 +54,8 @@ struct Shared {
     instance: Instance,
     /// The length of `scans`, so that apply can skip the lock while it is 0.
     active: AtomicUsize,
+    /// While a scan is active, a batch holds this from saving its old values until it is written. Lock it first.
+    applying: Mutex<()>,
     scans: Mutex<Vec<Arc<Mutex<Overlay>>>>,
 }
 
@@ -80,6 +82,7 @@ impl VersionedSpace {
             space,
             instance: Instance::next(),
             active: AtomicUsize::new(0),
+            applying: Mutex::default(),
             scans: Mutex::default(),
         };
         Self { shared: Arc::new(shared), gaps: Gaps::default() }
@@ -125,7 +128,8 @@ impl Space for VersionedSpace {
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-        if self.shared.active.load(Ordering::Acquire) > 0 {
+        let scanned = (self.shared.active.load(Ordering::Acquire) > 0).then(|| self.shared.applying.lock());
+        if scanned.is_some() {
             self.shared.save_old_values(&batch)?;
         }
         let _writing = self.gaps.begin_write(&batch);
@@ -283,6 +287,26 @@ impl PointInTime {
         overlay.check()?;
         let items = overlay.take(self.position.clone(), chunk_bytes);
         Ok((!items.is_empty()).then_some(items))
+    }
+
+    /// Empties the overlay, so that the rest of the scan and [`get`](Self::get) see the space as it is now. Returns the
+    /// unread keys that this may change, with the values that the scan would have seen. Blocks. Do not combine it with
+    /// [`take_replaced`](Self::take_replaced) or [`resume_from`](Self::resume_from).
+    ///
+    /// # Errors
+    /// [`StoreError::ScanOverrun`] when the overlay was too small.
+    #[doc(hidden)]
+    pub fn catch_up(&mut self) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
+        let mut changed = {
+            // A batch in progress has skipped the keys that the overlay holds, and would change them unnoticed.
+            let _between_batches = self.shared.applying.lock();
+            let mut overlay = self.overlay.lock();
+            overlay.check()?;
+            (overlay.bytes, overlay.value_bytes) = (0, 0);
+            std::mem::take(&mut overlay.before)
+        };
+        changed.retain(|key, _| !self.ended && Some(key) > self.position.as_ref());
+        Ok(changed)
     }
 
     /// How full the overlay is, from 0 to 1. Beyond 1 the scan fails.
