@@ -71,7 +71,7 @@ pub struct NodeArgs {
     /// gRPC addresses of cluster nodes, comma-separated. Without it, the node waits for `cluster init`
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub join: Vec<String>,
-    /// Storage engine, `sled` or `fjall`
+    /// Storage engine, `sled` or `fjall` [default: that of the data directory, or else of the cluster]
     #[arg(long)]
     pub engine: Option<String>,
     /// Accept an outdated data directory, for one start. Only for restoring a whole cluster from disk snapshots: later writes may be lost
