@@ -141,6 +141,9 @@ impl Engine for FjallEngine {
     }
 
     fn reclaim(&self) -> Result<(), StoreError> {
+        if !self.shares.load(Ordering::Relaxed) {
+            self.shared.leave_garbage();
+        }
         self.shared.reclaim()
     }
 

@@ -134,6 +134,13 @@ impl SharedEngine {
         self.drop_by(id, Store::discard)
     }
 
+    /// Calls off the compaction of the whole database, which could halt writes. Moving the spaces out frees as much.
+    pub fn leave_garbage(&self) {
+        if let Some(store) = &*self.store.read() {
+            store.has_garbage.store(false, Ordering::Relaxed);
+        }
+    }
+
     /// About the bytes of a space's tables, and at least those.
     pub fn bytes_of(&self, id: SpaceId) -> Result<u64, StoreError> {
         let store = self.store.read();
