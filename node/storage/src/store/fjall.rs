@@ -24,7 +24,7 @@ use std::{fmt, fs, io};
 
 use borough_proto::format;
 
-use self::pool::Workers;
+use self::pool::{BlockCache, Workers};
 use self::shared::SharedEngine;
 use self::space::FjallSpace;
 use self::tree::Tree;
@@ -61,7 +61,8 @@ impl FjallEngine {
     /// # Errors
     /// [`StoreError::Damaged`] if files that all spaces share are corrupt, in which case all are lost.
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
-        let shared = SharedEngine::open(parent, cache_bytes)?;
+        let cache = BlockCache::new(cache_bytes);
+        let shared = SharedEngine::open(parent, &cache)?;
         let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
         for id in entries(parent).filter_map(copied).collect::<Vec<_>>() {
             use_complete_copy(parent, &tree_name(id))?;
@@ -77,7 +78,7 @@ impl FjallEngine {
             shared,
             shares: AtomicBool::new(trees.is_empty() && !in_database.is_empty()),
             slots: Slots::default(),
-            workers: Arc::new(Workers::new(parent, cache_bytes)),
+            workers: Arc::new(Workers::new(parent, cache)),
         })
     }
 
@@ -172,7 +173,8 @@ impl Engine for FjallEngine {
     }
 
     fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
-        let room = || self.room(keep_free);
+        let room =
+            || self.room(keep_free).saturating_sub(self.workers.pool.held_bytes.load(Ordering::Relaxed));
         if !self.shares.load(Ordering::Relaxed) {
             self.move_one(&room)?;
         }

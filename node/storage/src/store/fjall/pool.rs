@@ -22,14 +22,38 @@ const MEMTABLES_BYTES: u64 = 96 << 20;
 pub(super) const HELD_BYTES_MAX: u64 = 160 << 20;
 /// Half of the threads flush, and half compact.
 const THREADS: usize = 4;
+/// What compactions leave free besides the room for all memtables. A node needs that much to keep running.
+const KEEP_FREE_BYTES: u64 = 64 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 /// How soon a thread looks again at work whose tree was busy.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The one cache of both layouts. What is open keeps it, so it is freed with the last space.
+#[derive(Clone)]
+pub(super) struct BlockCache {
+    bytes: u64,
+    kept: Arc<Mutex<Weak<Cache>>>,
+}
+
+impl BlockCache {
+    pub fn new(bytes: u64) -> Self {
+        Self { bytes, kept: Arc::default() }
+    }
+
+    pub fn get(&self) -> Arc<Cache> {
+        let mut kept = self.kept.lock();
+        let cache = kept.upgrade().unwrap_or_else(|| Arc::new(Cache::with_capacity_bytes(self.bytes)));
+        *kept = Arc::downgrade(&cache);
+        cache
+    }
+}
+
 pub(super) struct Pool {
     /// The engine's directory.
     pub dir: PathBuf,
-    pub cache: Arc<Cache>,
+    pub cache: BlockCache,
+    /// The disk space that running compactions may still take.
+    claimed_bytes: AtomicU64,
     /// Known from the first look for lost files on.
     pub keeper: OnceLock<Arc<Keeper>>,
     /// Above the table ids of all trees that were closed. A scan of a closed tree deletes its replaced tables when it
@@ -46,16 +70,26 @@ pub(super) struct Pool {
     stopped: AtomicBool,
 }
 
+/// Disk space that is set aside until this is dropped.
+pub(super) struct Claim<'a>(&'a Pool, u64);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.claimed_bytes.fetch_sub(self.1, Relaxed);
+    }
+}
+
 /// The pool's threads, which end once this is dropped.
 pub(super) struct Workers {
     pub pool: Arc<Pool>,
 }
 
 impl Workers {
-    pub fn new(dir: &Path, cache_bytes: u64) -> Self {
+    pub fn new(dir: &Path, cache: BlockCache) -> Self {
         let pool = Pool {
             dir: dir.to_owned(),
-            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
+            cache,
+            claimed_bytes: AtomicU64::new(0),
             keeper: OnceLock::new(),
             next_table_id: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
@@ -108,8 +142,22 @@ impl Pool {
         spawned.map(drop).map_err(failed("start a thread for", &self.dir))
     }
 
+    /// The free disk space that no compaction has claimed.
     pub fn free_bytes(&self) -> u64 {
-        crate::disk::free_bytes(&self.dir).unwrap_or(0)
+        crate::disk::free_bytes(&self.dir).unwrap_or(0).saturating_sub(self.claimed_bytes.load(Relaxed))
+    }
+
+    pub fn claim(&self, bytes: u64) -> Claim<'_> {
+        self.claimed_bytes.fetch_add(bytes, Relaxed);
+        Claim(self, bytes)
+    }
+
+    /// Claims `bytes` only if flushes still fit afterwards.
+    pub fn try_claim(&self, bytes: u64) -> Option<Claim<'_>> {
+        let spare = crate::disk::free_bytes(&self.dir).ok()?;
+        let spare = spare.checked_sub(self.held_bytes.load(Relaxed) + KEEP_FREE_BYTES)?;
+        let add = |claimed: u64| Some(claimed + bytes).filter(|all| *all <= spare);
+        self.claimed_bytes.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Claim(self, bytes))
     }
 
     /// Has the threads look for work. Returns a number that rises with each call, from 1.

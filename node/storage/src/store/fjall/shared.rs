@@ -28,6 +28,7 @@ use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
 use self::database::{Open, Store};
 use self::space::SharedSpace;
+use super::pool::BlockCache;
 use super::{Fault, manifest, run, tables};
 use crate::keeper::{Keeper, Part};
 use crate::store::files::{allocated_bytes, create_dir, empty_trash, remove_dir};
@@ -50,7 +51,7 @@ const DROPPING: u8 = 2;
 pub(super) struct SharedEngine {
     /// The directory that contains the database's directory.
     parent: PathBuf,
-    cache_bytes: u64,
+    cache: BlockCache,
     /// `None` while there is no space.
     store: RwLock<Option<Arc<Store>>>,
     slots: Slots<SharedSpace>,
@@ -63,22 +64,23 @@ impl fmt::Debug for SharedEngine {
 }
 
 impl SharedEngine {
-    /// Opens the database in `parent`, with a block cache of `cache_bytes` for all spaces together.
+    /// Opens the database in `parent`.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] if its files are corrupt, in which case all spaces are lost.
-    pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
+    pub fn open(parent: &Path, cache: &BlockCache) -> Result<Self, StoreError> {
         create_dir(parent)?;
         empty_trash(parent)?;
         super::use_complete_copy(parent, DATABASE)?;
         let dir = parent.join(DATABASE);
-        let store = if dir.exists() { Some(Arc::new(Store::open(&dir, cache_bytes)?)) } else { None };
+        let store = if dir.exists() { Some(Arc::new(Store::open(&dir, cache)?)) } else { None };
         if let Some(store) = &store {
             store.mend_if_suspect()?;
             store.finish_removals()?;
         }
         let slots = Slots::default();
-        let engine = Self { parent: parent.to_owned(), cache_bytes, store: RwLock::new(store), slots };
+        let engine =
+            Self { parent: parent.to_owned(), cache: cache.clone(), store: RwLock::new(store), slots };
         engine.remove_if_empty()?;
         Ok(engine)
     }
@@ -92,7 +94,7 @@ impl SharedEngine {
             let mut store = self.store.write();
             if store.is_none() {
                 unsynced::rewrite_if_marked(&self.parent)?;
-                *store = Some(Arc::new(Store::open(&self.parent.join(DATABASE), self.cache_bytes)?));
+                *store = Some(Arc::new(Store::open(&self.parent.join(DATABASE), &self.cache)?));
             }
         }
     }

@@ -162,16 +162,16 @@ impl Space for FjallSpace {
 }
 
 impl FjallEngine {
-    /// Moves the smallest open space out of the shared database, if the disk has `room` for its copy.
+    /// Moves an open space out of the shared database, if the disk has `room` for its copy. They go in the order of
+    /// their keys, so that the tables which neighbours share are dropped too.
     pub(super) fn move_one(&self, room: &dyn Fn() -> u64) -> Result<(), StoreError> {
-        let mut due = Vec::new();
-        for space in self.slots.all() {
-            if space.tree().is_none() && space.paused_until.lock().is_none_or(|until| until <= Instant::now())
-            {
-                due.push((self.shared.bytes_of(space.id)?, space));
-            }
-        }
-        let Some((bytes, space)) = due.into_iter().min_by_key(|(bytes, _)| *bytes) else { return Ok(()) };
+        let is_due = |space: &Arc<FjallSpace>| {
+            space.tree().is_none() && space.paused_until.lock().is_none_or(|until| until <= Instant::now())
+        };
+        let Some(space) = self.slots.all().into_iter().filter(is_due).min_by_key(|space| space.id) else {
+            return Ok(());
+        };
+        let bytes = self.shared.bytes_of(space.id)?;
         let started = Instant::now();
         let moved = if bytes < room() {
             self.move_out(&space, room)

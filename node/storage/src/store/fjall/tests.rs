@@ -156,6 +156,53 @@ fn a_compaction_that_meets_damage_concerns_only_its_replica() {
 }
 
 #[test]
+fn a_damaged_copy_cannot_replace_its_original() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let copy = Tree::new_copy(id(1, 0), &engine.workers.pool).unwrap();
+    fill(&*copy, 0..20, 3000);
+    copy.finish_copy().unwrap();
+    flip(dir.path(), &noise(10, 3000));
+    assert!(copy.rewrite().unwrap_err().is_damage());
+    copy.finish_copy().unwrap_err();
+}
+
+#[test]
+fn compactions_do_not_count_on_the_same_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let pool = &engine.workers.pool;
+    let most = pool.free_bytes() / 3 * 2;
+    let first = pool.try_claim(most).unwrap();
+    assert!(pool.try_claim(most).is_none() && engine.room(0) < most);
+    drop(first);
+    assert!(pool.try_claim(most).is_some());
+}
+
+#[test]
+fn a_removal_ends_a_compaction_and_frees_the_cache_with_the_last_tree() {
+    use crate::store::fjall::shrink::Shrinkable as _;
+    use lsm_tree::AbstractTree as _;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    fill(&*engine.open_space(id(1, 0)).unwrap(), 0..20, 3000);
+    let (tree, cache) = (tree(&engine, 1), Arc::downgrade(&engine.workers.pool.cache.get()));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    thread::scope(|scope| {
+        let ended = tree.with_tree(|tree| {
+            scope.spawn(|| engine.drop_space(id(1, 0)).unwrap());
+            while Instant::now() < deadline {
+                tree.major_compact(u64::MAX, u64::MAX)?;
+            }
+            Ok(())
+        });
+        assert!(ended.unwrap_err().is_dropped());
+    });
+    assert!(!dir.path().join(unsynced::MARKER).exists());
+    until("the cache to be freed", || cache.strong_count() == 0);
+}
+
+#[test]
 fn a_tree_without_its_table_list_is_damaged_and_not_empty() {
     let dir = tempfile::tempdir().unwrap();
     fill(&*open(dir.path()).open_space(id(1, 0)).unwrap(), 0..10, 10);

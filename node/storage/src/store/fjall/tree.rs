@@ -16,11 +16,13 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use lsm_tree::compaction::Factory;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
+use self::compact::Closing;
 #[cfg(test)]
 pub(super) use self::compact::leveled;
 use self::copy::Files;
@@ -50,6 +52,7 @@ pub(super) struct Tree {
     /// Its place in the queue for compactions, or 0.
     pub due_since: AtomicU64,
     damage: OnceLock<String>,
+    closing: Closing,
 }
 
 /// One opening of the tree.
@@ -78,7 +81,7 @@ pub(super) fn config(dir: &Path, seqno: SequenceNumberCounter) -> Config {
 }
 
 impl Open {
-    fn new(id: SpaceId, dir: &Path, pool: &Pool) -> Result<Self, StoreError> {
+    fn new(id: SpaceId, dir: &Path, pool: &Pool, closing: &Closing) -> Result<Self, StoreError> {
         // Opening deletes what the newest table list has replaced, so that list must be durable.
         if !create_dir(dir)? {
             sync_dir(dir)?;
@@ -93,7 +96,9 @@ impl Open {
                 return Err(Fault::Damaged(format!("{} has no table list", dir.display())));
             }
             let seqno = SequenceNumberCounter::default();
-            let tree = config(dir, seqno.clone()).use_cache(Arc::clone(&pool.cache)).open()?;
+            let filter: Arc<dyn Factory> = Arc::new(closing.clone());
+            let config = config(dir, seqno.clone()).use_cache(pool.cache.get());
+            let tree = config.with_compaction_filter_factory(Some(filter)).open()?;
             seqno.fetch_max(tree.get_highest_seqno().map_or(1, |highest| highest + 1));
             if let AnyTree::Standard(tree) = &tree {
                 tree.table_id_counter.fetch_max(pool.next_table_id.load(Relaxed));
@@ -114,7 +119,8 @@ impl Tree {
     }
 
     fn open_in(dir: &Path, id: SpaceId, pool: &Arc<Pool>) -> Result<Arc<Self>, StoreError> {
-        let open = Open::new(id, dir, pool)?;
+        let closing = Closing::default();
+        let open = Open::new(id, dir, pool, &closing)?;
         let tree = Arc::new(Self {
             id,
             pool: Arc::clone(pool),
@@ -126,6 +132,7 @@ impl Tree {
             active_bytes: AtomicU64::new(0),
             due_since: AtomicU64::new(0),
             damage: OnceLock::new(),
+            closing,
         });
         pool.add(&tree)?;
         tree.request_compaction();
@@ -143,6 +150,7 @@ impl Tree {
 
     /// Discards what is not flushed. Later calls fail.
     pub fn close(&self) {
+        self.closing.0.store(true, Relaxed);
         let _excluded = self.exclude_writes();
         let _files = self.files.lock();
         self.retire();

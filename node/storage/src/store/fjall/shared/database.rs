@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use super::mend::{self, Gap};
 use super::restore::Files;
 use super::space::Cursors;
-use super::{Fault, KEYSPACES, PREFIX_BYTES, journal, manifest, parse_prefix, prefix, run};
+use super::{BlockCache, Fault, KEYSPACES, PREFIX_BYTES, journal, manifest, parse_prefix, prefix, run};
 use crate::keeper::Keeper;
 use crate::store::files::{create_dir, failed, sync_dir};
 use crate::store::value::{self, WHOLE};
@@ -35,7 +35,7 @@ const REPEATS_MAX: usize = 16;
 /// The database. It stays usable when it is reopened to replace tables.
 pub(super) struct Store {
     pub dir: PathBuf,
-    pub cache_bytes: u64,
+    pub cache: BlockCache,
     /// `None` after a failed reopening.
     pub open: RwLock<Option<Open>>,
     /// Held while tables are replaced. The value is true once the database has failed for good.
@@ -60,18 +60,18 @@ pub(super) struct Open {
 }
 
 impl Open {
-    pub fn new(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
+    pub fn new(dir: &Path, cache: &BlockCache) -> Result<Self, StoreError> {
         // Without workers, no compaction can meet other damage and refuse the write.
-        mend::register_gaps(dir, || Self::with_workers(dir, cache_bytes, 0))?;
-        Self::with_workers(dir, cache_bytes, WORKERS)
+        mend::register_gaps(dir, || Self::with_workers(dir, cache, 0))?;
+        Self::with_workers(dir, cache, WORKERS)
     }
 
     /// Opens a new database beside the one that the file of gaps belongs to.
-    pub fn without_gaps_file(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
-        Self::with_workers(dir, cache_bytes, WORKERS)
+    pub fn without_gaps_file(dir: &Path, cache: &BlockCache) -> Result<Self, StoreError> {
+        Self::with_workers(dir, cache, WORKERS)
     }
 
-    fn with_workers(dir: &Path, cache_bytes: u64, workers: usize) -> Result<Self, StoreError> {
+    fn with_workers(dir: &Path, cache: &BlockCache, workers: usize) -> Result<Self, StoreError> {
         let open = || -> Result<Self, Fault> {
             if dir.join(KEYSPACES).try_exists()? {
                 for keyspace in fs::read_dir(dir.join(KEYSPACES))? {
@@ -80,13 +80,14 @@ impl Open {
                     }
                 }
             }
-            let database = Database::builder(dir)
-                .cache_size(cache_bytes)
+            let mut config = Database::builder(dir)
                 // Every table then stays open, so that a deleted one can be restored.
                 .max_cached_files(None)
                 .max_journaling_size(JOURNAL_BYTES_MAX)
                 .worker_threads_unchecked(workers)
-                .open()?;
+                .into_config();
+            config.cache = cache.get();
+            let database = Database::open(config)?;
             let options = || {
                 let compaction = Leveled::default().with_l0_threshold(MEMTABLES_MERGED);
                 KeyspaceCreateOptions::default()
@@ -139,15 +140,15 @@ impl Open {
 }
 
 impl Store {
-    pub fn open(dir: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path, cache: &BlockCache) -> Result<Self, StoreError> {
         if is_partly_created(dir).map_err(failed("examine", dir))? {
             fs::remove_dir_all(dir).map_err(failed("remove", dir))?;
         }
         create_dir(dir)?;
         Ok(Self {
             dir: dir.to_owned(),
-            cache_bytes,
-            open: RwLock::new(Some(Open::new(dir, cache_bytes)?)),
+            cache: cache.clone(),
+            open: RwLock::new(Some(Open::new(dir, cache)?)),
             replacing: Mutex::new(false),
             has_garbage: AtomicBool::new(true),
             has_old_tables: AtomicBool::new(false),

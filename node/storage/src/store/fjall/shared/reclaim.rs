@@ -43,11 +43,15 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a space and the tables that hold nothing else. Its other keys go with the database.
+    /// Removes a space, and the tables between the nearest spaces that remain. Its other keys go with the database.
     pub fn discard(&self, id: SpaceId) -> Result<(), StoreError> {
         self.unregister(id)?;
         self.run("drop", |open| {
-            open.data.tree.drop_range::<[u8; PREFIX_BYTES], _>(range_of(id))?;
+            let others = || open.registered().map(|all| all.into_iter().map(|(other, _)| other));
+            let (before, after) = (others()?.rfind(|other| *other < id), others()?.find(|other| *other > id));
+            let low = before.and_then(next_prefix).map_or(Bound::Unbounded, Bound::Included);
+            let high = after.map(prefix).map_or(Bound::Unbounded, Bound::Excluded);
+            open.data.tree.drop_range::<[u8; PREFIX_BYTES], _>((low, high))?;
             self.delete_old_tables(open)
         })
     }

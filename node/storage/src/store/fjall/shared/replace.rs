@@ -47,7 +47,7 @@ impl Store {
             rewrite_journals(&self.dir)?;
         }
         tables::list(&keyspace, copies)?;
-        let open = Open::new(&self.dir, self.cache_bytes)?;
+        let open = Open::new(&self.dir, &self.cache)?;
         // Only a start can replay what a damaged journal has lost.
         if open.data.tree.get_highest_seqno() < newest {
             return Err(refused("the journal has lost writes"));

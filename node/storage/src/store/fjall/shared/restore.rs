@@ -164,7 +164,7 @@ impl Store {
         let write = |old: &Open| -> Result<(), StoreError> {
             remove_dir(parent, &name)?;
             create_dir(&path)?;
-            let copy = Open::without_gaps_file(&path, self.cache_bytes)?;
+            let copy = Open::without_gaps_file(&path, &self.cache)?;
             run("copy the database", &"any", &path, || old.copy_to(&copy))?;
             // Whatever deleted the original may still be at work.
             if copy.lost_files().is_empty() { Ok(()) } else { Err(refused("the copy has lost files too")) }
@@ -179,7 +179,7 @@ impl Store {
         let old = slot.take();
         catch_panic(|| drop(old)).map_err(|panicked| refused(&panicked))?;
         use_complete_copy(parent, DATABASE)?;
-        *slot = Some(Open::new(&self.dir, self.cache_bytes)?);
+        *slot = Some(Open::new(&self.dir, &self.cache)?);
         Ok(())
     }
 }

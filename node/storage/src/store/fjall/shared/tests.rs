@@ -11,7 +11,7 @@ const ALL: KeyRange = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
 
 fn open(dir: &Path) -> SharedEngine {
     // Without a cache, which would hide the damage.
-    SharedEngine::open(dir, 0).unwrap()
+    SharedEngine::open(dir, &BlockCache::new(0)).unwrap()
 }
 
 fn key(number: u64) -> String {
@@ -135,4 +135,23 @@ fn shrinking_needs_room_for_only_one_table() {
     let found = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
     assert!(found.into_values().eq((0..3600).filter(is_kept).map(|n| value(1, n))));
     assert!(engine.verify().all(|step| step.is_ok()));
+}
+
+#[test]
+fn a_table_goes_with_the_last_of_its_spaces_that_is_discarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    for replicas in [[1, 2], [3, 4]] {
+        for replica in replicas {
+            engine.open_space(id(replica, 0)).unwrap().apply(batch([put("key", "value")])).unwrap();
+        }
+        write_table(&engine);
+    }
+    let store = Arc::clone(&engine.store().unwrap());
+    let left = [1, 2, 4].map(|replica| {
+        engine.discard(id(replica, 0)).unwrap();
+        store.run("list", |open| Ok(tables::listed(&open.data.tree).len())).unwrap()
+    });
+    assert_eq!(left, [2, 1, 1]);
+    assert_eq!(content(&*engine.open_space(id(3, 0)).unwrap()).unwrap().len(), 1);
 }

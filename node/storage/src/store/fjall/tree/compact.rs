@@ -1,16 +1,17 @@
 //! Compacts a tree, one compaction at a time. Flushes continue meanwhile, and no write waits for one to end.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, thread};
 
+use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree};
 
-use super::{NEWEST, Tree};
+use super::{NEWEST, Open, Tree};
 use crate::keeper::entries;
 use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::fjall::tables::{self, Replacement};
@@ -25,8 +26,6 @@ const TABLE_BYTES_MAX: u64 = 16 << 20;
 const TABLE_BYTES_MIN: u64 = 4 << 20;
 /// The most that a step rewrites besides the flushed memtables.
 const STEP_BYTES: u64 = 12 * TABLE_BYTES_MAX;
-/// What a step leaves free, so that flushes still fit.
-const KEEP_FREE_BYTES: u64 = 32 << 20;
 /// Writes are slowed once so many flushed memtables wait, because a read checks the filter of each.
 const RUNS_MAX: usize = 24;
 /// The delay for each byte and each further memtable, and its limit for one batch.
@@ -37,6 +36,30 @@ const TOMBSTONES_MIN: u64 = 1_000;
 const TOMBSTONES_ONE_OF: u64 = 4;
 /// That must write at most this much for each.
 const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
+
+/// Once it is set, the tree's compactions fail at their next value, so that closing does not wait for them.
+#[derive(Clone, Default)]
+pub(super) struct Closing(pub Arc<AtomicBool>);
+
+impl Factory for Closing {
+    fn name(&self) -> &str {
+        "closing"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(self.clone())
+    }
+}
+
+impl CompactionFilter for Closing {
+    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        if self.0.load(Relaxed) {
+            Err(io::Error::other("the tree is closing").into())
+        } else {
+            Ok(Verdict::Keep)
+        }
+    }
+}
 
 fn table_bytes(tree_bytes: u64) -> u64 {
     (tree_bytes / 32).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX)
@@ -76,9 +99,9 @@ impl Tree {
         let changed = self.with_tree(|tree| {
             let (before, bytes) = (tree.current_version().id(), tree.disk_space());
             let flushed_bytes = tree.current_version().l0().size();
-            if self.pool.free_bytes() < bytes.min(flushed_bytes + STEP_BYTES) + KEEP_FREE_BYTES {
+            let Some(_claim) = self.pool.try_claim(bytes.min(flushed_bytes + STEP_BYTES)) else {
                 return Ok(false);
-            }
+            };
             let are_tiny = flushed_bytes < table_bytes(bytes).min(bytes / u64::from(MERGED));
             if are_tiny && tree.level_table_count(0) >= Some(MERGED.into()) {
                 // They are merged only with each other. The result would hide a table that is flushed meanwhile.
@@ -109,7 +132,10 @@ impl Tree {
     /// Replaces all tables. Afterwards no file of the tree has a value that was removed or overwritten before.
     pub fn rewrite(&self) -> Result<(), StoreError> {
         self.flush()?;
-        self.with_tree(|tree| Ok(tree.major_compact(TABLE_BYTES_MAX, NEWEST)?))?;
+        self.with_tree(|tree| {
+            let _claim = self.pool.claim(tree.disk_space());
+            Ok(tree.major_compact(TABLE_BYTES_MAX, NEWEST)?)
+        })?;
         self.request_compaction();
         Ok(())
     }
@@ -117,9 +143,9 @@ impl Tree {
     /// Frees the space of removed values, using at most the bytes that `room` reports. Returns false if that is too
     /// little. Unless it is `urgent`, the caller knows that much was removed.
     pub fn shrink(&self, room: &dyn Fn() -> u64, urgent: bool) -> Result<bool, StoreError> {
-        let _compacting = self.compacting.lock();
         self.flush()?;
-        let gains = self.with_tree(|tree| {
+        // Without a lock, so that closing need not wait for it.
+        let gains = self.read("measure", |Open { tree, .. }| {
             let runs: usize = tree.current_version().iter_levels().map(|level| level.run_count()).sum();
             if runs <= 1 && tree.tombstone_count() == 0 {
                 Ok(Some(false))
@@ -128,12 +154,24 @@ impl Tree {
             } else {
                 Ok(shrink::compaction_gains(tree, room())?.map(|gains| gains || !urgent))
             }
-        })?;
-        match gains {
+        });
+        match gains.inspect_err(|error| _ = self.note_damage(error))? {
             Some(true) => self.rewrite().map(|()| true),
             Some(false) => Ok(true),
-            None => shrink::table_by_table(self, room),
+            None => {
+                let _compacting = self.compacting.lock();
+                shrink::table_by_table(self, room)
+            }
         }
+    }
+
+    /// Returns whether the error proves damage, and not just lost files.
+    fn note_damage(&self, error: &StoreError) -> bool {
+        let is_damage = error.is_damage() && self.lost_files().is_empty();
+        if is_damage {
+            self.damage.get_or_init(|| error.to_string());
+        }
+        is_damage
     }
 
     /// Deletes what a compaction wrote before the disk was full. Returns false if the table list may name some of it.
@@ -159,16 +197,19 @@ impl Tree {
 impl Shrinkable for Tree {
     fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError> {
         let _compacting = self.compacting.lock();
-        if let Some(error) = self.damage().or_else(|| self.failure("compact")) {
+        let dropped = || {
+            let error = || StoreError::Dropped { operation: "compact", space: self.id.to_string() };
+            self.closing.0.load(Relaxed).then(error)
+        };
+        if let Some(error) = dropped().or_else(|| self.damage()).or_else(|| self.failure("compact")) {
             return Err(error);
         }
         self.read("compact", |open| work(&open.tree)).map_err(|error| {
             let is_full =
                 matches!(&error, StoreError::Io { source, .. } if source.kind() == ErrorKind::StorageFull);
-            if error.is_damage() && self.lost_files().is_empty() {
-                self.damage.get_or_init(|| error.to_string());
-                error
-            } else if is_full && self.remove_unlisted() {
+            if let Some(dropped) = dropped() {
+                dropped
+            } else if self.note_damage(&error) || (is_full && self.remove_unlisted()) {
                 error
             } else {
                 self.fail(error)

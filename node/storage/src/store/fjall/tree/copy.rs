@@ -113,8 +113,11 @@ impl Tree {
         remove_dir(&self.pool.dir, &copy_name(self.id))
     }
 
-    /// Makes a copy durable.
+    /// Makes a copy durable, and fails unless it can replace the original.
     pub fn finish_copy(&self) -> Result<(), StoreError> {
+        if let Some(damage) = self.damage() {
+            return Err(self.refused(&format!("the copy is unusable: {damage}")));
+        }
         self.write_memtable()?;
         if self.lost_files().is_empty() { Ok(()) } else { Err(self.refused("the copy has lost files")) }
     }
@@ -134,7 +137,7 @@ impl Tree {
         let mut files = self.files.lock();
         self.read("reopen", |_| Ok(()))?;
         self.retire();
-        let open = change().and_then(|()| Open::new(self.id, &self.dir(), &self.pool));
+        let open = change().and_then(|()| Open::new(self.id, &self.dir(), &self.pool, &self.closing));
         let open = open.map_err(|error| self.fail(error))?;
         *files = Files::of(&open);
         self.open.store(Some(Arc::new(open)));
