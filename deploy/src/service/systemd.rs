@@ -50,7 +50,7 @@ async fn report_ready(ready: impl AsyncFn() -> Result<()>) {
 
 fn send(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "cannot notify systemd");
+        tracing::warn!(target: "borough::systemd", %error, "cannot notify systemd");
     }
 }
 
