@@ -1,12 +1,14 @@
 //! Moves one space to the other engine while it stays in use.
 //!
-//! 1. The copy is filled page by page. Changes of the keys that it has go to both.
+//! 1. The copy is filled page by page. Every batch goes to both meanwhile.
 //! 2. Both are read again and compared, page by page.
 //! 3. The copy durably loses its [`UNFINISHED`] key, and takes over. This is the commit.
 //! 4. The original is removed.
 //!
-//! Batches wait for one page at a time, and for the commit's flush. Reads never wait.
+//! Batches wait while a page is written, and for the commit's flush. They go on while a page is read, because that may
+//! pass any number of deleted keys. Reads never wait.
 
+use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use bytes::Bytes;
 use super::space::{ConvertibleSpace, Mirror, Writes};
 use super::{ConvertibleEngine, UNFINISHED};
 use crate::config::EngineKind;
-use crate::store::{Batch, DamageLatch, Space, SpaceId, StoreError, Watched};
+use crate::store::{Batch, DamageLatch, KeyRange, Space, SpaceId, StoreError, Watched};
 
 /// With [`KEY_BYTES`] for each key, a page is a batch that sled takes whole.
 const PAGE_BYTES: usize = 64 << 10;
@@ -43,27 +45,38 @@ enum Step {
     End,
 }
 
-/// Keys with their values, and the range's end: the last key, or none if no more follow.
-#[derive(PartialEq)]
-struct Page(Vec<(Bytes, Option<Bytes>)>, Option<Bytes>);
+type Items = Vec<(Bytes, Option<Bytes>)>;
 
-impl Page {
-    fn read(space: &dyn Space, start: Bound<Bytes>) -> Result<Self, StoreError> {
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        for item in space.scan((start, Bound::Unbounded), false) {
-            let (key, value) = item?;
-            if key == UNFINISHED {
-                continue;
-            }
-            bytes += key.len() + value.len() + KEY_BYTES;
-            let last = (bytes >= PAGE_BYTES).then(|| key.clone());
-            items.push((key, Some(value)));
-            if last.is_some() {
-                return Ok(Self(items, last));
-            }
+/// A range of keys with their values.
+#[derive(Default)]
+pub(super) struct Page {
+    original: Items,
+    /// Read only for a comparison.
+    copy: Items,
+    /// The range's last key, unless no more follow.
+    last: Option<Bytes>,
+}
+
+/// Also returns the last key if it has stopped at `bytes_max`.
+fn read_items(
+    space: &dyn Space,
+    range: KeyRange,
+    bytes_max: usize,
+) -> Result<(Items, Option<Bytes>), StoreError> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for item in space.scan(range, false) {
+        let (key, value) = item?;
+        if key == UNFINISHED {
+            continue;
         }
-        Ok(Self(items, None))
+        bytes += key.len() + value.len() + KEY_BYTES;
+        let last = (bytes >= bytes_max).then(|| key.clone());
+        items.push((key, Some(value)));
+        if last.is_some() {
+            return Ok((items, last));
+        }
     }
+    Ok((items, None))
 }
 
 fn set_unfinished(copy: &dyn Space, unfinished: bool) -> Result<(), StoreError> {
@@ -90,7 +103,7 @@ impl Conversion {
         target.drop_space(id)?;
         let copy = target.open_space(id)?;
         set_unfinished(&*copy, true)?;
-        let mirror = Mirror { copy: Arc::clone(&copy), end: Bound::Excluded(Bytes::new()) };
+        let mirror = Mirror { copy: Arc::clone(&copy), written: HashSet::new() };
         let mut writes = space.writes.lock();
         (writes.mirror, writes.missed) = (Some(mirror), None);
         drop(writes);
@@ -113,35 +126,56 @@ impl Conversion {
     /// # Errors
     /// [`StoreError`]. The space stays in its engine.
     pub fn step(&mut self) -> Result<(), StoreError> {
-        if self.next == Step::Commit {
-            // This leaves little to sync while batches wait.
-            self.copy.flush()?;
+        let page = self.read();
+        self.finish(page)
+    }
+
+    /// The part of a step that batches do not wait for.
+    pub(super) fn read(&self) -> Result<Page, StoreError> {
+        if let Some(mirror) = &mut self.space.writes.lock().mirror {
+            mirror.written.clear();
         }
+        let start = match &self.next {
+            Step::Fill(start) | Step::Compare(start) => start,
+            // This leaves little to sync while batches wait.
+            Step::Commit => return self.copy.flush().map(|()| Page::default()),
+            Step::End => return Ok(Page::default()),
+        };
+        let (original, last) = read_items(&*self.original, (start.clone(), Bound::Unbounded), PAGE_BYTES)?;
+        let mut page = Page { original, copy: Vec::new(), last };
+        if matches!(self.next, Step::Compare(_)) {
+            let end = page.last.clone().map_or(Bound::Unbounded, Bound::Included);
+            page.copy = read_items(&*self.copy, (start.clone(), end), usize::MAX)?.0;
+        }
+        Ok(page)
+    }
+
+    pub(super) fn finish(&mut self, page: Result<Page, StoreError>) -> Result<(), StoreError> {
         let space = Arc::clone(&self.space);
         let mut guard = space.writes.lock();
         let writes = &mut *guard;
-        let Some(mirror) = &mut writes.mirror else {
+        let Some(mirror) = &writes.mirror else {
             return Err(match &writes.missed {
                 Some(cause) => self.error(format!("the copy missed a write: {cause}")),
                 None => StoreError::Dropped { operation: "convert", space: self.id.to_string() },
             });
         };
-        self.next = match self.next.clone() {
-            Step::Fill(start) => {
-                let Page(changes, last) = Page::read(&*self.original, start)?;
-                let values = changes.iter().flat_map(|(_, value)| value);
+        let Page { mut original, mut copy, last } = page?;
+        // What was read of these keys may be outdated, and the copy has their new values.
+        for items in [&mut original, &mut copy] {
+            items.retain(|(key, _)| !mirror.written.contains(key));
+        }
+        self.next = match self.next {
+            Step::Fill(_) => {
+                let values = original.iter().flat_map(|(_, value)| value);
                 self.copied_bytes += values.map(|value| value.len() as u64).sum::<u64>();
-                self.copy.apply(Batch { changes })?;
-                mirror.end = last.clone().map_or(Bound::Unbounded, Bound::Included);
+                self.copy.apply(Batch { changes: original })?;
                 last.map_or(Step::Compare(Bound::Unbounded), |last| Step::Fill(Bound::Excluded(last)))
             }
-            Step::Compare(start) => {
-                let page = Page::read(&*self.original, start.clone())?;
-                if page != Page::read(&*self.copy, start)? {
-                    return Err(self.error("the copy differs from the original".to_owned()));
-                }
-                page.1.map_or(Step::Commit, |last| Step::Compare(Bound::Excluded(last)))
+            Step::Compare(_) if original != copy => {
+                return Err(self.error("the copy differs from the original".to_owned()));
             }
+            Step::Compare(_) => last.map_or(Step::Commit, |last| Step::Compare(Bound::Excluded(last))),
             Step::Commit => self.commit(writes).map(|()| Step::End)?,
             Step::End => Step::End,
         };

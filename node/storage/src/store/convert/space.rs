@@ -1,6 +1,7 @@
 //! A handle that follows its space from one engine to the other, in the middle of a scan too.
 
-use std::ops::{Bound, RangeBounds as _};
+use std::collections::HashSet;
+use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -32,11 +33,12 @@ pub(super) struct Writes {
     pub frozen: Option<String>,
 }
 
-/// A copy that gets the changes of the keys that it has been given so far.
+/// A copy that gets every batch too.
 #[derive(Debug)]
 pub(super) struct Mirror {
     pub copy: Arc<dyn Space>,
-    pub end: Bound<Bytes>,
+    /// The keys that have changed since the conversion began to read its page.
+    pub written: HashSet<Bytes>,
 }
 
 impl Link {
@@ -97,13 +99,11 @@ impl Space for ConvertibleSpace {
         if let Some(detail) = writes.frozen.clone() {
             return Err(StoreError::Engine { operation: "apply", space: self.id.to_string(), detail });
         }
-        let Some(mirror) = &writes.mirror else { return self.inner().apply(batch) };
-        let copied: KeyRange = (Bound::Unbounded, mirror.end.clone());
-        let changes: Vec<_> = batch.changes.iter().filter(|(key, _)| copied.contains(key)).cloned().collect();
-        let applied = self.inner().apply(batch);
+        let Some(mirror) = &mut writes.mirror else { return self.inner().apply(batch) };
+        mirror.written.extend(batch.changes.iter().map(|(key, _)| key.clone()));
+        let applied = self.inner().apply(batch.clone());
         let missed = match &applied {
-            Ok(()) if changes.is_empty() => None,
-            Ok(()) => mirror.copy.apply(Batch { changes }).err().map(|error| error.to_string()),
+            Ok(()) => mirror.copy.apply(batch).err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         };
         if missed.is_some() {

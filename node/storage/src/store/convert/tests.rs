@@ -254,6 +254,20 @@ fn a_copy_that_fails_at_any_write_costs_the_space_nothing() {
 }
 
 #[test]
+fn batches_go_on_while_a_page_is_read() {
+    let mut rig = Rig::in_memory();
+    let mut conversion = rig.begin(Fjall).unwrap();
+    while !conversion.is_committed() {
+        let page = conversion.read();
+        rig.write().unwrap();
+        conversion.finish(page).unwrap();
+    }
+    conversion.end().unwrap();
+    rig.flush();
+    rig.check(Fjall, "outdated pages");
+}
+
+#[test]
 fn a_copy_that_differs_is_discarded() {
     for change in [put("39", "other"), removal("00"), put("extra", "")] {
         let rig = Rig::in_memory();
