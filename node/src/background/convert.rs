@@ -9,6 +9,7 @@ use std::time::Duration;
 use borough_proto::wire;
 use tokio::time::Instant;
 
+use super::housekeeping::reserve_on_sled;
 use super::ticker;
 use crate::config::EngineKind;
 use crate::fault::crash;
@@ -118,7 +119,7 @@ fn check_room(node: &Node, turn: Turn, sizes: impl Iterator<Item = u64>) -> Resu
         return Err("its disk is full, or has lost files".to_owned());
     }
     let free = crate::disk::free_bytes(node.dir.path()).map_err(|error| error.to_string())?;
-    shortage(turn.engine.to_wire(), sizes, free, node.groups.reserve.bytes()).map_or(Ok(()), Err)
+    shortage(turn.engine.to_wire(), sizes, free, reserve_on_sled(node)).map_or(Ok(()), Err)
 }
 
 /// Returns without an error also if the turn ends first, or the replica's space goes.

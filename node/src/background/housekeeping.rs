@@ -162,6 +162,12 @@ pub(super) fn stored_bytes(shard: &Shard) -> u64 {
         + header.changes_bytes
 }
 
+/// The disk's reserve while the node uses sled, as it does throughout a conversion in either direction.
+pub(super) fn reserve_on_sled(node: &Node) -> u64 {
+    let largest = node.shards.load().values().map(stored_bytes).max().unwrap_or(0);
+    node.groups.reserve.with_room_for(largest, crate::disk::volume_bytes(node.dir.path()).unwrap_or(0))
+}
+
 pub(super) fn check_disk(node: &Node) {
     // Writes would depend on the lost files. As on a full disk, other nodes take over and reads continue.
     let lacks_files = node.dir.keeper().lacks_files();
@@ -171,12 +177,9 @@ pub(super) fn check_disk(node: &Node) {
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
     let reserve = &node.groups.reserve;
-    if node.engine_kind() == EngineKind::Sled {
-        // Once writes have resumed, the copy that the room was kept for must not stop them again.
-        let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
-        let largest = node.shards.load().values().map(stored_bytes).max().filter(|_| !in_use);
-        reserve.keep_room_for(largest.unwrap_or(0), crate::disk::volume_bytes(node.dir.path()).unwrap_or(0));
-    }
+    // Once writes have resumed, the copy that the room was kept for must not stop them again.
+    let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
+    reserve.keep(if node.engine_kind() == EngineKind::Sled && !in_use { reserve_on_sled(node) } else { 0 });
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
     let full = free < reserve.bytes();
     if !lacks_files && node.disk_full.swap(full, Ordering::Relaxed) != full {
@@ -212,6 +215,7 @@ mod tests {
             reserve.bytes() >> 20
         });
         assert_eq!(mib, [274, 256]);
+        assert_eq!(reserve_on_sled(&alone.node) >> 20, 274, "a conversion must leave room for it");
         alone.end().await;
     }
 }

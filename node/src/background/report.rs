@@ -193,7 +193,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         map_epoch: node.map.get().epoch(),
         disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
         disk_full: node.disk_full.load(Ordering::Relaxed),
-        disk_reserve_bytes: node.groups.reserve.bytes(),
+        disk_reserve_bytes: super::housekeeping::reserve_on_sled(node),
         conversion: node.map.reports.conversion.lock().clone(),
         disk_level: node.disk_level().into(),
         disk_used_bytes: node.wal.disk_bytes(),

@@ -70,13 +70,19 @@ impl Reserve {
         self.limit.max(self.needed.load(Ordering::Relaxed))
     }
 
-    /// Keeps room to delete from a sled shard of `shard_bytes` and to copy the rest. An operator who has lowered the
-    /// limit wants no more than that.
-    pub(crate) fn keep_room_for(&self, shard_bytes: u64, volume_bytes: u64) {
-        if self.limit >= LimitsConfig::default().disk_free_bytes_min {
-            let needed = self.floor_bytes() * 3 / 2 + shard_bytes / 2 * 5;
-            self.needed.store(needed.min(volume_bytes / VOLUME_PARTS), Ordering::Relaxed);
+    /// The reserve with room to delete from a sled shard of `shard_bytes` and to copy the rest. An operator who has
+    /// lowered the limit wants no more than that.
+    pub(crate) fn with_room_for(&self, shard_bytes: u64, volume_bytes: u64) -> u64 {
+        if self.limit < LimitsConfig::default().disk_free_bytes_min {
+            return self.limit;
         }
+        let needed = self.floor_bytes() * 3 / 2 + shard_bytes / 2 * 5;
+        needed.min(volume_bytes / VOLUME_PARTS).max(self.limit)
+    }
+
+    /// Sets the reserve to `bytes`, or to the limit if that is more.
+    pub(crate) fn keep(&self, bytes: u64) {
+        self.needed.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether a full disk with `free` bytes has too little room to free the space of deleted data.
@@ -146,7 +152,7 @@ mod tests {
     fn the_reserve_follows_the_largest_shard_within_bounds() {
         let mib = |limit: u64, shard: u64| {
             let reserve = Reserve::new(limit << 20);
-            reserve.keep_room_for(shard << 20, 100_000 << 20);
+            reserve.keep(reserve.with_room_for(shard << 20, 100_000 << 20));
             assert_eq!(reserve.level(reserve.bytes() - 1), DiskLevel::Full);
             reserve.bytes() >> 20
         };
