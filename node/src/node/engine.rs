@@ -36,7 +36,8 @@ impl Node {
         match map.wire().engine() {
             // After a rollback, the new node would expect sled.
             wire::StorageEngine::Unspecified if map.wire().format >= format::V4 => {
-                self.engine_kind().to_wire()
+                // Not the current one, which a cancelled conversion may have changed.
+                self.engines().map_or(self.config.engine, |engines| engines.host()).to_wire()
             }
             engine => engine,
         }
