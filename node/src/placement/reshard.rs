@@ -113,7 +113,10 @@ pub fn due<'a>(
 ) -> Option<(&'a wire::ShardInfo, Cause)> {
     let map = catalog.map.as_ref()?;
     let members: Vec<_> = map.nodes.iter().filter(|node| node.state() == NodeState::Member).collect();
-    if catalog.operations.iter().any(is_open) || !members.iter().all(|node| observed.is_up(NodeId(node.id))) {
+    // A conversion moves no replicas, and can take days.
+    let is_busy =
+        catalog.operations.iter().any(|operation| is_open(operation) && operation.conversion.is_none());
+    if is_busy || !members.iter().all(|node| observed.is_up(NodeId(node.id))) {
         return None;
     }
     let is_recent = |operation: &&wire::Operation| {

@@ -177,6 +177,14 @@ fn shards_are_due_by_size_by_load_and_for_idle_nodes() {
 }
 
 #[test]
+fn a_conversion_holds_up_no_split() {
+    let mut cluster = Cluster::new(1, 1);
+    let (state, conversion) = (wire::OperationState::Running.into(), Some(wire::Conversion::default()));
+    cluster.0.operations.push(wire::Operation { state, conversion, ..Default::default() });
+    assert_eq!(cluster.due(0, |_| (2 * SPLIT_BYTES, 0.0)), Some((0, Cause::Size)));
+}
+
+#[test]
 fn a_failed_split_is_not_repeated_at_once() {
     let (mut cluster, large) = (Cluster::new(1, 1), |_| (2 * SPLIT_BYTES, 0.0));
     let split = cluster.start(0, false).unwrap();
