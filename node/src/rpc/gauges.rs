@@ -82,8 +82,10 @@ fn cluster(node: &Node) {
         standby.lag_seconds.unwrap_or(clock::now_ms().saturating_sub(standby.time_ms) as f64 / 1e3)
     });
     gauge!("borough_cluster_standby_lag_seconds").set(lag);
-    for kind in ["rebalance", "drain", "repair", "split", "merge"] {
+    for kind in ["rebalance", "drain", "repair", "split", "merge", "engine"] {
         let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
+        // As for the condition `operation_stuck`: a conversion may take days without being stuck.
+        let open = open.filter(|item| kind != "engine" || item.waits.is_some());
         let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);
         gauge!("borough_cluster_operation_age_seconds", "kind" => kind).set(age_ms as f64 / 1e3);
     }
