@@ -4,7 +4,7 @@ import { admin } from "./api.js";
 import { div, h, patch } from "./dom.js";
 import { bytes, duration, plural, time } from "./format.js";
 import { live, members, refresh, staleNotice, watch } from "./live.js";
-import { ask, badge, button, card, code, dialog, field, heading, labelled, muted, submit, table } from "./ui.js";
+import { ask, badge, button, card, code, dialog, field, heading, muted, submit, table } from "./ui.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";
@@ -22,7 +22,8 @@ function confirmed(verb, object, effect, path) {
 /** @param {Move[]} moves */
 function moveTable(moves) {
   const rows = moves.map((move) => [
-    move.shard ?? "Meta group", move.from ?? "–", move.to ?? "–", bytes(move.bytes), [badge(move.step), " ", muted(move.waits)],
+    move.shard ?? (move.from === move.to ? "All" : "Meta group"),
+    move.from ?? "–", move.to ?? "–", bytes(move.bytes), [badge(move.step), " ", muted(move.waits)],
   ]);
   return div("card", table("Moves", ["Shard", "From node", "To node", "Size", "Step"], rows, "No replica moves."));
 }
@@ -33,25 +34,19 @@ function newShardTable(moves) {
   return div("card", table("New shards", ["New shard", "Estimated size", "Step"], rows));
 }
 
-/** The moves of a change of the engine are the nodes. @param {Move[]} moves */
-function convertedTable(moves) {
-  const rows = moves.map((move) => [move.to, bytes(move.bytes), [badge(move.step), " ", muted(move.waits)]]);
-  return div("card", table("Converted nodes", ["Node", "Size", "Step"], rows));
-}
-
 /** @param {Operation} operation */
 function operationRow(operation) {
   const { id, kind, state, node, movesDone, movesTotal, startedMs, endedMs } = operation;
   const path = `operations/${id}`;
   const reshards = kind === "split" || kind === "merge";
-  const detailTable = reshards ? newShardTable : kind === "engine" ? convertedTable : moveTable;
+  const detailTable = reshards ? newShardTable : moveTable;
   const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
   let effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
   if (kind === "replicas") effect = "The shards return to the previous replica count.";
-  if (kind === "engine") effect = "Converted replicas stay as they are. New nodes get the previous engine.";
+  if (kind === "engine") effect = "Converted replicas stay as they are.";
   if (reshards) effect = "The copies are deleted, and the shards stay as they are.";
-  // New shards all complete at the same moment, and a node takes long, so their bars show bytes.
+  // New shards complete together, and a node takes long, so their bars show bytes.
   const byBytes = (reshards || kind === "engine") && isOpen(operation);
   const [value, max] = byBytes ? [operation.bytesDone, operation.bytesTotal] : [movesDone, movesTotal];
   return [
@@ -105,22 +100,11 @@ function setReplicas() {
     admin("POST", "cluster:setReplicas", { replicas: Number(values.replicas) }).then(refresh));
 }
 
-function setEngine() {
-  const current = live.cluster?.engine ?? "sled";
-  const engines = h("select", { name: "engine" }, ["fjall", "sled"].map((name) => h("option", {}, name)));
-  ask("Change the storage engine", [
-    h("p", {}, `The cluster uses ${current}. Nodes are converted one at a time while requests continue. `,
-      "Afterwards they cannot be rolled back to a release before 0.4."),
-    labelled("Engine", engines),
-  ], submit("Set engine"), (values) => admin("POST", "cluster:setEngine", { engine: values.engine }).then(refresh));
-}
-
 /** @type {Page} */
 export function operations(root, _params, signal) {
   watch(() => patch(root,
     heading("Operations", "Rebalances, drains, repairs, index builds, splits and merges",
       button("Set replicas…", setReplicas),
-      button("Set engine…", setEngine),
       button("Plan a rebalance", planRebalance, { class: "primary" })),
     staleNotice(),
     live.cluster && [

@@ -34,8 +34,6 @@ export interface Cluster {
   standby?: Standby;
   /** Absent while the meta leader runs an older release. */
   conditions?: Condition[];
-  /** Absent below data format 4. */
-  engine?: string;
 }
 
 export interface Standby { state: string; primary: string; cut: number; timeMs: number; lagSeconds?: number }
