@@ -202,8 +202,9 @@ spec:
             - --if-absent
             - --node=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --wait=10m
+          env:
             # Only for a new cluster. An existing one changes with `borough cluster set-engine`.
-            - --engine=fjall
+            - {name: BOROUGH_ENGINE, value: fjall}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

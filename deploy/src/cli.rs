@@ -49,7 +49,7 @@ pub use watch::{SinkCommand, WatchArgs, WatchStart};
     after_help = "Example:\n  borough dev",
     after_long_help = "Flags override BOROUGH_* environment variables, which override the TOML file.\n\n\
         Logs go to stderr; BOROUGH_LOG and BOROUGH_LOG_FORMAT set the logging options. \
-        The default filter for nodes and routers is `info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off`.\n\n\
+        The default filter for nodes and routers is `info,lsm_tree=warn,openraft=error,openraft::raft=off,openraft::core::heartbeat=off`.\n\n\
         Exit codes: 0 success, 1 failure, 2 usage error, 74 unusable data directory, 78 invalid configuration.\n\n\
         Example:\n  borough dev"
 )]
@@ -375,7 +375,7 @@ pub struct InitArgs {
     pub replicas: Option<u32>,
     /// Storage engine of the nodes without an `engine` setting. An existing cluster keeps its own [default: that of
     /// the first node]
-    #[arg(long, value_parser = ["sled", "fjall"])]
+    #[arg(long, env = "BOROUGH_ENGINE", value_parser = ["sled", "fjall"])]
     pub engine: Option<String>,
     /// Succeed if a cluster with these settings already exists
     #[arg(long)]
@@ -431,7 +431,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 91, "a command was added or lost");
+        assert_eq!(count, 92, "a command was added or lost");
     }
 
     #[test]

@@ -140,7 +140,7 @@ async fn the_engine_changes_in_place_and_back() -> Result<()> {
     Box::pin(run(&mut cluster)).await.with_context(|| cluster.logs(20))
 }
 
-/// The deployment files pass `--engine fjall` to new and existing clusters alike.
+/// The deployment files ask for fjall in new and existing clusters alike.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_chooses_the_engine_of_a_new_cluster_only() -> Result<()> {
     let dir = tempfile::tempdir()?;
