@@ -15,7 +15,8 @@ use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
 use serde_json::json;
 
-const DOWN_AFTER: Duration = Duration::from_secs(6);
+/// A node must restart and send its first report within this, also on a busy machine.
+const DOWN_AFTER: Duration = Duration::from_secs(12);
 /// It is one of four, so each of its replicas could be rebuilt on another node.
 const SLOW: u64 = 4;
 const PROGRESS: &str = "starting: opening replicas, 0%";

@@ -5,7 +5,8 @@ use super::{Condition, Kind};
 use crate::http_api::ClusterStatus;
 
 /// What to do when the meta group or a shard has lost the majority of its replicas.
-pub const LOST_QUORUM_REMEDY: &str = "start the stopped nodes with their own data directories. If those are lost, stop the others, run \
+pub const LOST_QUORUM_REMEDY: &str = "start the stopped nodes with their own data directories, and wait for those \
+     whose /readyz says that they are starting. If the directories are lost, stop the others, run \
      `borough recover --data-dir DIR... --to BACKUP`, and `borough restore --from BACKUP` into a new cluster";
 
 /// Raised when too few voters of the meta group are up in `status`.
