@@ -68,6 +68,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
             "index builds that refuse no write for its type",
             "a standby that keeps its cut during a full load and remembers its promotion",
             "exact comparison of numbers with more than 40 digits in `if`, `addToSet` and `remove`",
+            "separate files for each replica on fjall, so that freeing space holds up no writes",
             "comparing the replicas of large shards under constant writes",
         ],
     ),
