@@ -35,6 +35,8 @@ use fake::FakeNode;
 /// A router and its node. Both end with the test's runtime.
 struct World {
     app: Arc<App>,
+    /// Built once, because building it for each request would use up the deadlines of concurrent ones.
+    service: axum::Router,
     node: FakeNode,
 }
 
@@ -69,7 +71,8 @@ impl World {
         let settings = ForwardSettings { attempt: Duration::from_millis(500), ..ForwardSettings::default() };
         let forwarder = Forwarder::start(vec![addr], settings, &tasks, &stop);
         let security = crate::security::Security::load(&config).unwrap();
-        Self { app: Arc::new(App::new(config, forwarder, security)), node }
+        let app = Arc::new(App::new(config, forwarder, security));
+        Self { service: service(&app), app, node }
     }
 
     /// Waits until the router has the map of `epoch`.
@@ -87,7 +90,7 @@ impl World {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = service(&self.app).oneshot(request.body(body.into()).unwrap()).await.unwrap();
+        let response = self.service.clone().oneshot(request.body(body.into()).unwrap()).await.unwrap();
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         let reply = Reply { status: head.status.as_u16(), headers: head.headers, body };
