@@ -1,6 +1,7 @@
 //! Files that are deleted or replaced under an open engine (I17).
 
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use super::*;
@@ -50,6 +51,17 @@ fn below(path: &Path) -> Vec<PathBuf> {
     all
 }
 
+/// A compaction may add files to the directory meanwhile, or delete the file first.
+fn remove(attempt: impl Fn() -> io::Result<()>) {
+    while let Err(error) = attempt() {
+        match error.kind() {
+            ErrorKind::DirectoryNotEmpty => {}
+            ErrorKind::NotFound => return,
+            _ => panic!("{error}"),
+        }
+    }
+}
+
 fn keys(kind: EngineKind, root: &Path) -> usize {
     content(&*open(kind, &root.join("engine")).unwrap().open_space(id(1, 0)).unwrap()).unwrap().len()
 }
@@ -65,9 +77,9 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
             fs::write(&other, "other bytes").unwrap();
             match (path.is_dir(), replaces) {
                 (true, true) => continue,
-                (true, false) => fs::remove_dir_all(&path).unwrap(),
                 (false, true) => fs::rename(&other, &path).unwrap(),
-                (false, false) => fs::remove_file(&path).unwrap(),
+                (true, false) => remove(|| fs::remove_dir_all(&path)),
+                (false, false) => remove(|| fs::remove_file(&path)),
             }
             println!("{kind:?}: {}, replaced: {replaces}", path.display());
             running.write("before it is noticed");
