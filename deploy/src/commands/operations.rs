@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use borough_client::{Admin, Error};
 use borough_proto::http_api::{
-    ClusterStatus, MoveStatus, OperationStatus, PlannedShare, RebalancePlan, StorageEngine,
+    ClusterStatus, MoveStatus, NodeStatus, OperationStatus, PlannedShare, RebalancePlan, StorageEngine,
 };
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
@@ -40,6 +40,9 @@ pub async fn rebalance(args: RebalanceArgs) -> Result<()> {
     let plan = admin.rebalance_plan().await?;
     if plan.moves.is_empty() && plan.transfers == 0 {
         let (operations, status) = (admin.operations().await?, admin.status().await?);
+        for warning in left_out(&status) {
+            warn(&warning);
+        }
         return print(&nothing(&plan, &operations, &status));
     }
     if args.plan {
@@ -351,6 +354,15 @@ fn nothing(plan: &RebalancePlan, operations: &[OperationStatus], status: &Cluste
     text
 }
 
+/// A warning for each node that a plan gives nothing because it is neither up nor down.
+fn left_out(status: &ClusterStatus) -> Vec<String> {
+    let silent = status.nodes.iter().filter(|node| matches!(node.state.as_str(), "starting" | "suspect"));
+    let warning = |NodeStatus { id, state, .. }: &NodeStatus| {
+        format!("node {id} is {state}, so the plan leaves it out; run this again once it is up")
+    };
+    silent.map(warning).collect()
+}
+
 /// The shards that lack replicas for want of nodes, if there are any.
 fn too_few(plan: &RebalancePlan) -> String {
     if plan.short.is_empty() {
@@ -430,6 +442,16 @@ mod tests {
         assert!(replicas_warning(Some(3), 1).unwrap().contains("loses their data"));
         assert!(replicas_warning(Some(1), 2).unwrap().contains("fewer than 3"));
         assert_eq!([replicas_warning(Some(3), 3), replicas_warning(Some(3), 5)], [None, None]);
+    }
+
+    #[test]
+    fn a_silent_node_is_named_as_left_out() {
+        let node = |id, state: &str| NodeStatus { id, state: state.to_owned(), ..Default::default() };
+        let nodes = vec![node(1, "up"), node(2, "down"), node(3, "suspect")];
+        assert_eq!(
+            left_out(&ClusterStatus { nodes, ..Default::default() }),
+            ["node 3 is suspect, so the plan leaves it out; run this again once it is up"]
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use borough_proto::NodeId;
 use borough_proto::http_api::OperationList;
 use borough_proto::wire::{self, OperationKind};
 use serde::Serialize;
+use tokio::time::Instant;
 use wire::catalog_command::Change;
 use wire::operate_reply::Result as Kind;
 use wire::operate_request::Call;
@@ -169,16 +170,20 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     wire::OperateReply { epoch: reply.epoch, ..shown }
 }
 
-/// Waits until it is known how each node stands, at the beginning of a `term` that this node leads: at most until a node
-/// that has not reported would be silent, and no longer than `patience` from that beginning.
+/// Waits until every node has reported in a `term` that this node leads, or is silent. Reports are missing when the term
+/// has just begun, or a node has just joined. It does not wait once the term is `patience` old.
 pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
-    let catalog = node.catalog.catalog();
-    let Some(map) = &catalog.map else { return };
+    let asked = Instant::now();
     loop {
         {
+            // Read each time, because a tick drops the reports of nodes that its map lacks.
+            let catalog = node.catalog.catalog();
+            let Some(map) = &catalog.map else { return };
             let mut observed = node.observed.lock();
             observed.lead(term).tick(map);
-            if observed.knows_all(map) || observed.listens_for() >= patience {
+            // With a limit, because a leader that is replaced meanwhile gets no more reports.
+            let awaits = observed.awaits_report(map) && asked.elapsed() < node.config.raft.suspect_after;
+            if (observed.knows_all(map) && !awaits) || observed.listens_for() >= patience {
                 if observed.outlook().is_none() {
                     let outlook = plan::outlook(&catalog, &observed);
                     observed.expects(outlook);
@@ -257,4 +262,49 @@ fn drain(
     );
     let moves = plan::missing_moves(&leaving, observed).into_iter().filter(|step| step.from == id);
     Ok(Change::StartOperation(wire::StartOperation { moves: moves.collect(), ..start }))
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::ReplicaId;
+    use bytes::Bytes;
+    use prost::Message as _;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::placement::observe::Health;
+    use crate::raft::Machine as _;
+    use crate::shard::tests::Alone;
+    use crate::store::snapshot::VersionedSpace;
+    use crate::store::{Engine as _, MemoryEngine, SpaceId};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_waits_until_a_new_node_has_reported_or_is_silent() {
+        let (alone, engine) = (Alone::start(Duration::from_millis(1)).await, MemoryEngine::new());
+        let (node, id) = (&*alone.node, SpaceId { replica: ReplicaId(1), generation: 0 });
+        let space = VersionedSpace::new(engine.open_space(id).unwrap());
+        let record = |change: Change| {
+            let command = Bytes::from(wire::CatalogCommand { change: Some(change) }.encode_to_vec());
+            let position = (Bytes::from_static(b"applied"), Bytes::from_static(b"1"));
+            node.catalog.apply(&space, &[(1, command)], position).unwrap();
+        };
+        let join = |id: u64| wire::JoinRequest { incarnation: id.to_string(), ..Default::default() };
+        record(Change::Init(wire::InitCatalog { node: Some(join(1)), ..Default::default() }));
+        // Node 1 never reports, so the term is no longer new afterwards.
+        hear_all(node, 1, Duration::MAX).await;
+
+        record(Change::Join(join(2)));
+        let mut call = Box::pin(hear_all(node, 1, Duration::MAX));
+        assert!(timeout(SECOND, &mut call).await.is_err(), "a plan would leave node 2 out");
+        assert!(timeout(SECOND, hear_all(node, 1, REPORTS_DUE)).await.is_ok(), "the status does not wait");
+        node.observed.lock().report(wire::NodeReport { node: 2, ..Default::default() });
+        assert!(timeout(SECOND, call).await.is_ok());
+
+        record(Change::Join(join(3)));
+        hear_all(node, 1, Duration::MAX).await;
+        assert_eq!(node.observed.lock().health(NodeId(3)), Health::Suspect);
+        alone.end().await;
+    }
 }

@@ -391,6 +391,13 @@ impl Observed {
         nodes.all(|info| self.reports.contains_key(&NodeId(info.id)))
     }
 
+    /// Whether a node has neither reported in this term nor had time to, as when it has just joined.
+    pub(crate) fn awaits_report(&self, map: &wire::ClusterMap) -> bool {
+        let nodes = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
+        let mut ids = nodes.map(|info| NodeId(info.id));
+        ids.any(|node| !self.reports.contains_key(&node) && self.health(node) == Health::Up)
+    }
+
     /// How long this node has been collecting reports.
     pub fn listens_for(&self) -> Duration {
         self.now.saturating_duration_since(self.since)
