@@ -127,8 +127,11 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             Err(why) => return refused(Kind::Refused, why),
         },
         Call::SetEngine(engine) => {
-            let set = wire::SetEngine { engine, stamp_ms: now_ms() };
-            let obstacle = conversion::obstacle(map, &node.observed.lock(), set.engine());
+            let (set, obstacle) = {
+                let observed = node.observed.lock();
+                let set = conversion::command(map, &observed, engine, now_ms());
+                (set, conversion::obstacle(map, &observed, set.engine()))
+            };
             // The catalog answers a call during a conversion.
             match obstacle.filter(|_| catalog::engines::current(&catalog).is_none()) {
                 Some(why) => return refused(Kind::Refused, why),

@@ -30,14 +30,14 @@ impl Node {
         self.engines().map_or(self.config.engine, |engines| engines.home(space))
     }
 
-    /// The engine for a node that joins through this one. A cluster from an older release has not recorded one.
+    /// The engine for a node that joins through this one. A cluster from an older release records one only with its
+    /// first conversion.
     pub(crate) fn engine_of_cluster(&self) -> wire::StorageEngine {
         let map = self.map.get();
         match map.wire().engine() {
             // After a rollback, the new node would expect sled.
             wire::StorageEngine::Unspecified if map.wire().format >= format::V4 => {
-                // Not the current one, which a cancelled conversion may have changed.
-                self.engines().map_or(self.config.engine, |engines| engines.host()).to_wire()
+                self.engine_kind().to_wire()
             }
             engine => engine,
         }

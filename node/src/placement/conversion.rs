@@ -41,6 +41,24 @@ pub(crate) fn shortage(
     (free < needed).then(|| format!("it needs {} of free disk space", text::bytes(needed)))
 }
 
+/// The engine of the replicas on the nodes that are up, and sled if they use both.
+pub(crate) fn engine_in_use(map: &wire::ClusterMap, observed: &Observed) -> Option<StorageEngine> {
+    let members = map.nodes.iter().filter(|info| info.state() != NodeState::Removed);
+    let up = members.map(|info| NodeId(info.id)).filter(|&id| observed.is_up(id));
+    let replicas = up.filter_map(|id| observed.latest(id)).flat_map(|report| &report.replicas);
+    replicas.map(wire::ReplicaReport::engine).min()
+}
+
+/// The command that starts a conversion to `engine`.
+pub(crate) fn command(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    engine: i32,
+    stamp_ms: u64,
+) -> wire::SetEngine {
+    wire::SetEngine { engine, stamp_ms, in_use: engine_in_use(map, observed).unwrap_or_default().into() }
+}
+
 /// Why a conversion to `engine` must not start.
 pub(crate) fn obstacle(map: &wire::ClusterMap, observed: &Observed, engine: StorageEngine) -> Option<String> {
     map.nodes.iter().filter(|info| info.state() != NodeState::Removed).find_map(|info| {

@@ -14,7 +14,7 @@ use crate::clock::now_ms;
 use crate::config::Config;
 use crate::node::Node;
 use crate::placement::observe::Observed;
-use crate::placement::status;
+use crate::placement::{conversion, status};
 
 mod backups;
 
@@ -84,9 +84,7 @@ impl Facts<'_> {
     fn engine(&self) -> Option<wire::StorageEngine> {
         match self.map.engine() {
             _ if self.map.format < borough_proto::format::V4 => None,
-            wire::StorageEngine::Unspecified => {
-                self.reports().flat_map(|report| &report.replicas).map(wire::ReplicaReport::engine).min()
-            }
+            wire::StorageEngine::Unspecified => conversion::engine_in_use(self.map, self.observed),
             engine => Some(engine),
         }
     }

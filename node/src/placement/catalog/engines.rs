@@ -24,7 +24,7 @@ pub(crate) fn left<'a>(
 }
 
 pub(super) fn set(catalog: &mut wire::Catalog, set: wire::SetEngine) -> wire::CatalogReply {
-    let Some(previous) = catalog.map.as_ref().map(|map| map.engine) else {
+    let Some(recorded) = catalog.map.as_ref().map(|map| map.engine) else {
         return refuse("the cluster is not initialised");
     };
     if set.engine() == StorageEngine::Unspecified {
@@ -43,6 +43,8 @@ pub(super) fn set(catalog: &mut wire::Catalog, set: wire::SetEngine) -> wire::Ca
         }
         None => {}
     }
+    // Cancelling must leave an engine in the map. Without one, nodes pass on their own, which may be the new one by then.
+    let previous = if recorded == i32::from(StorageEngine::Unspecified) { set.in_use } else { recorded };
     set_engine(catalog, set.engine);
     let conversion = Some(wire::Conversion { engine: set.engine, previous, ..Default::default() });
     let (kind, started_ms) = (OperationKind::Engine.into(), set.stamp_ms);

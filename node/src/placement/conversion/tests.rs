@@ -56,7 +56,8 @@ impl Cluster {
     }
 
     fn set(&mut self, engine: StorageEngine) -> wire::CatalogReply {
-        self.apply(Change::SetEngine(wire::SetEngine { engine: engine.into(), stamp_ms: 1 }))
+        let set = command(self.map(), &self.observed, engine.into(), 1);
+        self.apply(Change::SetEngine(set))
     }
 
     fn control(&mut self, operation: u64, control: wire::Control) {
@@ -139,7 +140,6 @@ async fn nodes_take_turns_also_if_they_fail_or_join_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_ends_the_turn_and_cancelling_restores_the_engine() {
     let mut cluster = Cluster::new();
-    let previous = cluster.map().engine();
     let id = cluster.set(Fjall).operation;
     assert_eq!(cluster.turn(), Some(1));
     let epoch = cluster.map().epoch;
@@ -148,9 +148,26 @@ async fn a_pause_ends_the_turn_and_cancelling_restores_the_engine() {
     cluster.control(id, Resume);
     assert_eq!(cluster.turn(), Some(1));
     cluster.control(id, Cancel);
-    assert_eq!((cluster.turn(), cluster.map().engine()), (None, previous));
+    assert_eq!((cluster.turn(), cluster.map().engine()), (None, Sled));
     assert_eq!(cluster.set(Sled).operation, id + 1);
     cluster.apply(Change::EndOperation(wire::EndOperation { operation: id, ..Default::default() }));
     assert_eq!(cluster.catalog.operations[0].state(), OperationState::Cancelled);
     assert_eq!((cluster.turn(), cluster.map().engine()), (Some(1), Sled));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_leaves_an_engine_for_new_nodes_also_in_a_cluster_that_had_recorded_none() {
+    for (from, to) in [(Sled, Fjall), (Fjall, Sled)] {
+        let mut cluster = Cluster::new();
+        (1..=3).for_each(|node| cluster.report(node, from, 100 * GIB, None));
+        assert_eq!(cluster.map().engine(), StorageEngine::Unspecified);
+        // By the second attempt, some replicas use the other engine.
+        for _attempt in 0..2 {
+            let id = cluster.set(to).operation;
+            cluster.apply(Change::Join(join(4)));
+            cluster.report(4, to, 100 * GIB, None);
+            cluster.control(id, Cancel);
+            assert_eq!(cluster.map().engine(), from);
+        }
+    }
 }

@@ -136,11 +136,6 @@ impl ConvertibleEngine {
         self.state.lock().current
     }
 
-    /// The engine that the directory began with.
-    pub fn host(&self) -> EngineKind {
-        self.state.lock().host.0
-    }
-
     /// The engine that has a space, or would get it.
     pub fn home(&self, id: SpaceId) -> EngineKind {
         let state = self.state.lock();
