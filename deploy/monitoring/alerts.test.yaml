@@ -156,6 +156,17 @@ tests:
       - expr: count(ALERTS{alertname="OperationStuck", severity="warning", alertstate="firing"})
         eval_time: 660s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: OperationStuck, for a long operation that keeps waiting but not for one that waits briefly
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_operation_age_seconds{kind="index", instance="leader"}', values: '21630+30x200'}
+      - {series: 'borough_cluster_operation_age_seconds{kind="index", instance="follower"}', values: '0x200'}
+      - {series: 'borough_cluster_operation_age_seconds{kind="replicas", instance="leader"}', values: '21630+30x200'}
+      - {series: 'borough_cluster_operation_age_seconds{kind="engine", instance="leader"}', values: '21630+30x10 0 21990+30x188'}
+    promql_expr_test:
+      - expr: count by (kind) (ALERTS{alertname="OperationStuck", alertstate="firing"})
+        eval_time: 660s
+        exp_samples: [{labels: '{kind="index"}', value: 1}, {labels: '{kind="replicas"}', value: 1}]
   - name: NoRecentBackup, without any
     interval: 30s
     input_series:

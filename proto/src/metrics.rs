@@ -70,7 +70,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_shards" [state] "Shards by state";
     Node Gauge "borough_cluster_nodes" [state] "Nodes by state";
     Node Gauge "borough_cluster_moves" [state] "Unfinished replica moves";
-    Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation";
+    Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation. The kinds index, replicas and engine count only while they wait";
     Node Gauge "borough_cluster_quota_used_ratio" [] "The largest share of its maxBytes that a collection uses; 0 without quotas";
     Node Gauge "borough_cluster_backup_age_seconds" [] "Age of the newest finished backup; 0 if there is none";
     Node Gauge "borough_cluster_standby" [] "1 if the cluster is a standby";

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::ClusterMap;
 use borough_proto::conditions::Kind;
-use borough_proto::http_api::StartProgress;
+use borough_proto::http_api::{OperationStatus, StartProgress};
 use borough_proto::metrics::recorder;
 use borough_proto::wire::MoveStep;
 use metrics::{counter, gauge};
@@ -82,13 +82,20 @@ fn cluster(node: &Node) {
         standby.lag_seconds.unwrap_or(clock::now_ms().saturating_sub(standby.time_ms) as f64 / 1e3)
     });
     gauge!("borough_cluster_standby_lag_seconds").set(lag);
-    for kind in ["rebalance", "drain", "repair", "split", "merge", "engine"] {
-        let open = status.operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
-        // As for the condition `operation_stuck`: a conversion may take days without being stuck.
-        let open = open.filter(|item| kind != "engine" || item.waits.is_some());
-        let age_ms = open.map(|item| clock::now_ms().saturating_sub(item.started_ms)).max().unwrap_or(0);
+    for (kind, age_ms) in operation_ages_ms(&status.operations, clock::now_ms()) {
         gauge!("borough_cluster_operation_age_seconds", "kind" => kind).set(age_ms as f64 / 1e3);
     }
+}
+
+/// The age of the oldest unfinished operation of each kind.
+fn operation_ages_ms(operations: &[OperationStatus], now_ms: u64) -> [(&'static str, u64); 8] {
+    ["rebalance", "drain", "repair", "split", "merge", "index", "replicas", "engine"].map(|kind| {
+        // These go through all the data, which may take days without being stuck. They count only while they wait.
+        let may_take_days = matches!(kind, "index" | "replicas" | "engine");
+        let open = operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
+        let counted = open.filter(|item| !may_take_days || item.waits.is_some());
+        (kind, counted.map(|item| now_ms.saturating_sub(item.started_ms)).max().unwrap_or(0))
+    })
 }
 
 fn replicas(node: &Node) {
@@ -161,5 +168,28 @@ fn limits(node: &Node) {
         ("engine_buffer", node.engine.held_bytes(), limits.engine_buffer_bytes_max),
     ] {
         gauge!("borough_limit_used_ratio", "limit" => limit).set(used as f64 / max as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::wire::OperationKind;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_of_operation_has_an_age_while_it_waits() {
+        let age_ms = |kind: &str, waits: Option<&str>, ended_ms: Option<u64>| {
+            let (kind, waits) = (kind.to_owned(), waits.map(str::to_owned));
+            let operations = [OperationStatus { kind, waits, started_ms: 1, ended_ms, ..Default::default() }];
+            operation_ages_ms(&operations, 8).iter().map(|(_, age_ms)| age_ms).sum::<u64>()
+        };
+        let kinds = (1..1000).filter_map(|number: i32| OperationKind::try_from(number).ok());
+        for kind in kinds.map(|kind| format!("{kind:?}").to_lowercase()) {
+            assert_eq!(age_ms(&kind, Some("it is paused"), None), 7, "{kind}");
+            assert_eq!(age_ms(&kind, Some("it has failed"), Some(2)), 0, "{kind}");
+        }
+        let advancing = ["drain", "index", "replicas", "engine"].map(|kind| age_ms(kind, None, None));
+        assert_eq!(advancing, [7, 0, 0, 0]);
     }
 }
