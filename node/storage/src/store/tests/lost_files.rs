@@ -45,8 +45,11 @@ impl Running {
     }
 }
 
+/// Leaves out the temporary file of a running compaction. It holds no data, so there is nothing to restore.
 fn below(path: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<_> = entries(path).flat_map(|entry| below(&entry)).chain([path.to_owned()]).collect();
+    let kept =
+        entries(path).filter(|entry| !entry.file_name().unwrap().to_string_lossy().starts_with(".tmp"));
+    let mut all: Vec<_> = kept.flat_map(|entry| below(&entry)).chain([path.to_owned()]).collect();
     all.sort();
     all
 }
@@ -96,7 +99,7 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
 fn fjall_is_restored_when_its_background_work_meets_the_loss_first() {
     let temp = tempfile::tempdir().unwrap();
     let running = Running::start((EngineKind::Fjall, V3), temp.path());
-    fs::remove_dir_all(temp.path().join("engine/db/keyspaces")).unwrap();
+    remove(|| fs::remove_dir_all(temp.path().join("engine/db/keyspaces")));
     // This flushes the memtable.
     running.engine.shrink(&[], 0, true).unwrap();
     assert!(running.dir.keeper().report().unwrap().restored);
