@@ -79,7 +79,11 @@ pub async fn retyping(http: &Http) -> Result<()> {
     for kind in ["boolean", "string"] {
         printed(http, DEPLOY, &file(kind)).await?;
     }
-    http.put("/v1/bills/old", &json!({"total": "12"})).expect(201).await?;
+    // Each shard learns of a deletion by itself, and goes by the old index until then.
+    for (id, total) in [("live", "7"), ("old", "12")] {
+        let (path, document) = (format!("/v1/bills/{id}"), json!({"total": total}));
+        until(HEAL_LIMIT, "the boolean index to go", || http.put(&path, &document).expect(201)).await?;
+    }
     let (is_deployed, is_done, numbers) = (Cell::new(false), Cell::new(false), Cell::new(0));
     let application = async {
         while !is_done.get() {
@@ -93,7 +97,6 @@ pub async fn retyping(http: &Http) -> Result<()> {
     let operator = async {
         borough(http, DEPLOY, &file("number"), 1).await?.says("no value fits both")?;
         printed(http, DEPLOY, "[collections.bills]").await?;
-        // Each shard learns of the deletion by itself.
         for (id, total) in [("live", 7), ("old", 12)] {
             let (path, document) = (format!("/v1/bills/{id}"), json!({"total": total}));
             until(HEAL_LIMIT, "the old index to go", || http.put(&path, &document).expect(200)).await?;
