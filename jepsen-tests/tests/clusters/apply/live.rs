@@ -137,7 +137,12 @@ pub async fn mistyped(http: &Http) -> Result<()> {
         write(id, json!(id)).expect(201).await?;
     }
     blocked_by(http, 16).await?;
-    ensure!(printed(http, "doctor", "").await?.contains("index visits/byTime is blocked"));
+    until(HEAL_LIMIT, "doctor to report the build", || async {
+        let report = printed(http, "doctor", "").await?;
+        ensure!(report.contains("index visits/byTime is blocked"), "{report}");
+        Ok(())
+    })
+    .await?;
 
     let halves = reshard::run(http, 0, false).await?;
     for id in 16..24 {
