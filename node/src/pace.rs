@@ -134,11 +134,20 @@ impl Pacer {
         self.sleep_until(self.spend(bytes) + TICK).await;
     }
 
+    /// Like [`Self::wait`], but whatever the share, for work that would fail if it took much longer.
+    pub(crate) async fn wait_at_full_rate(&self, bytes: usize) {
+        self.sleep_until(self.spend_at(1.0, bytes) + TICK).await;
+    }
+
     /// Charges `bytes` without waiting, which delays later ones. Returns when their turn begins.
     pub(crate) fn spend(&self, bytes: usize) -> Instant {
+        self.spend_at(self.share(), bytes)
+    }
+
+    fn spend_at(&self, share: f64, bytes: usize) -> Instant {
         let mut state = self.state.lock();
         let start = state.sent_at.max(Instant::now());
-        state.sent_at = start + Duration::from_secs_f64(bytes as f64 / (self.bytes_per_second * state.share));
+        state.sent_at = start + Duration::from_secs_f64(bytes as f64 / (self.bytes_per_second * share));
         start
     }
 
@@ -233,6 +242,17 @@ mod tests {
         }
         let (took, least) = (started.elapsed(), Duration::from_millis(400));
         assert!(took >= least && took < least + Duration::from_millis(50), "{took:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_full_rate_ignores_the_share_but_keeps_the_limit() {
+        let (pace, started) = (Pacer::new(1000, false), Instant::now());
+        pace.state.lock().share = SHARE_MIN;
+        pace.wait_at_full_rate(1000).await;
+        pace.wait(1000).await;
+        assert_eq!(started.elapsed().as_secs(), 1);
+        pace.wait(0).await;
+        assert_eq!(started.elapsed().as_secs(), 17);
     }
 
     /// Chunks, while something else takes the only thread for much longer than a timer may be late.

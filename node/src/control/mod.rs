@@ -1,6 +1,6 @@
 //! The control plane: creates the cluster, finds the meta leader, and carries out what `placement` decides.
 
-mod admission;
+pub(crate) mod admission;
 pub mod bootstrap;
 pub(crate) mod conditions;
 pub mod drive;

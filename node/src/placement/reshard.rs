@@ -1,20 +1,24 @@
 //! Pure functions that choose which shards to split or merge and on which nodes, and that report the
 //! progress.
 
+pub(crate) mod journal;
+
 use std::time::Duration;
 
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::wire::reshard_change::Start;
-use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole};
-use borough_proto::{NodeId, ShardId};
+use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole, StorageEngine};
+use borough_proto::{NodeId, ShardId, format};
 
 use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
+use super::conversion::stored_bytes;
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
 
-/// The disk space needed per byte of copied documents. It is sled's overhead, the larger of the two engines'.
-const DISK_PER_BYTE: u64 = 4;
+/// The disk space that each engine needs per byte.
+const SLED_PER_BYTE: u64 = 4;
+const FJALL_PER_BYTE: u64 = 2;
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
@@ -50,11 +54,14 @@ pub fn start(
     }
     let mut nodes: Vec<_> = shard.replicas.iter().map(|replica| NodeId(replica.node)).collect();
     for &node in &nodes {
-        let (id, free) = (node.get(), observed.latest(node).map_or(0, |report| report.disk_free_bytes));
+        let id = node.get();
         if !observed.is_up(node) || observed.is_leaving(node) {
             return Err(format!("node {id}, which has a replica of shard {}, is not up", shard.id));
         }
-        if !observed.has_room(node) || free < bytes.saturating_mul(DISK_PER_BYTE) {
+        let fits = |report: &wire::NodeReport| {
+            report.disk_free_bytes >= copy_bytes(map, observed, report, sources.iter().copied())
+        };
+        if !observed.has_room(node) || !observed.latest(node).is_some_and(fits) {
             return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
         }
     }
@@ -66,6 +73,36 @@ pub fn start(
     let (sources, nodes) =
         (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
     Ok(Start { sources, nodes, bytes })
+}
+
+/// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which
+/// needs room to be rewritten whole.
+fn is_on_fjall(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
+    map.format >= format::V4
+        && report.conversion.is_none()
+        && report.replicas.iter().all(|replica| replica.engine() == StorageEngine::Fjall)
+}
+
+fn disk_per_byte(map: &wire::ClusterMap, report: &wire::NodeReport) -> u64 {
+    if is_on_fjall(map, report) { FJALL_PER_BYTE } else { SLED_PER_BYTE }
+}
+
+/// The disk space that the node of `report` needs for a copy of `sources`.
+fn copy_bytes<'a>(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    report: &wire::NodeReport,
+    sources: impl IntoIterator<Item = &'a wire::ShardInfo>,
+) -> u64 {
+    let of_shard = |info: &wire::ShardInfo| {
+        let shard = ShardId(info.id);
+        let (bytes, documents) =
+            (bytes_of(shard, observed), observed.replicas(shard).map(|(_, it)| it.keys).max());
+        let records = stored_bytes(bytes, documents.unwrap_or(0)).saturating_mul(disk_per_byte(map, report));
+        // sled's factor already covers what a record has besides its document.
+        records.min(bytes.saturating_mul(SLED_PER_BYTE))
+    };
+    sources.into_iter().map(of_shard).fold(0, u64::saturating_add)
 }
 
 /// Whether a replica is gone for good, with its node or alone.

@@ -15,11 +15,14 @@ use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
+use crate::control::admission::REPORTS_DUE;
+use crate::control::operate::hear_all;
 use crate::fault::defect::{self, Defect};
 use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::placement::catalog::operations::is_open;
 use crate::placement::catalog::reshard::unconfirmed_deletion;
+use crate::placement::reshard::journal::Journal;
 use crate::placement::reshard::{check_replicas, is_lost};
 use crate::state::reshard::source::is_in_journal;
 
@@ -80,8 +83,12 @@ impl Driver<'_> {
         let indexes =
             map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready).cloned().collect();
         self.propose_to(targets, Task::Create(wire::CreateTarget { indexes })).await?;
-        let begun =
-            self.propose_to(sources, Task::Begin(self.node.config.limits.changes_held_bytes_max)).await?;
+        // A new meta leader has no reports yet. It does not wait for dead nodes, because the sources may be sealed.
+        if let Some(term) = self.node.meta().map(|meta| meta.view().term) {
+            hear_all(self.node, term, REPORTS_DUE).await;
+        }
+        let journal = Journal::new(map.wire(), &self.node.observed.lock(), sources, &self.node.config.limits);
+        let begun = self.propose_to(sources, Task::Begin(journal.bytes_max)).await?;
         let pairs = sources.iter().flat_map(|source| targets.iter().map(move |target| (source.id, target)));
         let mut streams: Vec<_> = pairs
             .map(|(source, to)| Stream {
@@ -92,7 +99,7 @@ impl Driver<'_> {
             })
             .collect();
         if !begun.iter().any(|reply| reply.sealed.is_some()) {
-            self.copy_and_quiesce(&mut streams).await?;
+            self.copy_and_quiesce(&mut streams, &journal).await?;
         }
         let (since, switch_max) = (Instant::now(), self.node.peers.round_trips.extend(SWITCH_MAX, 20));
         timeout(switch_max, self.switch(&mut streams)).await.map_err(|_| {
@@ -112,7 +119,7 @@ impl Driver<'_> {
     }
 
     /// Copies until little is left. Stored records are paced, but the journal has to outrun the writes.
-    async fn catch_up(&self, streams: &mut [Stream]) -> Result<()> {
+    async fn catch_up(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
         loop {
             let (round, mut short) = (Instant::now(), true);
             for stream in &mut *streams {
@@ -127,11 +134,7 @@ impl Driver<'_> {
                     }
                     short = false;
                     if !is_in_journal(&stream.cursor) {
-                        // The load may be on other nodes, so it idles even if this one has no requests.
-                        if self.node.config.limits.snapshots_give_way {
-                            self.node.groups.pacer().idle_after(started).await;
-                        }
-                        self.node.groups.pacer().wait(bytes).await;
+                        self.pace(started, bytes, journal).await;
                     }
                 }
             }
@@ -145,16 +148,30 @@ impl Driver<'_> {
         }
     }
 
+    /// Waits after a page of stored records. The copy gives way to requests until their writes start to fill the journal.
+    async fn pace(&self, started: Instant, bytes: usize, journal: &Journal<'_>) {
+        let pacer = self.node.groups.pacer();
+        let is_filling = journal.is_filling(&self.node.observed.lock());
+        if is_filling {
+            return pacer.wait_at_full_rate(bytes).await;
+        }
+        // The load may be on other nodes, so it idles even if this one has no requests.
+        if self.node.config.limits.snapshots_give_way {
+            pacer.idle_after(started).await;
+        }
+        pacer.wait(bytes).await;
+    }
+
     fn is_paused(&self) -> bool {
         self.node.catalog.operation_state(self.reshard.operation) == Some(OperationState::Paused)
     }
 
     /// Returns when all sources can be sealed. Sealing one while another cannot follow would stop it in vain.
-    async fn copy_and_quiesce(&self, streams: &mut [Stream]) -> Result<()> {
+    async fn copy_and_quiesce(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
         let (mut wait, mut attempts) =
             (self.node.peers.round_trips.extend(QUIESCE_MIN, 6).min(QUIESCE_MAX), 0);
         loop {
-            self.catch_up(streams).await?;
+            self.catch_up(streams, journal).await?;
             // Transactions run for at least as long as they were held up.
             let next_attempt = Instant::now() + wait * 2 + QUIESCE_PAUSE;
             let quiesce_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
@@ -296,5 +313,29 @@ impl Driver<'_> {
 
     fn report_wait(&self, cause: Option<String>) {
         self.node.observed.lock().waits(self.reshard.operation, 0, cause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::tests::Alone;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_copy_stops_idling_once_writes_fill_the_journal() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let (node, map, step) = (&alone.node, wire::ClusterMap::default(), Duration::from_millis(100));
+        let reshard = wire::Reshard { sources: vec![wire::ShardInfo::default()], ..Default::default() };
+        let driver = Driver { node, reshard: &reshard };
+        let journal = Journal::new(&map, &node.observed.lock(), &reshard.sources, &node.config.limits);
+        for (applied_index, idles) in [(1000, true), (1_000_000, false)] {
+            let started = Instant::now();
+            sleep(step).await;
+            let replicas = vec![wire::ReplicaReport { applied_index, ..Default::default() }];
+            node.observed.lock().report(wire::NodeReport { node: 1, replicas, ..Default::default() });
+            driver.pace(started, 0, &journal).await;
+            assert_eq!(started.elapsed() >= step * 2, idles, "after {applied_index} entries");
+        }
+        alone.end().await;
     }
 }

@@ -76,7 +76,9 @@ fn own_hashes(leader: &Leader) -> Result<HashRange, Fault> {
 fn check(header: &Header, id: u64) -> Result<(), Fault> {
     let reason = match header.phase() {
         Phase::Journaling | Phase::Sealed if header.reshard == id => return Ok(()),
-        Phase::Overflowed => "the writes since the start exceed limits.changes-held-bytes-max",
+        Phase::Overflowed => {
+            "the writes since the start have filled its journal; try again with fewer writes or more free disk space, or raise limits.changes-held-bytes-max"
+        }
         Phase::Rewound => "a subscription was moved to another time meanwhile",
         _ => "it has stopped its journal",
     };

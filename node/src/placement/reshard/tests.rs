@@ -2,10 +2,13 @@ use borough_proto::ClusterMap;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::reshard_change::Action;
 
+use super::journal::Journal;
 use super::*;
+use crate::config::LimitsConfig;
 use crate::placement::catalog;
 
 const SPLIT_BYTES: u64 = 1000;
+const GIB: u64 = 1 << 30;
 
 struct Cluster(wire::Catalog);
 
@@ -90,6 +93,79 @@ impl Cluster {
         due(&self.0, &self.observed(figures), SPLIT_BYTES, now_ms, |_| false)
             .map(|(info, cause)| (info.id, cause))
     }
+}
+
+/// The report of node 1, whose shard 0 has 4 GiB in a million documents.
+fn large_shard(engine: StorageEngine, disk_free_bytes: u64) -> wire::NodeReport {
+    let replica =
+        wire::ReplicaReport { bytes: 4 * GIB, keys: 1_000_000, engine: engine.into(), ..Default::default() };
+    wire::NodeReport { node: 1, replicas: vec![replica], disk_free_bytes, ..Default::default() }
+}
+
+fn observing(report: wire::NodeReport) -> Observed {
+    let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(120));
+    observed.report(report);
+    observed
+}
+
+fn map_at(format: u32, shards: u32) -> wire::ClusterMap {
+    wire::ClusterMap { format, ..Cluster::new(1, shards).map().wire().clone() }
+}
+
+#[test]
+fn a_copy_needs_the_disk_space_of_its_engine() {
+    use StorageEngine::{Fjall, Sled, Unspecified};
+    let fits = |format, report| {
+        let map = map_at(format, 1);
+        start(&map, &observing(report), &map.shards[0], false).is_ok()
+    };
+    let with = |engine| [8, 9, 15, 16].map(|gib| fits(format::V4, large_shard(engine, gib * GIB)));
+    assert_eq!(with(Fjall), [false, true, true, true]);
+    assert_eq!([with(Sled), with(Unspecified)], [[false, false, false, true]; 2]);
+
+    let tight = large_shard(Fjall, 15 * GIB);
+    assert!(!fits(format::V3, tight.clone()), "all replicas share one database");
+    let converting = wire::NodeReport { conversion: Some(wire::ConversionReport::default()), ..tight };
+    assert!(!fits(format::V4, converting), "its new replicas go to sled");
+    let mut tiny = large_shard(Fjall, 16 * GIB);
+    tiny.replicas[0].keys = 100_000_000;
+    assert!(fits(format::V4, tiny), "fjall never needs more than sled");
+}
+
+#[test]
+fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
+    use StorageEngine::{Fjall, Sled};
+    let limits = LimitsConfig { disk_free_bytes_min: GIB, ..LimitsConfig::default() };
+    let bytes_max = |map: &wire::ClusterMap, mut report: wire::NodeReport| {
+        (report.disk_reserve_bytes, report.replicas[0].keys) = (10 * GIB, 0);
+        Journal::new(map, &observing(report), &map.shards, &limits).bytes_max
+    };
+    let (mut map, least) = (map_at(format::V4, 1), limits.changes_held_bytes_max);
+    let with = |engine, free: [u64; 3]| free.map(|gib| bytes_max(&map, large_shard(engine, gib * GIB)));
+    assert_eq!(with(Sled, [16, 34, 1000]), [least, GIB, 4 * GIB]);
+    assert_eq!(with(Fjall, [8, 13, 1000]), [least, GIB, 4 * GIB]);
+
+    let roomy = large_shard(Fjall, 1000 * GIB);
+    let mut small = roomy.clone();
+    small.replicas[0].bytes = 1000;
+    assert_eq!(bytes_max(&map, small), least);
+    assert_eq!(bytes_max(&map_at(format::V4, 2), roomy.clone()), 2 * GIB, "the sources of a merge share it");
+    map.shards[0].replicas.push(wire::ReplicaInfo { node: 2, ..Default::default() });
+    assert_eq!(bytes_max(&map, roomy), least, "the disk of node 2 is unknown");
+}
+
+#[test]
+fn many_writes_or_an_import_fill_a_journal() {
+    let map = map_at(format::V4, 1);
+    let after = |entries: u64, added: u64| {
+        let mut report = large_shard(StorageEngine::Fjall, 1000 * GIB);
+        report.replicas[0].applied_index = 100_000_000 + entries;
+        report.replicas[0].bytes += added;
+        observing(report)
+    };
+    let journal = Journal::new(&map, &after(0, 0), &map.shards, &LimitsConfig::default());
+    let cases = [after(0, 0), after(1_000_000, GIB / 2), after(6_000_000, 0), after(1000, GIB)];
+    assert_eq!(cases.map(|observed| journal.is_filling(&observed)), [false, false, true, true]);
 }
 
 #[test]
