@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_launch::local_cluster::{Port, grows_meta_group, start_servers};
+use borough_launch::local_cluster::{Port, start_servers};
 use borough_proto::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
@@ -18,6 +19,7 @@ use crate::proxy::{End, Links};
 use crate::wait::until;
 
 mod member;
+mod meta_group;
 mod node;
 mod options;
 mod router;
@@ -51,6 +53,8 @@ pub struct Cluster {
     pub callers: Option<Callers>,
     /// Ports that nodes moved away from. They stay reserved, because peers may still connect to them.
     old_ports: Vec<Port>,
+    /// How many nodes had joined when the meta group was last seen at its full size.
+    grown_for: AtomicUsize,
     options: Options,
     dir: PathBuf,
     temporary: Option<TempDir>,
@@ -98,6 +102,7 @@ impl Cluster {
             links,
             callers,
             old_ports: Vec::new(),
+            grown_for: AtomicUsize::new(0),
             options,
             dir,
             temporary,
@@ -105,21 +110,7 @@ impl Cluster {
         cluster.nodes.iter().try_for_each(|node| node.ensure_preloaded())?;
         cluster.routers().try_for_each(|router| router.ensure_preloaded())?;
         cluster.wait_whole(HEAL_LIMIT).await?;
-        cluster.wait_meta_group().await?;
         Ok(cluster)
-    }
-
-    async fn wait_meta_group(&self) -> anyhow::Result<()> {
-        until(HEAL_LIMIT, "the meta group to be replicated", || async {
-            for running in self.status().await?.operations.iter().filter(|found| found.state == "running") {
-                let answer =
-                    self.router.http.get(&format!("/admin/v1/operations/{}", running.id)).expect(200).await?;
-                let operation = serde_json::from_slice(&answer.body)?;
-                ensure!(!grows_meta_group(&operation), "{operation:?}");
-            }
-            Ok(())
-        })
-        .await
     }
 
     pub fn http(&self) -> Http {
@@ -235,7 +226,8 @@ impl Cluster {
         status(&self.router.http).await
     }
 
-    /// Waits until every shard is healthy, has a leader, and has as many voters as it should.
+    /// Waits until every shard is healthy, has a leader, and has as many voters as it should. After nodes have joined,
+    /// it also waits for the meta group to grow.
     ///
     /// # Errors
     /// What is missing, with the nodes' logs, after `limit`.
@@ -245,6 +237,7 @@ impl Cluster {
         until(limit, "all shards to be healthy and fully replicated", || async {
             let status = self.status().await?;
             whole(&status, self.options.shards, replicas, running)?;
+            Box::pin(self.ensure_grown(&status)).await?;
             Ok(status)
         })
         .await
@@ -277,6 +270,7 @@ impl Cluster {
         until(limit, "replicas and leaders to be balanced", || async {
             let status = self.status().await?;
             even(&status, nodes, replicas, leaders)?;
+            Box::pin(self.ensure_grown(&status)).await?;
             Ok(status)
         })
         .await

@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use borough_proto::http_api::RebalancePlan;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{REST_LIMIT, STEP_LIMIT, ended, post};
@@ -26,6 +27,13 @@ async fn a_rebalance_that_is_switched_off_waits_to_be_asked_and_keeps_zones_apar
     }
     let members = cluster.members(STEP_LIMIT).await?;
     cluster.wait_whole(STEP_LIMIT).await?;
+    // A new node is shown as up before its first report, but plans leave it out until then.
+    until(STEP_LIMIT, "every node to have reported", || async {
+        let nodes = cluster.status().await?.nodes;
+        ensure!(nodes.iter().all(|node| node.disk_free_bytes > 0), "{nodes:?}");
+        Ok(())
+    })
+    .await?;
     let begun = Instant::now();
     while begun.elapsed() < WATCHED {
         let status = cluster.status().await?;
