@@ -204,11 +204,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node that leads the meta group, which is the one that says so in its metrics.
+    /// The node that leads the meta group, which is the one that says so in its metrics. Waits out an election.
     ///
     /// # Errors
-    /// When none says so.
+    /// When none says so within [`HEAL_LIMIT`].
     pub async fn meta_leader(&self) -> anyhow::Result<u64> {
+        Box::pin(until(HEAL_LIMIT, "a meta leader", || self.meta_leader_now())).await
+    }
+
+    async fn meta_leader_now(&self) -> anyhow::Result<u64> {
         for node in self.nodes.iter().filter(|node| node.running()) {
             let page = reqwest::get(format!("http://{}/metrics", node.admin)).await?.text().await?;
             if page.lines().any(|line| line.trim() == "borough_meta_leader 1") {
