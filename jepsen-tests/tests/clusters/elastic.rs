@@ -143,8 +143,7 @@ async fn refused(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(problem.detail.contains('3'), "the reason names no number of nodes: {answer}");
     let none = cluster.http().post("/admin/v1/nodes/99:drain", &json!({})).send().await?;
     none.problem(404)?;
-    let status = cluster.status().await?;
-    ensure!(status.nodes.iter().all(|node| node.state == "up"), "{:?}", status.nodes);
+    let status = healthy(cluster).await?;
     ensure!(status.operations.iter().all(|operation| operation.kind != "drain"), "{:?}", status.operations);
     Ok(())
 }
@@ -242,18 +241,30 @@ async fn there_and_back(cluster: &mut Cluster, count: usize) -> anyhow::Result<(
         .await?;
         println!("        node 1's engine: {full} bytes before, {half} after");
     }
-    let answer = http.post("/admin/v1/rebalances?validateOnly=true", &json!({})).expect(200).await?;
-    let plan: RebalancePlan = serde_json::from_slice(&answer.body)?;
-    ensure!(plan.moves.is_empty() && plan.transfers == 0, "a plan at rest: {plan:?}");
+    // An election can make the leaders uneven again at any time.
+    until(STEP_LIMIT, "an empty plan", || async {
+        let answer = http.post("/admin/v1/rebalances?validateOnly=true", &json!({})).expect(200).await?;
+        let plan: RebalancePlan = serde_json::from_slice(&answer.body)?;
+        ensure!(plan.moves.is_empty() && plan.transfers == 0, "a plan at rest: {plan:?}");
+        Ok(())
+    })
+    .await?;
 
     let (begin, clock, began) = (busy.load.history.now(), Instant::now(), now_ms());
     for id in 1..=3 {
+        // A replica that a rebalance is moving away counts in the drain's first total, but not among its moves.
+        cluster.wait_placed(&Vec::from_iter(id..=6), REST_LIMIT).await?;
         let drain = post(&http, &format!("nodes/{id}:drain")).await?;
         check_eq!((drain.kind.as_str(), drain.node), ("drain", Some(id)));
         let done = ended(&http, &drain.id, "done", REST_LIMIT).await.with_context(|| cluster.logs(20))?;
         check_eq!((done.moves_done, done.moves_total), (drain.moves_total, drain.moves_total), "{drain:?}");
-        let status = cluster.status().await?;
-        let node = status.nodes.iter().find(|node| node.id == id).context("the node")?;
+        let node = until(STEP_LIMIT, "the node to report", || async {
+            let nodes = cluster.status().await?.nodes;
+            let node = nodes.into_iter().find(|node| node.id == id).context("the node")?;
+            ensure!(node.state != "suspect", "{node:?}");
+            Ok(node)
+        })
+        .await?;
         check_eq!((node.state.as_str(), node.replicas, node.leaders), ("draining", 0, 0));
         if size::full() {
             // Nodes that start together are given their ids in any order.

@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use borough_client::Client;
 use futures::TryStreamExt as _;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Router};
+use jepsen_tests::http::Http;
 use jepsen_tests::lister::verify;
 use jepsen_tests::wait::until;
 use serde_json::json;
@@ -75,6 +76,9 @@ pub async fn restart(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> 
         ensure!(ended.success(), "node {id}: {ended}");
         cluster.node_mut(*id)?.launch().await?;
         progress().await?;
+        // After a quick restart the status still rests on the old process's reports.
+        let admin = Http::new(&format!("http://{}", cluster.node_mut(*id)?.admin))?;
+        until(HEAL_LIMIT, "the node to be ready", || admin.get("/readyz").expect(200)).await?;
         super::healthy(cluster).await?;
     }
     for router in [&mut cluster.router, &mut second] {
