@@ -18,6 +18,8 @@ use super::remedies::Operator;
 use crate::cli::bad;
 
 const ROUTE: &str = "/admin/v1/cluster:setReplicas";
+/// Little enough for a disk to count as full.
+const FREE_BYTES: u64 = 200 << 20;
 
 /// Waits until the operation is done, and checks that every shard has `count` replicas in three zones.
 async fn reaches(cluster: &Cluster, operation: &str, count: usize) -> Result<()> {
@@ -46,9 +48,13 @@ async fn a_cancelled_rise_is_reversed(cluster: &Cluster, admin: &Admin) -> Resul
     let shard = status.shards.first().context("no shard")?;
     let is_outside = |node: &&Node| node.identity().is_ok_and(|own| !shard.replicas.contains(&own.node));
     let full = cluster.nodes.iter().find(is_outside).context("the shard is on every node")?;
-    full.shim()?.set(Word::FreeBytes, 200 << 20)?;
+    full.shim()?.set(Word::FreeBytes, FREE_BYTES)?;
     until(HEAL_LIMIT, "the disk to be full", || async {
         check_eq!(full.metric("borough_disk_full").await?, Some(1.0));
+        // The meta leader plans with the node's last report.
+        let (own, nodes) = (full.identity()?.node, cluster.status().await?.nodes);
+        let reported = nodes.iter().find(|node| node.id == own).context("it is not listed")?;
+        ensure!((1..=FREE_BYTES).contains(&reported.disk_free_bytes), "{reported:?}");
         Ok(())
     })
     .await?;
@@ -100,7 +106,7 @@ async fn the_count_rises_and_falls_under_load() -> Result<()> {
     let printed = operator.follow(&remedy, "cluster set-replicas", &[]).await?;
     reaches(&cluster, printed.split(' ').nth(1).context("no operation")?, 3).await?;
 
-    let raising = admin.set_replicas(5).await?;
+    let raising = until(HEAL_LIMIT, "the call", || async { Ok(admin.set_replicas(5).await?) }).await?;
     let leader = cluster.meta_leader().await?;
     cluster.node_mut(leader)?.kill()?;
     load.progress(20, HEAL_LIMIT).await?;
