@@ -177,6 +177,13 @@ async fn a_session_finds_unique_values_in_its_zone_and_never_misses_one_it_has_r
     // The token does not name the halves of a split shard, but they hold what it has seen.
     links.set(0, Vec::new());
     let halves = reshard::run(http, 1, false).await?;
+    until(HEAL_LIMIT, "the zone's router to know both halves", || async {
+        let view = near.get("/admin/v1/cluster?source=router").expect(200).await?;
+        let shards = serde_json::from_slice::<ClusterDetails>(&view.body)?.base.shards;
+        ensure!(halves.iter().all(|half| shards.iter().any(|shard| shard.id == *half)), "{shards:?}");
+        Ok(())
+    })
+    .await?;
     let missed = near.get(&format!("/v1/users?email={own}")).header(headers::SESSION, writer);
     let missed = missed.expect(200).await?;
     let asked: Vec<_> = missed.need(headers::SHARD)?.split(',').map(str::trim).collect();
