@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options};
 use jepsen_tests::process::Process;
+use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -47,6 +48,13 @@ impl Live {
             ensure!(document.is_some_and(|it| it.get("n") == Some(&json!(n))), "{path} was lost");
         }
         self.cluster.ends_are_explained()
+    }
+
+    /// Kills the victim once it has every write. The other two are a quorum, so it may lag and be no newer than a copy.
+    async fn kill_caught_up(&mut self) -> Result<()> {
+        let report = Box::pin(compare(&self.cluster)).await?;
+        ensure!(report.is_valid(), "{report}");
+        self.victim()?.kill()
     }
 
     /// Pauses the victim and copies its directory.
@@ -115,7 +123,7 @@ async fn copies_and_old_snapshots_are_refused() -> Result<()> {
     live.serves().await?;
 
     // A snapshot from the same run is refused before it registers, so the original can still return.
-    live.victim()?.kill()?;
+    live.kill_caught_up().await?;
     exits(&mut *live.run(&first, &addr, &[])?, 74, LOST_WRITES).await?;
     live.victim()?.launch().await?;
     reports(&original, "ready").await?;
@@ -138,7 +146,7 @@ async fn a_rolled_back_node_exits_and_its_address_can_be_reused() -> Result<()> 
     let addr = live.victim()?.addr.clone();
     let copy = live.snapshot("copy")?;
     live.serves().await?;
-    live.victim()?.kill()?;
+    live.kill_caught_up().await?;
     // With nobody to ask at the start, it is the leaders that notice, as with a VM that is rolled back.
     std::fs::remove_file(copy.join("map.bin"))?;
     exits(&mut *live.run(&copy, &addr, &[])?, 74, LOST_WRITES).await?;
