@@ -40,7 +40,7 @@ struct Scene {
 
 pub async fn change(field: &Field<'_>, fault: usize) -> Result<Value> {
     field.rest().await?;
-    let status = field.status().await?;
+    let status = balanced(field).await?;
     let pair = choose_pair(&status)?;
     let routers = field.routers();
     let [first, .., last] = routers.as_slice() else { anyhow::bail!("it takes two routers") };
@@ -63,6 +63,22 @@ pub async fn change(field: &Field<'_>, fault: usize) -> Result<Value> {
         ))
     );
     Ok(json!({"cut": pair, "shards": scene.minority.ids.len()}))
+}
+
+/// The status once the replicas are balanced. A later move would change which side has a shard's quorum.
+async fn balanced(field: &Field<'_>) -> Result<ClusterStatus> {
+    until(HEAL_LIMIT, "the replicas to be balanced", || async {
+        let status = field.status().await?;
+        let mut open = status.operations.iter().filter(|it| it.ended_ms.is_none());
+        let moving = open.find(|it| matches!(it.kind.as_str(), "rebalance" | "repair"));
+        ensure!(moving.is_none(), "{moving:?}");
+        let members = status.nodes.iter().filter(|node| node.state != "removed");
+        let counts: Vec<u32> = members.map(|node| node.replicas).collect();
+        let least = counts.iter().min().copied().unwrap_or(0);
+        ensure!(counts.iter().all(|&count| count <= least + 1), "replicas by node: {counts:?}");
+        Ok(status)
+    })
+    .await
 }
 
 fn has_quorum(pair: [u64; 2], shard: &ShardStatus) -> bool {
