@@ -9,8 +9,10 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::membership;
 use crate::checker::combined::RESHAPES;
+use crate::cluster::HEAL_LIMIT;
 use crate::record::{Kind, Recorder};
 use crate::reshard;
+use crate::wait::until;
 
 /// On a busy machine, a switch can take too long and be given up.
 const ATTEMPTS: usize = 3;
@@ -40,8 +42,9 @@ pub async fn run(field: &Field<'_>, recorder: &Recorder, seed: u64) -> Result<()
 }
 
 async fn replace_node(field: &Field<'_>, rng: &mut StdRng) -> Result<Value> {
+    let status = until(HEAL_LIMIT, "the cluster status", || field.status()).await?;
     let mut holders = Vec::new();
-    for node in field.status().await?.nodes.iter().filter(|node| node.replicas > 0) {
+    for node in status.nodes.iter().filter(|node| node.replicas > 0) {
         holders.push(field.position(node.id)?);
     }
     let replaced = membership::replace_one(field, &holders, rng).await?;
