@@ -119,6 +119,8 @@ pub async fn races(cluster: &Cluster) -> Result<()> {
 }
 
 pub async fn collection(cluster: &Cluster) -> Result<()> {
+    // Both shards begin on the first node. When one moves, the meta leader briefly has no size for it.
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     let (http, ids) = (&cluster.http(), ids(cluster).await?);
     let [first, second] = [0, 1].map(|nth| format!("/v1/full/{}", ids[nth]));
     configure(http, "full", json!({"maxBytes": 10_000})).await?;
