@@ -1,16 +1,19 @@
 //! The scrub: finds damage in data that nothing reads, while other replicas can still replace it.
 //!
-//! A pass verifies the engine's files and each replica's log, reading past the caches. Beside it, `compare` compares
-//! the replicas of each group.
+//! A pass verifies each replica's files and log, reading past the caches, and continues after a restart. Beside it,
+//! `compare` compares the replicas of each group.
 
 pub(crate) mod compare;
 mod schedule;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::ReplicaId;
 use tokio::time::Instant;
 
 use self::schedule::Schedule;
@@ -22,6 +25,8 @@ use crate::store::Engine as _;
 use crate::wal::{GroupLog, WalError};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// A pass records its progress at most this often, because that takes two fsyncs.
+const RECORD_EVERY: Duration = Duration::from_secs(10);
 const LOG_STEP_BYTES: u64 = 256 << 10;
 const BYTES: &str = "borough_scrub_bytes_total";
 
@@ -45,14 +50,32 @@ async fn run_passes(node: &Node, schedule: &Schedule) {
         if period.is_zero() || schedule.pass_age() < period || !node.ready.load(Ordering::Relaxed) {
             continue;
         }
-        let started = Instant::now();
-        verify_engine(node).await;
-        for group in node.groups.all() {
+        pass(node, schedule).await;
+    }
+}
+
+/// Verifies the files that all replicas share, and then the replicas in the order of their ids.
+async fn pass(node: &Node, schedule: &Schedule) {
+    let (started, reached) = (Instant::now(), schedule.reached(node));
+    if reached.is_none() {
+        verify_engine(node, None).await;
+    }
+    let mut replicas: Vec<_> = node.groups.all().iter().map(|group| group.replica).collect();
+    replicas.retain(|&replica| Some(replica) >= reached);
+    replicas.sort_unstable();
+    let mut recorded = started;
+    for replica in replicas {
+        if recorded.elapsed() >= RECORD_EVERY {
+            schedule.note_reached(node, replica);
+            recorded = Instant::now();
+        }
+        verify_engine(node, Some(replica)).await;
+        if let Some(group) = node.groups.replica(replica) {
             verify_log(node, &group).await;
         }
-        tracing::info!(ms = started.elapsed().as_millis(), "scrub finished");
-        schedule.note_pass(node);
     }
+    tracing::info!(ms = started.elapsed().as_millis(), "scrub finished");
+    schedule.note_pass(node);
 }
 
 /// Calls `step` on a blocking thread until it returns `None`, pausing after each call for the bytes that it has read,
@@ -77,9 +100,11 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
     }
 }
 
-async fn verify_engine(node: &Node) {
+/// Verifies the files of one replica, or else those that all share.
+async fn verify_engine(node: &Node, replica: Option<ReplicaId>) {
     let engine = Arc::clone(&node.engine);
-    let Ok(mut steps) = crate::blocking::spawn(move || engine.verify()).await else { return };
+    let listing = crate::blocking::spawn(move || engine.verify_parts(&|part| part == replica));
+    let Ok(mut steps) = listing.await else { return };
     while let Some((rest, Err((space, error)))) =
         paced(node, steps, |steps| steps.next().transpose(), || false).await
     {

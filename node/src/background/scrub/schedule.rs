@@ -1,4 +1,5 @@
-//! When the scrub last verified the node's files and hashed each replica. The data directory keeps these times.
+//! When the scrub last verified the node's files and hashed each replica. The data directory keeps these times,
+//! and how far a pass has come.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,8 @@ use crate::clock::now_ms;
 use crate::node::Node;
 
 const VERIFIED: &str = "scrubbed";
+/// The replica that a pass has reached, and the end of the pass before it. Any later end outdates the file.
+const REACHED: &str = "scrubbing.json";
 const HASHED: &str = "compared.json";
 /// The scrub is overdue after this many periods, and no sooner than [`OVERDUE_MIN`]. One lost comparison takes two.
 const OVERDUE_PERIODS: u32 = 3;
@@ -53,6 +56,16 @@ impl Schedule {
 
     pub(super) fn pass_age(&self) -> Duration {
         age(self.verified_ms.load(Ordering::Relaxed))
+    }
+
+    /// The replica at which an interrupted pass continues.
+    pub(super) fn reached(&self, node: &Node) -> Option<ReplicaId> {
+        let (verified_ms, replica): (u64, u64) = read(node, REACHED)?;
+        (verified_ms == self.verified_ms.load(Ordering::Relaxed)).then_some(ReplicaId(replica))
+    }
+
+    pub(super) fn note_reached(&self, node: &Node, replica: ReplicaId) {
+        write(node, REACHED, &(self.verified_ms.load(Ordering::Relaxed), replica.get()));
     }
 
     pub(super) fn note_pass(&self, node: &Node) {

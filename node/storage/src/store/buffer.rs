@@ -118,6 +118,10 @@ impl Engine for BufferedEngine {
         self.inner.verify()
     }
 
+    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> super::Verification {
+        self.inner.verify_parts(wanted)
+    }
+
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
         self.inner.damaged()
     }

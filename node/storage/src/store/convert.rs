@@ -297,11 +297,15 @@ impl Engine for ConvertibleEngine {
     }
 
     fn verify(&self) -> Verification {
+        self.verify_parts(&|_| true)
+    }
+
+    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
         let steps = |(kind, engine): (EngineKind, Arc<dyn Engine>)| {
             let state = Arc::clone(&self.state);
             // Damage in a copy says nothing about the space.
             engine
-                .verify()
+                .verify_parts(wanted)
                 .filter(move |step| !matches!(step, Err((id, _)) if state.lock().is_elsewhere(*id, kind)))
         };
         let steps: Vec<_> = self.engines().into_iter().map(steps).collect();

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, fs, io};
 
-use borough_proto::format;
+use borough_proto::{ReplicaId, format};
 
 use self::pool::{BlockCache, Workers};
 use self::shared::SharedEngine;
@@ -189,8 +189,13 @@ impl Engine for FjallEngine {
     }
 
     fn verify(&self) -> Verification {
-        let trees: Vec<_> = self.trees().iter().map(Arc::downgrade).collect();
-        Box::new(self.shared.verify().chain(trees.into_iter().flat_map(tree::verify)))
+        self.verify_parts(&|_| true)
+    }
+
+    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
+        let trees: Vec<_> =
+            self.trees().iter().filter(|tree| wanted(Some(tree.id.replica))).map(Arc::downgrade).collect();
+        Box::new(self.shared.verify_parts(wanted).chain(trees.into_iter().flat_map(tree::verify)))
     }
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {

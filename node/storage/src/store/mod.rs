@@ -212,6 +212,12 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Box::new(std::iter::empty())
     }
 
+    /// Like [`Self::verify`], for the files of the `wanted` replicas. `None` stands for the files that all share.
+    #[doc(hidden)]
+    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
+        if wanted(None) { self.verify() } else { Box::new(std::iter::empty()) }
+    }
+
     /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
         Vec::new()

@@ -224,6 +224,20 @@ fn verification_reads_past_the_cache_and_names_the_space() {
 }
 
 #[test]
+fn verification_of_a_replica_reads_only_its_files() {
+    for kind in [EngineKind::Sled, EngineKind::Fjall] {
+        let fixture = damaged_while_open(Kind::Disk(kind));
+        let verify = |part| fixture.engine().verify_parts(&|other| other == part).collect::<Vec<_>>();
+        assert!(verify(None).is_empty(), "{kind:?}");
+        for replica in 1..=3 {
+            let steps = verify(Some(id(replica, 0).replica));
+            assert!(!steps.is_empty(), "{kind:?}");
+            assert_eq!(steps.iter().any(Result::is_err), replica == 2, "{kind:?}");
+        }
+    }
+}
+
+#[test]
 fn verification_finds_nothing_during_writes_and_after_restarts() {
     for kind in [EngineKind::Sled, EngineKind::Fjall] {
         let mut fixture = Fixture::new(Kind::Disk(kind));

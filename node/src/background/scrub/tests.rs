@@ -1,0 +1,74 @@
+//! What a pass reads after an interruption.
+
+use borough_proto::{GroupId, NodeId};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::shard::tests::Alone;
+use crate::store::{Engine, MemoryEngine, Space, SpaceId, StoreError, Verification};
+
+const BYTES_PER_SECOND: usize = 1 << 20;
+
+/// Notes which parts are verified. Replica 1 takes long enough for the progress to be recorded.
+#[derive(Debug)]
+struct Noting {
+    engine: MemoryEngine,
+    verified: Mutex<Vec<Option<u64>>>,
+    at_second: CancellationToken,
+}
+
+impl Engine for Noting {
+    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
+        self.engine.open_space(id)
+    }
+
+    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
+        self.engine.spaces()
+    }
+
+    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
+        self.engine.drop_space(id)
+    }
+
+    fn disk_bytes(&self) -> Result<u64, StoreError> {
+        self.engine.disk_bytes()
+    }
+
+    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
+        let part = [None, Some(1), Some(2)].into_iter().find(|part| wanted(part.map(ReplicaId))).unwrap();
+        self.verified.lock().push(part);
+        if part == Some(2) {
+            self.at_second.cancel();
+        }
+        let seconds = if part == Some(1) { RECORD_EVERY.as_secs() as usize + 1 } else { 0 };
+        // The pacer waits for the bytes of a step after the next one.
+        Box::new([seconds * BYTES_PER_SECOND, 0].into_iter().map(Ok))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_pass_continues_and_the_next_one_is_whole() {
+    let engine = Arc::new(Noting {
+        engine: MemoryEngine::new(),
+        verified: Mutex::default(),
+        at_second: CancellationToken::new(),
+    });
+    let alone = Alone::on(Arc::clone(&engine) as _, Duration::from_millis(1), |config| {
+        config.limits.snapshot_bytes_per_second = BYTES_PER_SECOND as u64;
+    })
+    .await;
+    let node = &alone.node;
+    node.open(GroupId(2), ReplicaId(2), Some(NodeId(1)), 1).await.unwrap();
+    node.dir.write("scrubbed", b"1").unwrap();
+    let after_a_start = || Box::pin(async move { pass(node, &Schedule::load(node)).await });
+    let verified = || std::mem::take(&mut *engine.verified.lock());
+
+    assert!(engine.at_second.run_until_cancelled(after_a_start()).await.is_none());
+    assert_eq!(verified(), [None, Some(1), Some(2)]);
+    after_a_start().await;
+    assert_eq!(verified(), [Some(2)]);
+    after_a_start().await;
+    assert_eq!(verified(), [None, Some(1), Some(2)]);
+    alone.end().await;
+}
