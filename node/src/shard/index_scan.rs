@@ -8,7 +8,7 @@ use borough_proto::wire;
 use super::row_cache::Cached;
 use super::{Clock, Shard, ShardReadError, Wait};
 use crate::raft::ReadError;
-use crate::state::index::{Cursor, Merge, Selector};
+use crate::state::index::{Cursor, Merge, Selector, Watch};
 use crate::state::reshard::Phase;
 use crate::state::txn::Table;
 use crate::{blocking, state};
@@ -142,27 +142,32 @@ impl Shard {
         scan: &wire::IndexScan,
         now_ms: u64,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        let mut cursor = Cursor::new(scan.clone(), now_ms);
+        let (mut cursor, mut watch) = (Cursor::new(scan.clone(), now_ms), Watch::default());
         // A size reads the documents that have expired, however many they are.
-        if !scan.size && scan.ranges.len() <= INLINE_ROWS && self.advance(&mut cursor, INLINE_ROWS)? {
+        if !scan.size
+            && scan.ranges.len() <= INLINE_ROWS
+            && self.advance(&mut cursor, &mut watch, INLINE_ROWS)?
+        {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
-        let shard = self.clone();
+        // A long backlog of expired documents is read only for as long as the caller waits.
+        let (shard, caller) = (self.clone(), Arc::new(()));
+        let waiting = Arc::downgrade(&caller);
         let scanning = blocking::spawn(move || {
-            while !shard.advance(&mut cursor, CHUNK_ROWS)? {}
+            while waiting.strong_count() > 0 && !shard.advance(&mut cursor, &mut watch, CHUNK_ROWS)? {}
             Ok((cursor.reply, cursor.newest_deadline))
         });
         scanning.await.map_err(|error| ReadError::NotFresh(error.to_string()))?
     }
 
-    fn advance(&self, cursor: &mut Cursor, rows: usize) -> Result<bool, ShardReadError> {
+    fn advance(&self, cursor: &mut Cursor, watch: &mut Watch, rows: usize) -> Result<bool, ShardReadError> {
         let _no_batches = self.machine.rows.read();
         let indexes = self.machine.indexes.load();
         if !cursor.is_served_by(&indexes) {
             return Err(lacks_index());
         }
         let space = &self.group.state.space().space;
-        Ok(cursor.advance_with(space, &indexes, &self.machine.row_cache.tallies(space), rows)?)
+        Ok(cursor.advance_in(space, watch, &indexes, &self.machine.row_cache.tallies(space), rows)?)
     }
 }
 

@@ -35,7 +35,7 @@ pub struct ShardMachine {
     /// As the last batch has left it. Of the space that was loaded last.
     memory: Mutex<Memory>,
     pub indexes: ArcSwap<Indexes>,
-    /// Keeps batches out while index rows and their documents are read.
+    /// Keeps batches out while index rows and their documents are read, or a size and the documents that have expired.
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
     pub(super) emptied: Emptied,
@@ -202,7 +202,7 @@ impl Machine for ShardMachine {
         let (key, value) = position;
         applied.batch.changes.push((key, Some(value)));
         let indexes = applied.memory.indexes().filter(|_| applied.header.has_tables);
-        let no_readers = indexes.map(|_| self.rows.write());
+        let no_readers = self.rows.write();
         let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         space.apply(applied.batch)?;

@@ -129,3 +129,23 @@ async fn a_closed_collection_is_neither_read_nor_written() {
     assert_eq!(served().await, [false; 5]);
     alone.end().await;
 }
+
+/// Otherwise a size could read its stored total before a sweep, and the expired documents after it.
+#[test]
+fn a_batch_waits_for_readers_also_in_a_shard_without_indexes() {
+    use crate::raft::Machine as _;
+    use crate::store::{Engine as _, SpaceId, VersionedSpace};
+    let id = SpaceId { replica: ReplicaId(1), generation: 0 };
+    let space = VersionedSpace::new(MemoryEngine::new().open_space(id).unwrap());
+    let machine = ShardMachine::new(id.replica, Arc::new(crate::cache::Cache::new(1 << 20)));
+    let position = (Bytes::from_static(b"a"), Bytes::new());
+    std::thread::scope(|scope| {
+        let _reading = machine.rows.read();
+        let applying = scope.spawn(|| machine.apply(&space, &[], position).is_ok());
+        // A waiting writer keeps new readers out.
+        while machine.rows.try_read().is_some() {
+            assert!(!applying.is_finished());
+            std::thread::yield_now();
+        }
+    });
+}

@@ -7,6 +7,7 @@ mod rows;
 mod select;
 mod tally;
 mod tasks;
+mod total;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use query::Cursor;
+#[doc(hidden)]
+pub use query::Watch;
 #[doc(hidden)]
 pub use select::{Merge, Selector};
 #[doc(hidden)]

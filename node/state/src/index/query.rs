@@ -8,9 +8,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::rows::RowRecord;
-use super::{Indexes, Merge, Selector, Tallies, number};
+use super::total::{Step, Total};
+use super::{Indexes, Merge, Selector, Tallies};
 use crate::record::Record;
-use crate::size::{self, document_bytes, size_of_record};
+use crate::size::document_bytes;
+use crate::store::snapshot::{Instance, PointInTime, VersionedSpace};
 use crate::store::{KeyRange, StoreError};
 use crate::{View, damaged, keys, read};
 
@@ -18,8 +20,12 @@ use crate::{View, damaged, keys, read};
 const COUNTED_MAX: usize = 50_000;
 /// Likewise, the bytes of documents.
 const MEASURED_BYTES_MAX: u64 = 64 << 20;
-/// With more expired documents than this waiting for the sweep, the stored count is not used.
-const UNSWEPT_MAX: usize = 10_000;
+/// The most that a [`Watch`] keeps of what is replaced between two chunks.
+const REPLACED_BYTES_MAX: u64 = 64 << 20;
+
+/// What apply changes between the chunks of one [`Cursor`], for as long as that needs to know.
+#[derive(Debug, Default)]
+pub struct Watch(Option<(Instance, PointInTime)>);
 
 /// An index scan in progress.
 #[derive(Debug)]
@@ -30,6 +36,8 @@ pub struct Cursor {
     ranges: Vec<KeyRange>,
     /// Reads the scan if it asks for a page.
     page: Option<Merge>,
+    /// Answers without reading the ranges, unless it gives up.
+    total: Option<Box<Total>>,
     entries: usize,
     bytes: u64,
     pub reply: wire::IndexScanReply,
@@ -48,27 +56,31 @@ impl Cursor {
         };
         let end =
             if scan.end.is_empty() { keys::after_prefix(&key(&[])) } else { Bound::Excluded(key(&scan.end)) };
-        let ranges = match scan.partition.as_deref().map(|id| keys::partition(scan.collection, id, 0)) {
-            Some(first) => {
-                vec![(
-                    Bound::Included(key(&scan.start).max(first.clone().freeze())),
-                    keys::after_prefix(&first),
-                )]
-            }
-            None if scan.ranges.is_empty() => vec![(Bound::Included(key(&scan.start)), end)],
-            None => {
-                let left = |range: &wire::PositionRange| {
-                    (
-                        Bound::Included(key(&range.start).max(key(&scan.start))),
-                        Bound::Excluded(key(&range.end)),
-                    )
-                };
-                scan.ranges.iter().rev().map(left).collect()
-            }
-        };
+        let ranges: Vec<KeyRange> =
+            match scan.partition.as_deref().map(|id| keys::partition(scan.collection, id, 0)) {
+                Some(first) => {
+                    vec![(
+                        Bound::Included(key(&scan.start).max(first.clone().freeze())),
+                        keys::after_prefix(&first),
+                    )]
+                }
+                None if scan.ranges.is_empty() => vec![(Bound::Included(key(&scan.start)), end)],
+                None => {
+                    let left = |range: &wire::PositionRange| {
+                        (
+                            Bound::Included(key(&range.start).max(key(&scan.start))),
+                            Bound::Excluded(key(&range.end)),
+                        )
+                    };
+                    scan.ranges.iter().rev().map(left).collect()
+                }
+            };
         let page = (!scan.count).then(|| Merge::new(Arc::new(Selector::of_range(scan.clone())), [now_ms]));
         let reply = wire::IndexScanReply { selected: !scan.ranges.is_empty(), ..Default::default() };
-        Self { scan, now_ms, ranges, page, entries: 0, bytes: 0, reply, newest_deadline: 0 }
+        let counts_all = scan.index == 0 && scan.hashes.is_none() && scan.start.is_empty();
+        let total =
+            (counts_all && !ranges.iter().all(read::is_empty)).then(|| Box::new(Total::new(&scan, now_ms)));
+        Self { scan, now_ms, ranges, page, total, entries: 0, bytes: 0, reply, newest_deadline: 0 }
     }
 
     /// Whether a replica with these indexes can answer.
@@ -86,12 +98,42 @@ impl Cursor {
         indexes: &Indexes,
         budget: usize,
     ) -> Result<bool, StoreError> {
-        self.advance_with(view, indexes, &Tallies::default(), budget)
+        loop {
+            let is_complete = self.advance_with(view, indexes, &Tallies::default(), budget)?;
+            // Without a watch, a total must be found before the view changes.
+            if is_complete || self.total.is_none() {
+                return Ok(is_complete);
+            }
+        }
     }
 
-    /// Like [`Self::advance`], with the counts that are known of `view`.
+    /// Like [`Self::advance`], with the counts that are known of `space`. Pass the same `watch` each time.
     #[doc(hidden)]
-    pub fn advance_with<V: View + ?Sized>(
+    pub fn advance_in(
+        &mut self,
+        space: &VersionedSpace,
+        watch: &mut Watch,
+        indexes: &Indexes,
+        tallies: &Tallies,
+        budget: usize,
+    ) -> Result<bool, StoreError> {
+        if let Some((instance, mut changes)) = watch.0.take() {
+            match (changes.catch_up(), &mut self.total) {
+                (Ok(changed), Some(total)) if instance == space.instance() => {
+                    total.correct(space, changed)?;
+                }
+                // Too much has changed, or a snapshot has replaced the space.
+                _ => self.total = None,
+            }
+        }
+        let is_complete = self.advance_with(space, indexes, tallies, budget)?;
+        if !is_complete && self.total.is_some() {
+            watch.0 = Some((space.instance(), space.begin_scan(REPLACED_BYTES_MAX)));
+        }
+        Ok(is_complete)
+    }
+
+    pub(super) fn advance_with<V: View + ?Sized>(
         &mut self,
         view: &V,
         indexes: &Indexes,
@@ -107,12 +149,15 @@ impl Cursor {
             }
             return Ok(is_complete);
         }
-        let counts_all = self.scan.index == 0
-            && self.scan.hashes.is_none()
-            && self.entries == 0
-            && self.scan.start.is_empty();
-        if counts_all && !self.ranges.iter().all(read::is_empty) && self.use_stored_total(view, indexes)? {
-            return Ok(true);
+        if let Some(total) = &mut self.total {
+            match total.advance(view, indexes)? {
+                Step::Found(count) => {
+                    (self.reply.count, self.newest_deadline) = (count, total.newest_deadline);
+                    return Ok(true);
+                }
+                Step::More => return Ok(false),
+                Step::Scan => self.total = None,
+            }
         }
         let until = self.entries.saturating_add(budget);
         while let Some(range) = self.ranges.pop() {
@@ -183,42 +228,5 @@ impl Cursor {
             self.reply.count += 1;
         }
         Ok(())
-    }
-
-    /// Answers with the stored count or size less the expired documents, unless there are too many of those.
-    fn use_stored_total<V: View + ?Sized>(
-        &mut self,
-        view: &V,
-        indexes: &Indexes,
-    ) -> Result<bool, StoreError> {
-        let collection = self.scan.collection;
-        let partition = self.scan.partition.as_deref().map(|id| keys::partition(collection, id, 0));
-        let stored = if self.scan.size {
-            size::recorded(view, collection, partition.as_deref())?
-        } else if indexes.is_built(collection, collection) {
-            Some(number(view.get(&keys::scoped(keys::COUNT, collection, &[]))?)?)
-        } else {
-            None
-        };
-        let Some(mut count) = stored else { return Ok(false) };
-        let prefix = partition.unwrap_or_else(|| keys::collection(collection));
-        for (seen, entry) in view.scan(keys::numbered_until(keys::EXPIRY, self.now_ms), false).enumerate() {
-            if seen == UNSWEPT_MAX {
-                return Ok(false);
-            }
-            if let Some((deadline, key)) = keys::parse_expiry(&entry?.0)
-                && key.starts_with(&prefix)
-            {
-                let expired = if self.scan.size {
-                    size_of_record(&key, view.get(&key)?.as_ref().map(Record::decode).transpose()?.as_ref())
-                } else {
-                    1
-                };
-                count = count.saturating_add_signed(-expired);
-                self.newest_deadline = deadline;
-            }
-        }
-        self.reply.count = count;
-        Ok(true)
     }
 }

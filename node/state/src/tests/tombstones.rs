@@ -10,7 +10,7 @@ use borough_proto::subscription::TYPES;
 use borough_proto::wire::subscription_task::Task;
 
 use super::*;
-use crate::index::{Cursor, Indexes};
+use crate::index::{Cursor, Index, Indexes, Tallies, Watch};
 use crate::store::{Space, VersionedSpace};
 use crate::subscriptions::{Queues, peek};
 use crate::{Emptied, SweepLimits, document_key, page, sweep_due};
@@ -26,6 +26,7 @@ struct Uncompacted {
     entries: Mutex<BTreeMap<Bytes, Option<Bytes>>>,
     passes: Mutex<BTreeMap<Bytes, u64>>,
     scans: AtomicUsize,
+    scanned_value_bytes: AtomicUsize,
 }
 
 impl Space for Uncompacted {
@@ -47,7 +48,9 @@ impl Space for Uncompacted {
                 passed += 1;
             }
             std::thread::sleep(PASS * passed);
-            entries.pop().map(|(key, value)| Ok((key, value.unwrap())))
+            let (key, value) = entries.pop().map(|(key, value)| (key, value.unwrap()))?;
+            self.scanned_value_bytes.fetch_add(value.len(), Ordering::Relaxed);
+            Some(Ok((key, value)))
         }))
     }
 
@@ -168,6 +171,78 @@ fn sweeps_sizes_and_quota_checks_skip_what_has_expired() {
         assert_eq!(statuses(&reply.units[0]), [OpStatus::PartitionFull]);
     }
     replica.assert_few_passes();
+}
+
+#[test]
+fn sizes_and_counts_subtract_a_long_backlog_that_changes_meanwhile() {
+    use wire::index_task::Task::{Backfill, Define};
+    const LARGE_BYTES: usize = 500_000;
+    let mut replica = Replica::new();
+    for task in [Define(Index::counter(1)), Backfill(wire::Backfill { index: 1, ..Default::default() })] {
+        let index_task = Some(Box::new(wire::IndexTask { task: Some(task) }));
+        replica.apply(wire::Command { index_task, ..Default::default() });
+    }
+    let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(LARGE_BYTES));
+    let small = |name: &str, number: u32| put(&format!("{name}{number}"), "{}");
+    replica.write((0..50).map(|number| put(&format!("large{number}"), &large)));
+    replica.write((0..200).map(|number| ttl(small("early", number), 1)));
+    for first in (0..12_000).step_by(100) {
+        let other = |number| wire::Op { collection: 2, ..ttl(small("other", number), 2) };
+        replica.write((first..first + 100).flat_map(|number| [small("live", number), other(number)]));
+    }
+    replica.write((0..50).map(|number| ttl(small("late", number), 3)));
+    replica.now_ms += 10;
+
+    let (indexes, now_ms) = (Indexes::load(&replica.space).unwrap(), replica.now_ms);
+    let cursor = |collection, size, hashes| {
+        Cursor::new(wire::IndexScan { collection, size, hashes, ..Default::default() }, now_ms)
+    };
+    // The other collection costs less to read than the backlog.
+    let mut other = cursor(2, true, None);
+    assert!(!other.advance(&replica.space, &indexes, 10).unwrap());
+    assert!(other.advance(&replica.space, &indexes, usize::MAX).unwrap());
+    assert_eq!(other.reply.count, 0);
+
+    let mut readers = [false, true].map(|size| (cursor(1, size, None), Watch::default()));
+    replica.engine.scanned_value_bytes.store(0, Ordering::Relaxed);
+    for chunk in 0.. {
+        let [is_counted, is_measured] = readers.each_mut().map(|(cursor, watch)| {
+            cursor.advance_in(&replica.space, watch, &indexes, &Tallies::default(), 10).unwrap()
+        });
+        assert_eq!(is_counted, is_measured);
+        if is_counted {
+            break;
+        }
+        // Documents behind and ahead of the readers are replaced, and the second sweep overtakes them.
+        replica.write([small("early", chunk), small("late", chunk)].into_iter());
+        let expire_max = if chunk == 1 { 2100 } else { 20 };
+        let sweep = Some(wire::Sweep { expire_max, keys_bytes_max: u64::MAX, ..Default::default() });
+        replica.apply(wire::Command { sweep, ..Default::default() });
+    }
+    assert!(replica.engine.scanned_value_bytes.load(Ordering::Relaxed) < LARGE_BYTES);
+
+    let finish = |mut cursor: Cursor| {
+        assert!(cursor.advance(&replica.space, &indexes, usize::MAX).unwrap());
+        cursor.reply.count
+    };
+    // A range of hashes has no stored total.
+    let all = Some(wire::HashRange { first: 0, last: u64::MAX });
+    let scanned = [false, true].map(|size| finish(cursor(1, size, all)));
+    assert_eq!(readers.map(|(cursor, _)| cursor.reply.count), scanned);
+}
+
+/// Writes wait during a chunk.
+#[test]
+fn a_size_reads_large_expired_documents_in_several_chunks() {
+    let (mut replica, large) = (Replica::new(), format!(r#"{{"a":"{}"}}"#, "x".repeat(500_000)));
+    replica.write((0..12).map(|number| ttl(put(&format!("large{number}"), &large), 1)));
+    let indexes = Indexes::load(&replica.space).unwrap();
+    let scan = wire::IndexScan { collection: 1, size: true, ..Default::default() };
+    let (mut cursor, mut watch) = (Cursor::new(scan, replica.now_ms + 10), Watch::default());
+    let mut advance =
+        || cursor.advance_in(&replica.space, &mut watch, &indexes, &Tallies::default(), usize::MAX).unwrap();
+    assert_eq!([advance(), advance()], [false, true]);
+    assert_eq!(cursor.reply.count, 0);
 }
 
 #[test]
