@@ -39,6 +39,10 @@ pub struct ShardMachine {
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
     pub(super) emptied: Emptied,
+    /// The expired documents that sweeps have removed since the replica was opened.
+    pub(super) expired: AtomicU64,
+    /// While this leader's sweeps leave a backlog: the most documents that the shard should have by now.
+    pub(super) sweep_target: Mutex<Option<u64>>,
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
     /// The bytes of each collection that has any.
@@ -71,6 +75,8 @@ impl ShardMachine {
             rows: RwLock::default(),
             row_cache: RowCache::default(),
             emptied: Emptied::default(),
+            expired: AtomicU64::new(0),
+            sweep_target: Mutex::default(),
             counted: Mutex::default(),
             sizes: Mutex::default(),
             locks: Locks::default(),
@@ -219,6 +225,7 @@ impl Machine for ShardMachine {
         }
         self.publish_sizes(&applied.memory);
         let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
+        self.expired.fetch_add(applied.memory.expired, Ordering::Relaxed);
         *self.memory.lock() = applied.memory;
         self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {

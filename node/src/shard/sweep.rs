@@ -1,12 +1,17 @@
 //! Sweeps of the shards that a node leads. Each is a log entry that removes a bounded amount; others follow while there is more.
+//!
+//! Shards take turns, for half of the time. A shard is **behind** if it has a backlog and gains documents about as fast
+//! as sweeps remove them. It would fill the disk, so it gets larger sweeps, beside the others and without a pause.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, GroupId, format, wire};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Shard;
@@ -17,7 +22,13 @@ use crate::state::{self, Header, SweepLimits};
 
 /// How long shards are swept again that have more to remove: the rest of a second is for callers alone.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
+/// Likewise for shards that are behind: until the next round is due.
+const BEHIND_AGAIN_MAX: Duration = Duration::from_secs(1);
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
+/// How many shards that are behind are swept at once.
+const BEHIND_SHARDS_MAX: usize = 8;
+/// A backlog must shrink by one part in this many of what sweeps remove.
+const PROGRESS_PARTS: u64 = 4;
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
 pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
@@ -32,19 +43,40 @@ pub(crate) async fn sweep_each(
     keys: impl Fn(&Header) -> KeyLimits,
 ) {
     let deleted: Arc<[_]> = deleted_collections(map).into();
-    let mut turns = VecDeque::from(shards);
-    let (mut first_turns, until) = (turns.len(), Instant::now() + AGAIN_MAX);
-    while let Some(shard) = turns.pop_front() {
-        if first_turns == 0 && Instant::now() >= until {
-            return;
-        }
-        first_turns = first_turns.saturating_sub(1);
-        let keys = keys(&shard.machine.header());
-        let limits = SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
-        if shard.sweep(&deleted, limits, keys.age_min, map).await {
-            turns.push_back(shard);
-        }
+    // Semaphores serve in order of arrival.
+    let (in_turn, at_once) = (Semaphore::new(1), Semaphore::new(BEHIND_SHARDS_MAX));
+    let (started, first_turns, mut sweeps) = (Instant::now(), AtomicUsize::new(shards.len()), Vec::new());
+    for shard in &shards {
+        let (deleted, keys, in_turn, at_once, first_turns) =
+            (&deleted, &keys, &in_turn, &at_once, &first_turns);
+        sweeps.push(async move {
+            let mut is_first = true;
+            loop {
+                let is_behind = shard.documents_behind() > 0;
+                let turns = if is_behind { at_once } else { in_turn };
+                let _turn = turns.acquire().await;
+                let has_time = if is_behind {
+                    started.elapsed() < BEHIND_AGAIN_MAX || first_turns.load(Ordering::Relaxed) > 0
+                } else {
+                    started.elapsed() < AGAIN_MAX
+                };
+                if !is_first && !has_time {
+                    return;
+                }
+                let keys = keys(&shard.machine.header());
+                let limits =
+                    SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
+                let has_more = shard.sweep(deleted, limits, keys.age_min, map).await;
+                if std::mem::take(&mut is_first) {
+                    first_turns.fetch_sub(1, Ordering::Relaxed);
+                }
+                if !has_more {
+                    return;
+                }
+            }
+        });
     }
+    futures::future::join_all(sweeps).await;
 }
 
 /// Those of `shards` that still have documents of a deleted collection.
@@ -82,6 +114,11 @@ pub(crate) fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
 }
 
 impl Shard {
+    fn documents_behind(&self) -> u64 {
+        let target = *self.machine.sweep_target.lock();
+        target.map_or(0, |target| self.machine.header().documents.saturating_sub(target))
+    }
+
     /// Removes some of what has to go, if this replica leads. Whether there may be more.
     async fn sweep(
         &self,
@@ -90,6 +127,9 @@ impl Shard {
         keys_age_min: Option<Duration>,
         map: &ClusterMap,
     ) -> bool {
+        let behind = self.documents_behind().min(u64::from(SweepLimits::DOCUMENTS_MAX)) as u32;
+        // Only a sweep that finds a backlog sets it again, so one that fails is not repeated without a pause.
+        let target = self.machine.sweep_target.lock().take();
         let keep_expired = map.standby().is_some();
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
@@ -97,6 +137,7 @@ impl Shard {
         let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
         let age_min = keys_age_min.map(clock::extend_retention);
         let limits = SweepLimits {
+            expire_max: limits.expire_max.max(behind),
             keys_retention: clock::extend_retention(limits.keys_retention),
             sessions_retention: clock::extend_retention(limits.sessions_retention),
             ..limits
@@ -133,11 +174,19 @@ impl Shard {
         };
         // From format 4 a sweep closes what it empties, also as the shard's first entry in that format.
         let format = Some(format::of(map)).filter(|&format| format >= format::V4).unwrap_or(0);
+        let expire_max = u64::from(sweep.expire_max);
         let command = wire::Command { stamp_ms: now, format, sweep: Some(sweep), ..Default::default() };
-        let before = self.machine.header().document_bytes;
+        let (before, expired_before) = (self.machine.header(), self.machine.expired.load(Ordering::Relaxed));
         let proposed = tokio::time::timeout(PROPOSE_MAX, self.group.propose(proposal(&command))).await;
+        let removed = self.machine.expired.load(Ordering::Relaxed) - expired_before;
+        // Half is enough to tell a backlog, because locked documents stay.
+        if removed > expire_max / 2 {
+            let target = target.unwrap_or(before.documents).saturating_sub(removed / PROGRESS_PARTS);
+            *self.machine.sweep_target.lock() = Some(target);
+        }
         // Expired documents stay due while they are locked.
-        let stuck = self.machine.locks.in_use() && self.machine.header().document_bytes == before;
+        let stuck =
+            self.machine.locks.in_use() && self.machine.header().document_bytes == before.document_bytes;
         // Otherwise it may not lead any more: the next leader sweeps.
         matches!(proposed, Ok(Ok(_))) && !stuck
     }
@@ -145,6 +194,8 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::shard::tests::Alone;
     use crate::state::tests::{put, ttl};
@@ -194,6 +245,81 @@ mod tests {
             alone.write(1, (0..3 * most).map(expired).collect()).await;
             sweep(vec![alone.shard.clone()], &map(&[1], 2), limits).await;
             assert_eq!(alone.shard.machine.header().documents, left);
+            alone.end().await;
+        }
+    }
+
+    /// Adds documents, and moves the shard's time past their deadline.
+    async fn add_expired(alone: &Alone, numbers: Range<u64>) {
+        let stamp_ms = alone.shard.machine.header().time_ms.max(now_ms());
+        alone.write(stamp_ms, numbers.map(|n| ttl(put(&format!("{n}"), "{}"), 1)).collect()).await;
+        alone.write(stamp_ms + 1, Vec::new()).await;
+    }
+
+    /// The log is so slow that each round has time for one sweep.
+    #[tokio::test(start_paused = true)]
+    async fn sweeps_keep_up_with_writes_and_hurry_only_for_them() {
+        let (limits, map) = (SweepLimits::new(1 << 20), map(&[1], 2));
+        let (alone, written) = (Alone::start(Duration::from_secs(1)).await, 3 * u64::from(limits.expire_max));
+        for round in 0..4 {
+            add_expired(&alone, round * written..(round + 1) * written).await;
+            assert_eq!(alone.shard.documents_behind() > 0, round > 0, "no sweep has seen the first backlog");
+            sweep(vec![alone.shard.clone()], &map, limits).await;
+            let left = alone.shard.machine.header().documents;
+            assert!(left < written, "{left} documents after round {round}");
+        }
+        alone.end().await;
+    }
+
+    /// Its sweeps begin after 0, 0.6 and 1.2 s. Each of the other shards takes a second for its first turn.
+    #[tokio::test(start_paused = true)]
+    async fn a_shard_that_is_behind_is_swept_until_the_next_round() {
+        let (limits, most) = (SweepLimits::new(1 << 20), u64::from(SweepLimits::DOCUMENTS_MAX));
+        for (others, left) in [(0, 1), (2, 0)] {
+            let behind = Alone::start(Duration::from_millis(600)).await;
+            add_expired(&behind, 0..2 * most + 1).await;
+            *behind.shard.machine.sweep_target.lock() = Some(0);
+            let mut all = vec![behind];
+            for _ in 0..others {
+                let other = Alone::start(Duration::from_secs(1)).await;
+                add_expired(&other, 0..u64::from(limits.expire_max) + 1).await;
+                all.push(other);
+            }
+            sweep(all.iter().map(|alone| alone.shard.clone()).collect(), &map(&[1], 2), limits).await;
+            for (alone, left) in all.into_iter().zip([left, 1, 1]) {
+                assert_eq!(alone.shard.machine.header().documents, left, "beside {others} other shards");
+                alone.end().await;
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_collection_is_no_backlog() {
+        let (alone, limits) = (Alone::start(Duration::from_secs(1)).await, SweepLimits::new(1 << 20));
+        alone.write(1, (0..=limits.expire_max).map(|n| put(&format!("{n}"), "{}")).collect()).await;
+        sweep(vec![alone.shard.clone()], &map(&[], 2), limits).await;
+        assert_eq!(alone.shard.machine.header().documents, 1);
+        assert!(alone.shard.machine.sweep_target.lock().is_none());
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_shard_that_is_behind_skips_the_queue() {
+        let (mut all, map) = (Vec::new(), map(&[1], 2));
+        for target in [1, 1, 0] {
+            let alone = Alone::start(Duration::from_millis(1)).await;
+            add_expired(&alone, 0..1).await;
+            *alone.shard.machine.sweep_target.lock() = Some(target);
+            all.push(alone);
+        }
+        let shards = all.iter().map(|alone| alone.shard.clone()).collect();
+        let sweeping = tokio::task::coop::unconstrained(sweep(shards, &map, SweepLimits::new(1 << 20)));
+        assert!(sweeping.now_or_never().is_none());
+        // A sweep takes the target as it begins.
+        let begun: Vec<_> =
+            all.iter().map(|alone| alone.shard.machine.sweep_target.lock().is_none()).collect();
+        assert_eq!(begun, [true, false, true]);
+        for alone in all {
             alone.end().await;
         }
     }

@@ -33,6 +33,7 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) header: Header,
     pub(super) sessions: Sessions,
     pub(super) swept: Swept,
+    pub(super) expired: u64,
     pub(super) trimmed_keys: TrimmedKeys,
     pub(super) sizes: Sizes,
     pub(super) quotas: Quotas,
@@ -68,6 +69,9 @@ pub struct Memory {
     /// By the last batch.
     #[doc(hidden)]
     pub trimmed_keys: TrimmedKeys,
+    /// How many expired documents the last batch has removed.
+    #[doc(hidden)]
+    pub expired: u64,
 }
 
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
@@ -123,6 +127,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         header,
         sessions,
         swept: Swept::default(),
+        expired: 0,
         trimmed_keys: TrimmedKeys::default(),
         sizes: memory.sizes.for_next_batch(),
         quotas: Quotas::default(),
@@ -261,6 +266,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             events,
             entry,
             trimmed_keys,
+            expired,
             ..
         } = self;
         let changes = overlay.into_changes();
@@ -272,6 +278,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             tables: loaded.then_some((indexes, transactions, queues, rules)),
             entry,
             trimmed_keys,
+            expired,
         };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }

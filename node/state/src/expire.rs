@@ -15,7 +15,7 @@ use super::changes::Change;
 use super::dedup::retention::KeyLimits;
 use super::record::Record;
 use super::sessions::decode_session;
-use super::{Header, View, damaged, keys};
+use super::{Header, SLOT_MAX, View, damaged, keys};
 use crate::store::StoreError;
 
 /// The most sessions that one sweep drops. All replicas must agree on it (I5).
@@ -37,7 +37,15 @@ pub struct SweepLimits {
     pub sessions_retention: Duration,
 }
 
+// An expired document takes one slot, and under a backup's hold another for each job that it cancels.
+const _: () =
+    assert!(SweepLimits::DOCUMENTS_MAX as usize * (1 + limits::COLLECTION_SUBSCRIPTIONS_MAX) <= SLOT_MAX);
+
 impl SweepLimits {
+    /// The highest `expire_max` whose changes always fit in one log entry.
+    #[doc(hidden)]
+    pub const DOCUMENTS_MAX: u32 = 3500;
+
     pub fn new(keys_bytes_max: u64) -> Self {
         Self {
             expire_max: 1000,
@@ -230,6 +238,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.position += 1;
                 self.replace(key, Some(&old), None)?;
                 self.swept.documents += 1;
+                self.expired += 1;
             } else {
                 self.overlay.remove(entry);
             }
