@@ -192,11 +192,12 @@ impl Tree {
     }
 
     fn fail(&self, error: StoreError) -> StoreError {
+        // First, because whoever sees the failure may end the process.
+        unsynced::mark_for(&self.pool.dir, &error);
         if let Some(open) = self.open.load_full() {
             open.failure.get_or_init(|| error.to_string());
         }
         self.release_memory();
-        unsynced::mark_for(&self.pool.dir, &error);
         error
     }
 
