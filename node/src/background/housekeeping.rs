@@ -168,7 +168,7 @@ pub(super) fn reserve_on_sled(node: &Node) -> u64 {
     node.groups.reserve.with_room_for(largest, crate::disk::volume_bytes(node.dir.path()).unwrap_or(0))
 }
 
-pub(super) fn check_disk(node: &Node) {
+pub(crate) fn check_disk(node: &Node) {
     // Writes would depend on the lost files. As on a full disk, other nodes take over and reads continue.
     let lacks_files = node.dir.keeper().lacks_files();
     if lacks_files {

@@ -32,8 +32,6 @@ struct Counted {
 
 /// Reports to the meta leader.
 pub async fn run(node: Arc<Node>) {
-    // Before it is looked at, nothing seems free.
-    check_disk(&node);
     let mut counted = Counted::default();
     let mut heard = Heard::default();
     let mut ticks = ticker(REPORT_EVERY);

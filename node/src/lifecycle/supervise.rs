@@ -31,6 +31,8 @@ pub fn exit_on_panic() {
 
 /// Starts the tasks and returns why the node cannot go on.
 pub(super) async fn run(node: &Arc<Node>) -> RunError {
+    // Until this first check, the disk counts as not full and as having no free bytes.
+    housekeeping::check_disk(node);
     let shared = || Arc::clone(node);
     node.tasks.spawn(readiness::catch_up(shared()));
     let loops: [(&str, BoxFuture<'static, Result<(), String>>); _] = [
