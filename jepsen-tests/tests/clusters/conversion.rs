@@ -40,20 +40,31 @@ async fn reaches(
 /// Checks the engine of the cluster and of each node.
 async fn uses(cluster: &Cluster, admin: &Admin, engine: &str) -> Result<()> {
     check_eq!(admin.describe_cluster().await?.engine.as_deref(), Some(engine));
-    let nodes = serde_json::from_slice::<Diagnostics>(&admin.get("diagnostics").await?)?.nodes;
+    let nodes = until(HEAL_LIMIT, "every node's diagnostics", || async {
+        let nodes = serde_json::from_slice::<Diagnostics>(&admin.get("diagnostics").await?)?.nodes;
+        check_eq!(nodes.len(), cluster.nodes.len());
+        Ok(nodes)
+    })
+    .await?;
     check_eq!(Vec::from_iter(nodes.iter().map(|node| &*node.engine)), vec![engine; cluster.nodes.len()]);
     Ok(())
 }
 
-/// Starts the conversion, and kills the node at `point`.
-async fn kill_at(cluster: &mut Cluster, admin: &Admin, point: &str) -> Result<String> {
-    let breakpoint = Breakpoint::set(cluster.node_mut(1)?, point)?;
-    let id = until(HEAL_LIMIT, "the call", || async { Ok(admin.set_engine(StorageEngine::Fjall).await?) })
-        .await?
-        .id;
-    ensure!(breakpoint.hit_during(tokio::time::sleep(HEAL_LIMIT)).await, "it never reached {point}");
-    cluster.node_mut(1)?.kill()?;
-    Ok(id)
+/// Returns the id of the conversion to fjall, which it starts unless one is running.
+async fn convert(admin: &Admin) -> Result<String> {
+    until(HEAL_LIMIT, "the call", || async { Ok(admin.set_engine(StorageEngine::Fjall).await?.id) }).await
+}
+
+/// Starts the conversion, and kills the node at `point`. The node may stop there before the call is answered.
+async fn kill_at(cluster: &mut Cluster, admin: &Admin, point: &str) -> Result<()> {
+    let (breakpoint, mut answer) = (Breakpoint::set(cluster.node_mut(1)?, point)?, None);
+    let call = Box::pin(async {
+        answer = Some(convert(admin).await);
+        tokio::time::sleep(HEAL_LIMIT).await;
+    });
+    let is_hit = breakpoint.hit_during(call).await;
+    ensure!(is_hit, "it never reached {point}: {answer:?}");
+    cluster.node_mut(1)?.kill()
 }
 
 async fn run(cluster: &mut Cluster) -> Result<()> {
@@ -84,13 +95,15 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.node_mut(1)?.launch().await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     // The first replica is in both engines, and the others only in sled.
-    let first = kill_at(cluster, admin, "replica-converted").await?;
+    kill_at(cluster, admin, "replica-converted").await?;
     let (shell, dir) = (Shell::new(cluster, "recovered"), cluster.node_mut(1)?.data_dir.clone());
     shell
         .says(&format!("recover --to @ --data-dir {}", dir.display()), &format!("{DOCUMENTS} documents"))
         .await?;
     cluster.node_mut(1)?.shim()?.set(Word::FreeBytes, tight)?;
     cluster.node_mut(1)?.launch().await?;
+    // The disk has no room for a new conversion, so this finds the interrupted one.
+    let first = convert(admin).await?;
     reaches(admin, &first, |found| found.waits.as_ref().is_some_and(|why| why.contains("free disk space")))
         .await?;
     http.post(ROUTE, &json!({"engine": "sled"})).refused(ProblemType::Conflict).await?;
