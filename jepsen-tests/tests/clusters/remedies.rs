@@ -310,7 +310,13 @@ async fn stuck_drain(cluster: &Cluster, operator: &Operator) -> Result<()> {
 async fn bring_back(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     let target = 3;
     cluster.node_mut(target)?.kill()?;
-    ensure!(operator.finds(&format!("node {target} (")).await?.fix.starts_with("restart it"));
+    // The remedy is another one until the shards that it led have reported new leaders.
+    until(HEAL_LIMIT, "a leader for every shard", || async {
+        let fix = operator.finds(&format!("node {target} (")).await?.fix;
+        ensure!(fix.starts_with("restart it"), "{fix}");
+        Ok(())
+    })
+    .await?;
     let fix = operator.finds("under-replicated").await?.fix;
     ensure!(fix.starts_with("bring back their nodes"), "{fix}");
     let down = "so its replicas are out of service";
