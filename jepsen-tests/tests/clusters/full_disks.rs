@@ -11,7 +11,7 @@ use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::http::Http;
 use jepsen_tests::preload::{self, layout::Word};
-use jepsen_tests::replicas::compare;
+use jepsen_tests::replicas::{compare, lists};
 use jepsen_tests::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -53,7 +53,22 @@ impl Drill {
             random.fill(noise.as_mut_slice());
             drill.put(&format!("/v1/junk/{id}"), &STANDARD.encode(&noise)).await?;
         }
+        drill.catch_up().await?;
         Ok(drill)
+    }
+
+    /// Waits for followers that have fallen behind the purged log, because a full disk refuses their snapshots.
+    async fn catch_up(&self) -> Result<()> {
+        until(HEAL_LIMIT, "every follower to catch up", || async {
+            let mut applied = BTreeMap::new();
+            for replica in lists(&self.cluster, false).await?.into_iter().flat_map(|(_, list)| list.replicas)
+            {
+                let first = *applied.entry(replica.shard).or_insert(replica.applied_index);
+                check_eq!(replica.applied_index, first, "shard {:?}", replica.shard);
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn put(&self, path: &str, text: &str) -> Result<()> {
