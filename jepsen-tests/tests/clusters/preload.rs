@@ -547,7 +547,7 @@ async fn a_full_disk_stops_only_writes_that_nobody_else_can_take() -> anyhow::Re
     // It may be back before the catalog's group has heard that others lead: evenness alone says nothing of the disks.
     wait_disks(&cluster, &[]).await?;
     cluster.wait_even(&nodes, HEAL_LIMIT).await?;
-    write_each(&http, &ids).await
+    until(HEAL_LIMIT, "leaders to hear that the disks have room", || write_each(&http, &ids)).await
 }
 
 /// Writes that come at once must not keep the new leader's first entry from a quorum: it has room, and the other one has not.
@@ -595,5 +595,5 @@ async fn a_leader_with_room_is_read_though_its_followers_have_none() -> anyhow::
     cluster.node_mut(dead)?.launch().await?;
     wait_disks(&cluster, &[]).await?;
     cluster.wait_even(&nodes, HEAL_LIMIT).await?;
-    write_each(&http, &ids).await
+    until(HEAL_LIMIT, "leaders to hear that the disks have room", || write_each(&http, &ids)).await
 }
