@@ -513,7 +513,7 @@ async fn a_full_disk_stops_only_writes_that_nobody_else_can_take() -> anyhow::Re
     let http = cluster.http();
     write_each(&http, &ids).await?;
 
-    let full = cluster.meta_leader().await?;
+    let full = until(HEAL_LIMIT, "a meta leader", || cluster.meta_leader()).await?;
     fill_disks(&mut cluster, &[full], true)?;
     until(TAKE_OVER_LIMIT, "others to lead instead of the full node", || async {
         let led = cluster.status().await?.shards.iter().filter(|shard| shard.leader == Some(full)).count();

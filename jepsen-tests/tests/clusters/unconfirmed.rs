@@ -61,7 +61,7 @@ async fn without_a_shard(cluster: &mut Cluster, http: &Http) -> Result<()> {
     http.put("/v1/carts/1", &json!({})).expect(201).await?;
     indexes::create(http, "users", "email", &json!({"fields": [{"field": "email"}], "unique": true})).await?;
     http.put(MAIL, &json!({"collection": "users"})).expect(201).await?;
-    let meta_leader = cluster.meta_leader().await?;
+    let meta_leader = until(HEAL_LIMIT, "a meta leader", || cluster.meta_leader()).await?;
     let mut holders = cluster.status().await?.shards.into_iter().flat_map(|shard| shard.replicas);
     let node = holders.find(|&node| node != meta_leader).context("the meta leader has all shards")?;
     cluster.node_mut(node)?.kill()?;
