@@ -361,6 +361,18 @@ fn clocks_jump_and_drift() -> anyhow::Result<()> {
 /// For a node whose fsync failed to end.
 const END_LIMIT: Duration = Duration::from_secs(30);
 
+/// A new log prepares its next segment in the background, and survives a failed fsync of that file.
+async fn wait_for_spare_segment(log: &Path) -> anyhow::Result<()> {
+    let bytes = borough_node::Config::default().log.segment_bytes;
+    until(HEAL_LIMIT, "the spare segment", || async {
+        let mut paths = fs::read_dir(log)?.flatten().map(|entry| entry.path());
+        let spare = paths.find(|path| path.extension().is_some_and(|extension| extension == "spare"));
+        check_eq!(fs::metadata(spare.context("there is none")?)?.len(), bytes);
+        Ok(())
+    })
+    .await
+}
+
 /// What a failed fsync has left in the page cache counts as clean: a node that finds it there at its next start must not take
 /// it for durable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -368,6 +380,7 @@ async fn a_node_does_not_build_on_what_a_failed_fsync_left() -> anyhow::Result<(
     let preload = Some(Preload { library: library()?.to_owned(), journal: true });
     let options = Options { nodes: 1, shards: 1, replicas: 1, preload, ..Options::default() };
     let mut cluster = Cluster::start(options).await?;
+    wait_for_spare_segment(&cluster.node_mut(1)?.data_dir.join("log")).await?;
     let http = cluster.http();
     http.put("/v1/users/before", &json!({"v": 1})).expect(201).await?;
     let node = cluster.node_mut(1)?;
