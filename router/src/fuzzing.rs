@@ -1,5 +1,7 @@
 //! What fuzzing reaches into (`jepsen-tests/fuzz`): the service without its socket, and the parsers of its input.
 
+mod target;
+
 use std::sync::Arc;
 
 use borough_proto::exchange::Forwarder;
@@ -10,7 +12,8 @@ use crate::config::Config;
 pub use crate::api::page_token::Place;
 pub use crate::changes::cursor::{Cursor, Snapshot};
 pub use crate::http::headers::{CacheControl, Tags};
-pub use crate::http::path::{Target, escape};
+pub use crate::http::path::escape;
+pub use target::Target;
 
 /// Everything that a router serves, asking nodes through `forwarder`.
 ///

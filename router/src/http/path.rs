@@ -409,7 +409,7 @@ fn number(text: &str, field: &'static str) -> Result<u64, Refusal> {
     })
 }
 
-fn no_such_path(path: &str) -> Refusal {
+pub fn no_such_path(path: &str) -> Refusal {
     Refusal::new(ProblemType::NotFound, format!("unknown path {path:?} (see /docs or /openapi.json)"))
 }
 
