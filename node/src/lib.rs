@@ -44,5 +44,6 @@ pub use borough_state as state;
 pub use borough_storage::{disk, identity, store, wal};
 pub use config::Config;
 pub use environment::Environment;
-pub use lifecycle::{RunError, exit_on_panic, run, run_in, run_with_progress};
-pub use opening::Progress;
+pub use lifecycle::{RunError, exit_on_panic, run, run_in};
+#[doc(hidden)]
+pub use {lifecycle::run_with_progress, opening::Progress};

@@ -69,6 +69,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunE
 ///
 /// # Errors
 /// As [`run`].
+#[doc(hidden)]
 pub async fn run_with_progress(
     config: Config,
     progress: Progress,

@@ -22,12 +22,14 @@ pub struct Report {
     pub notes: Vec<String>,
     /// Set if the cluster was a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub standby: Option<Standby>,
 }
 
 /// The cut that a standby held. Its primary's later writes are lost, however complete the shards are.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Standby {
     pub cut: u64,
     pub time: String,
