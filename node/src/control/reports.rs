@@ -23,7 +23,12 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
         }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
-        let full = crate::placement::disks::full_groups(node.map.get().wire(), &observed);
+        // Without a node's first report, one full disk would look like the lack of a quorum with room.
+        let full = if observed.awaits_report(map.wire()) {
+            node.groups.reserve.heard()
+        } else {
+            crate::placement::disks::full_groups(map.wire(), &observed)
+        };
         let full_groups = full.into_iter().map(|(group, level)| (group.get(), level.into())).collect();
         return wire::ReportReply {
             map_epoch,

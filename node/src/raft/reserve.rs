@@ -120,6 +120,12 @@ impl Reserve {
         self.told.store(Arc::new((Instant::now(), full_groups)));
     }
 
+    /// The list that was last recorded, while it counts.
+    pub(crate) fn heard(&self) -> Vec<(GroupId, DiskLevel)> {
+        let told = self.told.load();
+        if told.0.elapsed() < TOLD_FOR { told.1.clone().into_iter().collect() } else { Vec::new() }
+    }
+
     /// The level of the group's best quorum.
     pub(crate) fn of_quorum(&self, group: GroupId) -> DiskLevel {
         let told = self.told.load();
