@@ -529,8 +529,11 @@ async fn a_full_disk_stops_only_writes_that_nobody_else_can_take() -> anyhow::Re
     let full = until(HEAL_LIMIT, "a meta leader", || cluster.meta_leader()).await?;
     fill_disks(&mut cluster, &[full], true)?;
     until(TAKE_OVER_LIMIT, "others to lead instead of the full node", || async {
-        let led = cluster.status().await?.shards.iter().filter(|shard| shard.leader == Some(full)).count();
-        anyhow::ensure!(led == 0, "it leads {led} shards");
+        // A shard whose leader is unknown may still be led by the full node.
+        for shard in cluster.status().await?.shards {
+            let is_taken = shard.leader.is_some_and(|leader| leader != full);
+            anyhow::ensure!(is_taken, "{shard:?}");
+        }
         anyhow::ensure!(cluster.meta_leader().await? != full, "it leads the catalog's group");
         Ok(())
     })
