@@ -19,7 +19,6 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(70);
 pub struct Http {
     base: String,
     client: reqwest::Client,
-    deadline: Option<Duration>,
     faults: Arc<Mutex<Vec<String>>>,
 }
 
@@ -75,18 +74,7 @@ impl Http {
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .context("build the HTTP client")?;
-        Ok(Self {
-            base: base.trim_end_matches('/').to_owned(),
-            client,
-            deadline: None,
-            faults: Arc::default(),
-        })
-    }
-
-    /// The same caller, with this deadline on every call instead of the router's default.
-    #[must_use]
-    pub fn with_deadline(self, deadline: Duration) -> Self {
-        Self { deadline: Some(deadline), ..self }
+        Ok(Self { base: base.trim_end_matches('/').to_owned(), client, faults: Arc::default() })
     }
 
     pub fn base(&self) -> &str {
@@ -100,11 +88,7 @@ impl Http {
 
     pub fn call(&self, method: Method, path: &str) -> Call<'_> {
         let what = format!("{method} {}", path.chars().take(120).collect::<String>());
-        let mut request = self.client.request(method, format!("{}{path}", self.base));
-        if let Some(deadline) = self.deadline {
-            request = request.header(headers::TIMEOUT, deadline.as_millis().to_string());
-        }
-        Call { http: self, what, request }
+        Call { http: self, what, request: self.client.request(method, format!("{}{path}", self.base)) }
     }
 
     pub fn get(&self, path: &str) -> Call<'_> {

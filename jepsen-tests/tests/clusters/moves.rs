@@ -215,13 +215,10 @@ struct Busy {
 
 impl Busy {
     async fn start(cluster: &Cluster, name: &str) -> anyhow::Result<Self> {
-        Self::through(&cluster.http(), cluster, name).await
-    }
-
-    async fn through(http: &Http, cluster: &Cluster, name: &str) -> anyhow::Result<Self> {
+        let http = cluster.http();
         let keys = cluster.ids_by_shard(name, 1).await?;
-        let lister = Lister::start(http, COLLECTION, DOCUMENTS);
-        Ok(Self { load: Load::start(http, keys, SHAPE), lister })
+        let lister = Lister::start(&http, COLLECTION, DOCUMENTS);
+        Ok(Self { load: Load::start(&http, keys, SHAPE), lister })
     }
 
     async fn stop(self, cluster: &Cluster) -> anyhow::Result<()> {
@@ -389,9 +386,7 @@ async fn target_stays_away(cluster: &mut Cluster) -> anyhow::Result<()> {
 async fn dies_in_an_undo(cluster: &mut Cluster, who: Who, step: &str) -> anyhow::Result<()> {
     let http = cluster.http();
     let before = cluster.wait_placed(&cluster.members(STEP_LIMIT).await?, REST_LIMIT).await?;
-    // Two nodes are dead at once, so a shard may have no quorum until one of them has restarted.
-    let patient = cluster.http().with_deadline(Duration::from_secs(50));
-    let busy = Busy::through(&patient, cluster, &format!("undo-{who:?}-{step}")).await?;
+    let busy = Busy::start(cluster, &format!("undo-{who:?}-{step}")).await?;
     let (drain, drained, dead) = drain_to_the_dead(cluster).await?;
     let shard = until(STEP_LIMIT, "only a shard to be copied, with a leader", || async {
         let answer = http.get(&format!("/admin/v1/operations/{}", drain.id)).expect(200).await?;
