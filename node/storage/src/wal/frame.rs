@@ -198,8 +198,9 @@ pub(super) fn looks_like_batch(bytes: &[u8]) -> bool {
 
 /// Offsets (relative to `bytes`) at which a batch header may start.
 pub(super) fn batch_candidates(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
-    let magic = BATCH_MAGIC.to_le_bytes();
-    bytes.windows(4).enumerate().filter(move |(_, window)| *window == magic).map(|(at, _)| at)
+    const MAGIC: &[u8] = &BATCH_MAGIC.to_le_bytes();
+    // Every start searches the whole unused part of the last segment.
+    memchr::memmem::find_iter(bytes, MAGIC)
 }
 
 #[cfg(test)]
