@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_proto::http_api::{ClusterStatus, OperationStatus};
+use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Node, Options};
@@ -416,9 +417,9 @@ async fn dies_in_an_undo(cluster: &mut Cluster, who: Who, step: &str) -> anyhow:
         cluster.node_mut(dead)?.launch().await?;
     }
     let victim = died(cluster, &candidates, step).await?;
-    for node in BTreeSet::from([dead, victim]) {
-        cluster.node_mut(node)?.launch().await?;
-    }
+    // Both at once, because a shard that they share has no quorum until one is back.
+    let down = |node: &&mut Node| node.identity().is_ok_and(|it| [dead, victim].contains(&it.node));
+    try_join_all(cluster.nodes.iter_mut().filter(down).map(|node| node.launch())).await?;
     ended(cluster, &drain.id, "cancelled").await?;
     let members = cluster.members(STEP_LIMIT).await?;
     let after = cluster.wait_placed(&members, REST_LIMIT).await?;
