@@ -147,6 +147,9 @@ fn up_to_date(binary: &Path, parts: &[&str]) -> bool {
     let older = |path: &Path| modified(path).is_some_and(|changed: SystemTime| changed <= built);
     let mut left: Vec<PathBuf> = parts.iter().map(|part| Path::new(WORKSPACE).join(part)).collect();
     while let Some(path) = left.pop() {
+        if path.ends_with("node_modules") {
+            continue;
+        }
         if path.is_dir() {
             let Ok(entries) = std::fs::read_dir(&path) else { return false };
             left.extend(entries.flatten().map(|entry| entry.path()));
@@ -163,7 +166,7 @@ fn has(file: &Path, marks: &[&str]) -> anyhow::Result<bool> {
         return Ok(true);
     }
     let bytes = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
-    Ok(marks.iter().all(|mark| bytes.windows(mark.len()).any(|part| part == mark.as_bytes())))
+    Ok(marks.iter().all(|mark| memchr::memmem::find(&bytes, mark.as_bytes()).is_some()))
 }
 
 fn build(profile_dir: &Path, command: &[&str]) -> anyhow::Result<()> {
