@@ -225,9 +225,13 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         // What a run writes is little: newcomers would be sent the log alone, never a snapshot.
         env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_string()));
     }
-    if (reshapes || plan.nemeses.iter().any(|nemesis| nemesis.changes_shards()))
-        && !plan.seed.is_multiple_of(2)
-    {
+    // A write fails if its shard is removed before the reply, and `combined` allows that only with faults.
+    let removes_early = if reshapes {
+        judge::has_faults(&plan.nemeses)
+    } else {
+        plan.nemeses.iter().any(|nemesis| nemesis.changes_shards())
+    };
+    if removes_early && !plan.seed.is_multiple_of(2) {
         // Replaced shards are removed within the run, and late requests may find them gone.
         env.push(("BOROUGH_PLACEMENT__KEEP_REPLACED".to_owned(), "3s".to_owned()));
     }

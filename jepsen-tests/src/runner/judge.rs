@@ -25,6 +25,12 @@ fn tolerance(nemeses: &[Nemesis]) -> Tolerance {
     Tolerance { fixed: TOLERANCE, share: if drifted { DRIFTED } else { 0.0 } }
 }
 
+/// Whether a write may fail under these nemeses. Planned changes of a cluster are no faults.
+pub(super) fn has_faults(nemeses: &[Nemesis]) -> bool {
+    let planned = [Nemesis::None, Nemesis::Split, Nemesis::Reshard, Nemesis::Membership, Nemesis::Convert];
+    nemeses.iter().any(|nemesis| !planned.contains(nemesis))
+}
+
 /// The nemeses whose faults a history has.
 pub fn nemeses_of(records: &[Record]) -> Vec<Nemesis> {
     let has = |nemesis: &Nemesis| {
@@ -45,19 +51,7 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Ttl if wrong => ttl::check(calls, None),
         Workload::Ttl => expiry(calls, tolerance.fixed_ns(), strayed),
         Workload::Backup => backup::check(calls),
-        Workload::Combined => {
-            let is_fault = |nemesis: &Nemesis| {
-                !matches!(
-                    nemesis,
-                    Nemesis::None
-                        | Nemesis::Split
-                        | Nemesis::Reshard
-                        | Nemesis::Membership
-                        | Nemesis::Convert
-                )
-            };
-            combined::check(calls, nemeses.iter().any(is_fault))
-        }
+        Workload::Combined => combined::check(calls, has_faults(nemeses)),
         Workload::Set => set::check(calls),
         Workload::Counter => counter::check(calls),
         Workload::Idempotent => idempotent::check(calls),
