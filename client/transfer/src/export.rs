@@ -22,6 +22,8 @@ pub use plain::one_line;
 /// Documents per request.
 const PAGE: u32 = 1000;
 const DEADLINE: Duration = Duration::from_secs(5);
+/// For each page once the cluster has responded. An export cannot resume, so it must outlast a slow disk or a restart.
+const PAGE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Writes the export to stdout.
 ///
@@ -82,7 +84,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             quotas: format::Quotas::of(details),
             indexes,
         })?;
-        let mut records = pages(client, &collection.name, args).records();
+        let mut records = pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records();
         while let Some(record) = records.try_next().await.map_err(explain)? {
             write(Line::Record(record))?;
             documents += 1;

@@ -11,7 +11,7 @@ use borough_proto::http_api::Record;
 use serde_json::{Map, Value};
 
 use super::output::Output;
-use super::{PAGE, omitted, router_lacks_records};
+use super::{PAGE, PAGE_DEADLINE, omitted, router_lacks_records};
 use crate::cli::ExportArgs;
 
 /// Writes the collection in hash order. Returns warnings about what the output omits.
@@ -65,7 +65,7 @@ impl Pages<'_> {
         let request = || {
             let request = super::pages(self.client, self.name, self.args);
             match &token {
-                Some(token) => request.page_token(token),
+                Some(token) => request.page_token(token).deadline(PAGE_DEADLINE),
                 None => request,
             }
         };
