@@ -9,12 +9,12 @@ use std::time::Duration;
 use borough_proto::wire;
 use tokio::time::Instant;
 
-use super::housekeeping::reserve_on_sled;
+use super::housekeeping::{reserve_on_sled, stored_bytes};
 use super::ticker;
 use crate::config::EngineKind;
 use crate::fault::crash;
 use crate::node::Node;
-use crate::placement::conversion::{shortage, stored_bytes};
+use crate::placement::conversion::shortage;
 use crate::raft::Group;
 use crate::store::{Conversion, ConvertibleEngine, SpaceId, StoreError};
 
@@ -109,8 +109,7 @@ async fn convert_next(node: &Arc<Node>, turn: Turn) -> Result<bool, String> {
 }
 
 fn size(node: &Node, group: &Group) -> u64 {
-    let header = group.group.shard().and_then(|shard| node.shard(shard)).map(|shard| shard.machine.header());
-    header.map_or(0, |header| stored_bytes(header.document_bytes, header.documents))
+    group.group.shard().and_then(|shard| node.shard(shard)).as_ref().map_or(0, stored_bytes)
 }
 
 /// Fails unless replicas of these sizes can be converted without filling the disk.

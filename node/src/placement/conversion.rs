@@ -2,6 +2,7 @@
 
 use borough_proto::NodeId;
 use borough_proto::conditions::text;
+use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState, StorageEngine};
@@ -20,7 +21,16 @@ pub(crate) fn stored_bytes(document_bytes: u64, documents: u64) -> u64 {
     document_bytes.saturating_add(documents.saturating_mul(RECORD_EXTRA_BYTES))
 }
 
-/// What is missing to convert replicas of these [`stored_bytes`] to `engine`, on a disk with `free` bytes.
+/// A node's replicas, each with about the bytes of its idempotency keys. Only their sum is reported.
+fn with_key_bytes(report: &wire::NodeReport) -> impl Iterator<Item = (&wire::ReplicaReport, u64)> {
+    let diagnostics = serde_json::from_str::<NodeDiagnostics>(&report.diagnostics).ok();
+    let all = diagnostics.and_then(|node| node.idempotency).map_or(0, |keys| keys.bytes);
+    let shards = report.replicas.iter().filter(|replica| !replica.meta).count();
+    let each = all / shards.max(1) as u64;
+    report.replicas.iter().map(move |replica| (replica, if replica.meta { 0 } else { each }))
+}
+
+/// What is missing to convert replicas of these sizes to `engine`, on a disk with `free` bytes.
 pub(crate) fn shortage(
     engine: StorageEngine,
     sizes: impl Iterator<Item = u64>,
@@ -66,8 +76,10 @@ pub(crate) fn obstacle(map: &wire::ClusterMap, observed: &Observed, engine: Stor
         let Some(report) = observed.latest(id).filter(|_| observed.is_up(id)) else {
             return Some(format!("{name} is not up, so its free space is unknown; start or remove it first"));
         };
-        let others = report.replicas.iter().filter(|replica| replica.engine() != engine);
-        let mut sizes = others.map(|replica| stored_bytes(replica.bytes, replica.keys)).peekable();
+        let others = with_key_bytes(report).filter(|(replica, _)| replica.engine() != engine);
+        let mut sizes = others
+            .map(|(replica, key_bytes)| stored_bytes(replica.bytes, replica.keys).saturating_add(key_bytes))
+            .peekable();
         sizes.peek()?;
         let shortage = shortage(engine, sizes, report.disk_free_bytes, report.disk_reserve_bytes)?;
         let (engine, free) = (engine.name(), text::bytes(report.disk_free_bytes));
@@ -81,11 +93,18 @@ fn progress(observed: &Observed, operation: u64, node: u64) -> Option<&wire::Con
     observed.latest(NodeId(node))?.conversion.as_ref().filter(|report| report.operation == operation)
 }
 
-/// The bytes of a node's documents that `engine` has, and all of them.
+/// The bytes of a node's documents and idempotency keys that `engine` has, and all of them.
 fn bytes(observed: &Observed, node: u64, engine: StorageEngine) -> (u64, u64) {
-    let replicas = || observed.latest(NodeId(node)).into_iter().flat_map(|report| &report.replicas);
-    let converted = replicas().filter(|replica| replica.engine() == engine);
-    (converted.map(|replica| replica.bytes).sum(), replicas().map(|replica| replica.bytes).sum())
+    let Some(report) = observed.latest(NodeId(node)) else { return (0, 0) };
+    let (mut converted, mut all) = (0_u64, 0_u64);
+    for (replica, key_bytes) in with_key_bytes(report) {
+        let size = replica.bytes.saturating_add(key_bytes);
+        all = all.saturating_add(size);
+        if replica.engine() == engine {
+            converted = converted.saturating_add(size);
+        }
+    }
+    (converted, all)
 }
 
 /// The conversion's next step, if one is due.

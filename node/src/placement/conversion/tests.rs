@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::diagnostics::IdempotencyKeys;
 use borough_proto::format;
 use borough_proto::wire::Control::{Cancel, Pause, Resume};
 use borough_proto::wire::StorageEngine::{Fjall, Sled};
@@ -104,6 +105,30 @@ async fn it_starts_only_if_every_node_is_up_and_has_room() {
     assert_eq!(refusal(Fjall, Fjall, 0), None, "it has nothing to convert");
     cluster.observed.lose(NodeId(3));
     assert!(obstacle(cluster.map(), &cluster.observed, Fjall).unwrap().contains("is not up"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idempotency_keys_count_for_the_room_and_the_progress() {
+    let mut cluster = Cluster::new();
+    let mut keys = IdempotencyKeys::default();
+    keys.bytes = 4 * GIB;
+    let mut diagnostics = NodeDiagnostics::default();
+    diagnostics.idempotency = Some(keys);
+    let replica = |meta, engine: StorageEngine| wire::ReplicaReport {
+        meta,
+        engine: engine.into(),
+        ..Default::default()
+    };
+    cluster.observed.report(wire::NodeReport {
+        node: 2,
+        replicas: vec![replica(true, Sled), replica(false, Sled), replica(false, Fjall)],
+        disk_free_bytes: 4 * GIB,
+        diagnostics: serde_json::to_string(&diagnostics).unwrap(),
+        ..Default::default()
+    });
+    let refusal = obstacle(cluster.map(), &cluster.observed, Fjall).unwrap();
+    assert!(refusal.starts_with("node 2") && refusal.contains("needs 4.06 GiB"), "{refusal}");
+    assert_eq!(bytes(&cluster.observed, 2, Fjall), (2 * GIB, 4 * GIB));
 }
 
 #[tokio::test(start_paused = true)]
