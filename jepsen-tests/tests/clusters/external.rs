@@ -1,24 +1,18 @@
 //! Other products' servers, started on loopback for the tests in `servers` modules.
 
-use std::io::{Seek as _, Write as _};
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use jepsen_tests::cluster::HEAL_LIMIT;
-use jepsen_tests::wait::until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-const NOBODY: u32 = 65534;
 
 pub struct Server(pub Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both servers shut down promptly on SIGINT, and PostgreSQL stops its children.
+        // Redis and MinIO shut down promptly on SIGINT.
         let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
         let _ = self.0.wait();
     }
@@ -34,43 +28,25 @@ pub fn stdout(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// PostgreSQL from Debian's package, with an empty database.
+/// PostgreSQL with an empty database, run by `launch/postgres.py`.
 pub struct Postgres {
-    /// Dropped before its directory.
-    server: Option<Server>,
-    dir: tempfile::TempDir,
-    bin: PathBuf,
+    launcher: Child,
+    psql: PathBuf,
     port: String,
-    is_root: bool,
 }
 
 impl Postgres {
-    pub async fn start() -> Result<Self> {
-        let versions = std::fs::read_dir("/usr/lib/postgresql").context("install the package postgresql")?;
-        let bins = versions.flatten().map(|version| version.path().join("bin"));
-        let bin =
-            bins.filter(|bin| bin.join("initdb").exists()).max().context("install the package postgresql")?;
-        // PostgreSQL refuses to run as root, and its user must be able to reach the directory.
-        let (dir, port) = (tempfile::tempdir_in("/tmp")?, free_port()?);
-        let is_root = dir.path().metadata()?.uid() == 0;
-        if is_root {
-            std::os::unix::fs::chown(&dir, Some(NOBODY), Some(NOBODY))?;
-        }
-        let mut this = Self { server: None, dir, bin, port, is_root };
-        stdout(this.program("initdb").args([
-            "--no-sync",
-            "--auth=trust",
-            "--username=postgres",
-            "--encoding=UTF8",
-        ]))?;
-        this.server = Some(Server(
-            this.program("postgres")
-                .args(["-h", "127.0.0.1", "-k", "", "-F"])
-                .stderr(Stdio::null())
-                .spawn()?,
-        ));
-        until(HEAL_LIMIT, "PostgreSQL to start", || async { this.sql("SELECT 1") }).await?;
-        Ok(this)
+    pub fn start() -> Result<Self> {
+        let mut launcher = Command::new("python3")
+            .args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/launch/postgres.py")])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("run python3")?;
+        let mut line = String::new();
+        BufReader::new(launcher.stdout.take().context("no stdout")?).read_line(&mut line)?;
+        let (port, programs) = line.trim_end().split_once(' ').context("PostgreSQL did not start")?;
+        Ok(Self { launcher, psql: Path::new(programs).join("psql"), port: port.to_owned() })
     }
 
     /// Runs statements and returns their rows without headers.
@@ -79,22 +55,18 @@ impl Postgres {
         script.write_all(sql.as_bytes())?;
         script.rewind()?;
         stdout(
-            self.program("psql")
+            Command::new(&self.psql)
+                .env_clear()
                 .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-U", "postgres"])
+                .args(["-p", self.port.as_str()])
                 .stdin(script),
         )
     }
+}
 
-    fn program(&self, name: &str) -> Command {
-        let mut command = Command::new(self.bin.join(name));
-        command
-            .env_clear()
-            .env("PGDATA", self.dir.path().join("data"))
-            .env("PGPORT", &self.port)
-            .current_dir(&self.dir);
-        if self.is_root {
-            command.uid(NOBODY).gid(NOBODY);
-        }
-        command
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // `wait` closes the launcher's stdin, so it stops the server and deletes its files.
+        let _ = self.launcher.wait();
     }
 }

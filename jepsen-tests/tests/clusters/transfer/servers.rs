@@ -13,7 +13,7 @@ use crate::external::{Postgres, Server, free_port, stdout};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: needs PostgreSQL"]
 async fn postgresql() -> Result<()> {
-    let postgres = Postgres::start().await?;
+    let postgres = Postgres::start()?;
     let sql = |sql: &str| postgres.sql(sql);
     sql(r#"CREATE TABLE users (id bigint, name text, zip text, tags json, ok boolean, note text);
         INSERT INTO users VALUES (9007199254740993, E'Zoë "Z",\n\\', '007', E'{"a":\n[1]}', true, NULL);
