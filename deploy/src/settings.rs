@@ -20,6 +20,7 @@ use crate::{scheduling, text};
 
 mod environment;
 pub mod reference;
+mod requirements;
 #[cfg(test)]
 mod tests;
 
@@ -211,9 +212,9 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
 
 fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
     let mut faults = Vec::new();
-    if let Err(report) = settings.validate() {
+    if let Err(report) = garde::with_i18n(requirements::Requirements, || settings.validate()) {
         for (path, error) in report.iter() {
-            faults.push((path.to_string().replace('_', "-"), reword(error.message())));
+            faults.push((path.to_string().replace('_', "-"), error.message().to_owned()));
         }
     }
     for fault in settings.cross_field_faults() {
@@ -221,20 +222,6 @@ fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
         faults.push((key.to_owned(), what.to_owned()));
     }
     faults
-}
-
-/// Rewords garde's messages as requirements. Its errors are only text, without the rule that failed.
-fn reword(message: &str) -> String {
-    if message == "length is lower than 1" {
-        return "must be set".to_owned();
-    }
-    let phrases = [
-        ("length is greater than", "length must be at most"),
-        ("greater than", "must be at most"),
-        ("lower than", "must be at least"),
-    ];
-    let reworded = phrases.iter().find_map(|(old, new)| Some(format!("{new}{}", message.strip_prefix(old)?)));
-    reworded.unwrap_or_else(|| message.to_owned())
 }
 
 /// Where a key's value came from; elements of a list (`join[0]`) come from where the list came from.

@@ -37,9 +37,7 @@ pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
 
 fn refuse(error: &serde_path_to_error::Error<serde_json::Error>) -> Refusal {
     let (detail, place) = (error.inner().to_string(), place(error.path()));
-    // The path to a field that is missing ends at what lacks it; serde's words are all that names it.
-    let missing = detail.strip_prefix("missing field `").and_then(|rest| rest.split('`').next());
-    let field = match (place, missing) {
+    let field = match (place, missing_field(&detail)) {
         (None, None) => None,
         (place, missing) => Some(join(&place.unwrap_or_default(), missing.unwrap_or_default())),
     };
@@ -48,6 +46,11 @@ fn refuse(error: &serde_path_to_error::Error<serde_json::Error>) -> Refusal {
         Some(field) => refusal.field(&field),
         None => refusal,
     }
+}
+
+/// The path to a missing field ends at the object that lacks it, and serde_json keeps the field's name only as text.
+fn missing_field(detail: &str) -> Option<&str> {
+    detail.strip_prefix("missing field `")?.split('`').next()
 }
 
 /// Body of `:batchGet`.

@@ -286,7 +286,7 @@ fn content(key: &Key, json: String) -> Result<Box<RawValue>> {
     );
     ensure!(json.len() <= DOCUMENT_BYTES_MAX, "its JSON is larger than 1 MiB");
     match document::inspect(json.as_bytes()) {
-        Err(DocumentError::Malformed { reason, .. }) if is_number_too_large(&reason) => bail!(
+        Err(DocumentError::Malformed { .. }) if has_too_large_number(&json) => bail!(
             "a number's magnitude is above 1.8e308. List its column in the plan's `strings`, \
              or change the number if it is inside an array or JSON"
         ),
@@ -295,9 +295,13 @@ fn content(key: &Key, json: String) -> Result<Box<RawValue>> {
     Ok(RawValue::from_string(json)?)
 }
 
-/// serde_json reports this as a syntax error like any other, so only its text tells.
-fn is_number_too_large(reason: &str) -> bool {
-    reason.contains("number out of range")
+/// Whether well-formed JSON has a number beyond `f64`, which serde_json reports like any syntax error.
+fn has_too_large_number(json: &str) -> bool {
+    // Without the escaped quotes, every second piece between quotes is outside the strings.
+    let plain = json.replace(r"\\", "").replace(r#"\""#, "");
+    let outside = plain.split('"').step_by(2);
+    let mut tokens = outside.flat_map(|piece| piece.split([':', ',', '[', ']', '}'])).map(str::trim);
+    tokens.any(|token| token.parse::<f64>().is_ok() && serde_json::from_str::<f64>(token).is_err())
 }
 
 fn fields(mapping: &Mapping, shape: &Shape) -> Result<String> {
@@ -341,4 +345,23 @@ fn column(name: &str) -> String {
 
 pub(super) fn list(items: impl Iterator<Item = String>) -> String {
     items.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_number_beyond_f64_gets_the_advice_to_use_strings() {
+        let digits = format!(r#"{{"n":1{}}}"#, "0".repeat(400));
+        for (json, advised) in [
+            (digits.as_str(), true),
+            (r#"{"a":"\\","b":"\"","n":[1, -1e400 ]}"#, true),
+            (r#"{"id":1,"id":2,"n":[1e308,1e-400,true,null]}"#, false),
+            (r#"{"a":"\",1e400,","b":"\ud800"}"#, false),
+        ] {
+            let error = content(&Key::new("1".to_owned(), None), json.to_owned()).unwrap_err().to_string();
+            assert_eq!(error.contains("`strings`"), advised, "{json}: {error}");
+        }
+    }
 }

@@ -64,9 +64,9 @@ impl Mismatch {
             Some(tls) => return Some(Self::Tls(tls.clone())),
             None => {}
         }
-        // An HTTP/2 server speaks first. hyper has no predicate for bytes that arrive before the request.
+        // An HTTP/2 server speaks first.
         if let Some(http) = error.downcast_ref::<hyper::Error>()
-            && (http.is_parse() || http.to_string().contains("unexpected message"))
+            && (http.is_parse() || is_unexpected_message(http))
         {
             return Some(Self::NotHttp);
         }
@@ -76,6 +76,17 @@ impl Mismatch {
             None => Self::find(error.source()?),
         }
     }
+}
+
+/// Whether bytes arrived before the request. Of hyper's errors, only this one has neither a predicate nor a cause.
+fn is_unexpected_message(error: &hyper::Error) -> bool {
+    let has_predicate = error.is_parse()
+        || error.is_user()
+        || error.is_canceled()
+        || error.is_closed()
+        || error.is_incomplete_message()
+        || error.is_timeout();
+    !has_predicate && error.source().is_none()
 }
 
 impl Broken {
@@ -124,4 +135,25 @@ async fn receive(response: legacy::ResponseFuture) -> Result<Answer, Broken> {
         body: body.freeze(),
         follows_unknown: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::client::conn::http1::handshake;
+    use hyper_util::rt::TokioIo;
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_speaks_first_is_a_mismatch_and_one_that_hangs_up_is_not() {
+        for (greeting, expected) in [("\0\0\0\x04", true), ("", false)] {
+            let (client, mut server) = tokio::io::duplex(64);
+            server.write_all(greeting.as_bytes()).await.unwrap();
+            drop(server);
+            let (_sender, connection) = handshake::<_, Full<Bytes>>(TokioIo::new(client)).await.unwrap();
+            let found = connection.await.err().and_then(|error| Mismatch::find(&error));
+            assert_eq!(matches!(found, Some(Mismatch::NotHttp)), expected, "{greeting:?}: {found:?}");
+        }
+    }
 }

@@ -26,7 +26,7 @@ mod verify;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions, TryLockError};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -567,39 +567,38 @@ fn chunk_key(key: &[u8], chunk: u32) -> Vec<u8> {
 fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u64), StoreError> {
     let damaged = |detail| StoreError::Damaged { space: id.to_string(), detail };
     let deadline = Instant::now() + LOCK_TIMEOUT;
-    loop {
-        let opened = catch_panic(|| -> Result<_, Fault> {
-            let db = sled::Config::new()
-                .path(dir)
-                .cache_capacity(eviction.capacity())
-                .mode(Mode::HighThroughput)
-                .flush_every_ms(None)
-                .open()?;
-            eviction.begin(&db, || data_bytes(dir))?;
-            parts::recover(&db)?;
-            // Reading both ends walks the tree's edges, which detects some corruption early.
-            db.first()?;
-            db.last()?;
-            let chunked = db.scan_prefix([CHUNK]).next().transpose()?.is_some();
-            let number = match db.get([CHECKPOINT])? {
-                Some(stored) => <[u8; 8]>::try_from(value::decode_whole(&[CHECKPOINT], &stored)?)
-                    .map(u64::from_le_bytes)
-                    .map_err(|_| "checkpoint number has the wrong size".to_owned())?,
-                None => 0,
-            };
-            Ok((db, chunked, number))
-        });
-        match opened {
-            Ok(Ok(opened)) => return Ok(opened),
-            Ok(Err(Fault::Sled(sled::Error::Io(e)))) if is_locked(&e) && Instant::now() < deadline => {
-                thread::sleep(Duration::from_millis(10));
-            }
-            // Our settings never change, so a mismatch means that sled's configuration file is corrupt.
-            Ok(Err(Fault::Sled(sled::Error::Unsupported(detail)))) => return Err(damaged(detail)),
-            Ok(Err(Fault::Sled(error))) => return Err(convert("open", id, dir, error)),
-            Ok(Err(Fault::Damaged(detail))) | Err(detail) => return Err(damaged(detail)),
-            Ok(Err(Fault::PartialBatch)) => return Err(damaged(PARTIAL_BATCH.to_owned())),
-        }
+    // If the lock stays held, sled reports it.
+    while is_locked(dir) && Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(10));
+    }
+    let opened = catch_panic(|| -> Result<_, Fault> {
+        let db = sled::Config::new()
+            .path(dir)
+            .cache_capacity(eviction.capacity())
+            .mode(Mode::HighThroughput)
+            .flush_every_ms(None)
+            .open()?;
+        eviction.begin(&db, || data_bytes(dir))?;
+        parts::recover(&db)?;
+        // Reading both ends walks the tree's edges, which detects some corruption early.
+        db.first()?;
+        db.last()?;
+        let chunked = db.scan_prefix([CHUNK]).next().transpose()?.is_some();
+        let number = match db.get([CHECKPOINT])? {
+            Some(stored) => <[u8; 8]>::try_from(value::decode_whole(&[CHECKPOINT], &stored)?)
+                .map(u64::from_le_bytes)
+                .map_err(|_| "checkpoint number has the wrong size".to_owned())?,
+            None => 0,
+        };
+        Ok((db, chunked, number))
+    });
+    match opened {
+        Ok(Ok(opened)) => Ok(opened),
+        // Our settings never change, so a mismatch means that sled's configuration file is corrupt.
+        Ok(Err(Fault::Sled(sled::Error::Unsupported(detail)))) => Err(damaged(detail)),
+        Ok(Err(Fault::Sled(error))) => Err(convert("open", id, dir, error)),
+        Ok(Err(Fault::Damaged(detail))) | Err(detail) => Err(damaged(detail)),
+        Ok(Err(Fault::PartialBatch)) => Err(damaged(PARTIAL_BATCH.to_owned())),
     }
 }
 
@@ -608,9 +607,13 @@ fn data_bytes(dir: &Path) -> u64 {
     std::fs::metadata(dir.join("db")).map_or(0, |data| data.len())
 }
 
-/// sled reports a held lock only in words. Its version is pinned.
-fn is_locked(error: &std::io::Error) -> bool {
-    error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock")
+/// Whether sled holds its lock on the database in `dir`. Other problems with the file are left to sled's open.
+fn is_locked(dir: &Path) -> bool {
+    let Ok(data) = File::open(dir.join("db")) else { return false };
+    let tried = data.try_lock_shared();
+    // Closing would not release the lock while a child process that is just starting shares the descriptor.
+    let _ = data.unlock();
+    matches!(tried, Err(TryLockError::WouldBlock))
 }
 
 fn convert(operation: &'static str, id: SpaceId, dir: &Path, error: sled::Error) -> StoreError {

@@ -119,3 +119,22 @@ async fn a_refused_tunnel_is_blamed_on_the_proxy() {
     let text = crate::storage::explain("read", "s3://bucket/x", sent.unwrap_err()).to_string();
     assert!(text.contains("the proxy failed") && text.contains("NO_PROXY"), "{text}");
 }
+
+/// The remedies depend on how `object_store` quotes a response.
+#[tokio::test]
+async fn a_status_without_a_body_has_its_remedy() {
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let variables =
+        variables("AWS_", &format!("{KEYS} ENDPOINT_URL=http://{}", server.local_addr().unwrap()));
+    let path = object_store::path::Path::from("x");
+    for (status, remedy) in [
+        ("301 Moved Permanently", "set AWS_REGION"),
+        ("403 Forbidden", "allow these credentials"),
+        ("407 Proxy Authentication Required", "check the proxy"),
+    ] {
+        let store = open_with("bucket", &StorageOptions::default(), &variables).unwrap();
+        let (deleted, _) = tokio::join!(store.delete(&path), answer(&server, status));
+        let text = crate::storage::explain("delete", "s3://bucket/x", deleted.unwrap_err()).to_string();
+        assert!(text.contains(remedy), "{status}: {text}");
+    }
+}

@@ -24,3 +24,14 @@ fn an_overwrite_writes_only_the_chunks_that_differ() {
     assert_eq!(overwrite(&value[..2 * CHUNK_BYTES]), 1 + (chunks - 2), "the manifest and the removals");
     assert_eq!(overwrite(&value), 1 + (chunks - 2), "the manifest and the chunks that were removed");
 }
+
+#[test]
+fn the_lock_of_an_open_database_is_seen_without_creating_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(!is_locked(dir.path()) && !dir.path().join("db").exists());
+    File::create(dir.path().join("db")).unwrap();
+    assert!(!is_locked(dir.path()));
+    let engine = SledEngine::open(&dir.path().join("engine"), 1 << 20, 1).unwrap();
+    let _space = engine.open_space(id(1, 0)).unwrap();
+    assert!(is_locked(&engine.dir.join(id(1, 0).to_string())));
+}
