@@ -62,3 +62,57 @@ pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
     let json = serde_json::to_string(&document).map_err(|error| Status::internal(error.to_string()))?;
     Ok(wire::StatusReply { json, ..Default::default() })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use borough_proto::wire::DiskLevel::{self, Free, Full, Low};
+    use borough_proto::{ClusterMap, GroupId, ReplicaId};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_leader_keeps_the_list_of_full_groups_until_each_node_has_reported_or_is_silent() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let node = Arc::clone(&alone.node);
+        node.open(GroupId::META, ReplicaId(2), Some(NodeId(1)), 1).await.unwrap();
+        let meta = node.meta().unwrap();
+        while !meta.view().is_leader || meta.read_index().await.is_err() {
+            sleep(Duration::from_millis(10)).await;
+        }
+        let voter = |id| wire::ReplicaInfo { id, node: id, role: wire::ReplicaRole::Voter.into() };
+        let replicas = (1..=3).map(voter).collect();
+        let map = wire::ClusterMap {
+            epoch: 1,
+            nodes: (1..=3).map(|id| wire::NodeInfo { id, ..Default::default() }).collect(),
+            shards: vec![wire::ShardInfo { id: 0, first: 0, last: u64::MAX, epoch: 1, replicas }],
+            ..Default::default()
+        };
+        assert!(node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        // Returns the level that the reply gives the shard.
+        let report = |from: u64, level: DiskLevel| {
+            let (disk_full, disk_level) = (level != Free, level.into());
+            let reply = take_report(
+                &node,
+                wire::NodeReport { node: from, disk_full, disk_level, ..Default::default() },
+            );
+            assert!(reply.accepted);
+            reply.full_groups.into_values().next().map(|level| DiskLevel::try_from(level).unwrap())
+        };
+
+        report(1, Full);
+        assert_eq!(report(2, Free), None, "node 3 may have room");
+        node.groups.reserve.hear([(GroupId(1), Low)].into());
+        for expected in [Low, Full] {
+            sleep(node.config.raft.suspect_after * 2 / 3).await;
+            report(1, Full);
+            assert_eq!(report(2, Free), Some(expected), "the old list holds until node 3 is suspect");
+        }
+        assert_eq!(report(3, Free), None);
+        alone.end().await;
+    }
+}
