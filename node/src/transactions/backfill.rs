@@ -40,6 +40,19 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
         .filter(|info| {
             indexes.get(info.collection, info.id).is_none() && !indexes.closed().contains(info.id)
         });
+    let tasks: Vec<_> = missing.cloned().map(Task::Define).collect();
+    for task in tasks {
+        propose_task(host, task).await?;
+    }
+    drop_unused(host).await
+}
+
+/// Drops the deleted indexes that no other shard relies on. They refuse no write from then on.
+///
+/// # Errors
+/// When this replica no longer leads.
+pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
+    let (map, indexes) = (host.map(), host.machine().indexes.load_full());
     // Another shard may answer lookups from its claims until it has closed the index, so writes must keep taking them.
     let is_unused = |info: &wire::IndexInfo| {
         !info.global && (!info.unique || (format::of(&map) >= format::V4 && !map.is_closing(info.id)))
@@ -47,10 +60,9 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     let deleted = indexes
         .all()
         .filter(|index| !index.dropped && map.is_deleted(index.info.id) && is_unused(&index.info));
-    let tasks: Vec<_> =
-        missing.cloned().map(Task::Define).chain(deleted.map(|index| Task::Drop(index.info.id))).collect();
-    for task in tasks {
-        propose_task(host, task).await?;
+    let ids: Vec<u32> = deleted.map(|index| index.info.id).collect();
+    for id in ids {
+        drop_index(host, id).await?;
     }
     Ok(())
 }

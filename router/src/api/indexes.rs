@@ -69,7 +69,16 @@ async fn delete(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<Re
         Err(refusal) => return Err(refusal),
     }
     confirm::changes(call, &subject, has_claims).await?;
+    // The index refuses writes until a shard drops it, which its leader does before it answers. An unavailable shard
+    // fails nothing, because it drops the index when it returns.
+    let map = call.map().await?;
+    let _ = unconfirmed::ask_leaders(&call.app.forwarder, &map, end_of_waiting(call)).await;
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// The rest of the time is for the response, which must not be a timeout.
+fn end_of_waiting(call: &Call<'_>) -> Instant {
+    call.arrived + (call.deadline - call.arrived) * 3 / 4
 }
 
 /// Refreshes the map unless the index is ready, so that the answer agrees with the state of its operation.
@@ -101,8 +110,7 @@ async fn put(
     // An older meta leader would drop the options that it does not know.
     format::check_nodes_for(map.wire(), if wanted.is_plain() { format::V2 } else { format::V3 })
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-    // The rest of the time is for the response, which must not be a timeout.
-    let until = call.arrived + (call.deadline - call.arrived) * 3 / 4;
+    let until = end_of_waiting(call);
     let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);
     let is_quick = async { Ok(!is_built && is_empty(call, &map, info, until).await) };
     let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;

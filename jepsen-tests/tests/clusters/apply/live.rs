@@ -79,10 +79,9 @@ pub async fn retyping(http: &Http) -> Result<()> {
     for kind in ["boolean", "string"] {
         printed(http, DEPLOY, &file(kind)).await?;
     }
-    // Each shard learns of a deletion by itself, and goes by the old index until then.
     for (id, total) in [("live", "7"), ("old", "12")] {
         let (path, document) = (format!("/v1/bills/{id}"), json!({"total": total}));
-        until(HEAL_LIMIT, "the boolean index to go", || http.put(&path, &document).expect(201)).await?;
+        http.put(&path, &document).expect(201).await?;
     }
     let (is_deployed, is_done, numbers) = (Cell::new(false), Cell::new(false), Cell::new(0));
     let application = async {
@@ -99,7 +98,7 @@ pub async fn retyping(http: &Http) -> Result<()> {
         printed(http, DEPLOY, "[collections.bills]").await?;
         for (id, total) in [("live", 7), ("old", 12)] {
             let (path, document) = (format!("/v1/bills/{id}"), json!({"total": total}));
-            until(HEAL_LIMIT, "the old index to go", || http.put(&path, &document).expect(200)).await?;
+            http.put(&path, &document).expect(200).await?;
         }
         is_deployed.set(true);
         printed(http, DEPLOY, &file("number")).await?;

@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::shard::Shard;
 use crate::state;
 use crate::subscriptions::Subscription;
-use crate::transactions::{self, Host, Leader, participant};
+use crate::transactions::{self, Host, Leader, backfill, participant};
 
 pub(super) async fn serve_write(
     node: &Arc<Node>,
@@ -68,7 +68,16 @@ pub(super) async fn serve_subscription(
         super::barrier(&node.map.get(), &shard, None, deadline).await?;
     }
     let leader = &Leader::new(node, shard)?;
-    let reply = Subscription { node, leader, id: call.subscription, deadline }.serve(call).await?;
+    let id = call.subscription;
+    let reply = Subscription { node, leader, id, deadline }.serve(call).await?;
+    // No subscription has id 0: `unconfirmed::ask_leaders` wants the shard to go by the map that it has by now.
+    // Other faults, such as a full disk, must not hold up the deletion of a collection.
+    if id == 0
+        && let Err(fault) = Box::pin(backfill::drop_unused(leader)).await
+        && fault.code() == FaultCode::NotLeader
+    {
+        return Err(fault);
+    }
     Ok((Answer::Subscription(Box::new(reply)), leader.shard.group.state.applied()))
 }
 
@@ -90,5 +99,50 @@ pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: In
         Err(error) => {
             Err(Fault::new(FaultCode::NotFresh, format!("failed to raise the data format: {error}")))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use borough_proto::wire::OpStatus;
+    use borough_proto::wire::index_task::Task;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::{command, put, unit};
+    use crate::transactions::background_deadline;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_drops_a_deleted_index_before_it_confirms_the_map() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
+        let fields = vec![wire::IndexField { path: "name".into(), ..Default::default() }];
+        let index = wire::IndexInfo { id: 2, collection: 1, fields, ..Default::default() };
+        let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(index)) }));
+        let mut define = wire::Command { index_task, ..Default::default() };
+        leader.propose(&mut define, background_deadline()).await.unwrap();
+        let map = wire::ClusterMap {
+            epoch: 1,
+            format: format::V4,
+            collections: vec![wire::CollectionInfo { id: 1, ..Default::default() }],
+            next_collection: 3,
+            ..Default::default()
+        };
+        assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        let refuses_a_number = async || {
+            let mut write = command(0, vec![unit(vec![put("a", r#"{"name":7}"#)])]);
+            let (reply, _) = leader.propose(&mut write, background_deadline()).await.unwrap();
+            reply.units.iter().flat_map(|unit| &unit.ops).any(|op| op.status() == OpStatus::BadValue)
+        };
+        assert!(refuses_a_number().await);
+
+        let ask = wire::SubscriptionCall { revision: 1, call: Some(Call::Peek(0)), ..Default::default() };
+        Box::pin(serve_subscription(&alone.node, alone.shard.clone(), ask, background_deadline()))
+            .await
+            .unwrap();
+        assert!(!refuses_a_number().await);
+        alone.end().await;
     }
 }
