@@ -4,10 +4,13 @@ use std::path::Path;
 
 use borough_launch::local_cluster::{Port, Role, Server};
 
+use super::HEAL_LIMIT;
 use super::member::Member;
+use crate::http::Http;
 use crate::preload::Shim;
 use crate::process::launch;
 use crate::proxy::{End, Links};
+use crate::wait::until;
 
 /// A member whose role is node.
 pub type Node = Member;
@@ -26,6 +29,18 @@ impl Node {
         let mut node = Self::prepare(dir, name, join, env, None, None)?;
         node.launch().await?;
         Ok(node)
+    }
+
+    /// Waits until `/readyz` succeeds. The cluster's status cannot tell that after a quick restart, because it still
+    /// rests on the old process's reports.
+    ///
+    /// # Errors
+    /// The last answer, after [`HEAL_LIMIT`].
+    pub async fn wait_ready(&self) -> anyhow::Result<()> {
+        let admin = Http::new(&format!("http://{}", self.admin))?;
+        Box::pin(until(HEAL_LIMIT, "the node to be ready", || admin.get("/readyz").expect(200)))
+            .await
+            .map(drop)
     }
 
     /// The value of a series, such as `name{label="value"}`, if the node exports it.

@@ -330,6 +330,7 @@ async fn kill(cluster: &mut Cluster, client: &Client, way: &str) -> anyhow::Resu
     let counting = try_join_all(counters.iter().map(count));
     let (created, counted, (victim, ranges)) = tokio::try_join!(creators, counting, fault)?;
     cluster.node_mut(victim)?.launch().await?;
+    cluster.node_mut(victim)?.wait_ready().await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
 
     let slowest = created.iter().map(|(_, _, slowest)| *slowest).max().unwrap_or_default();

@@ -158,12 +158,17 @@ async fn survives<T>(
     point: &str,
     work: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T> {
-    let leader = cluster.wait_whole(HEAL_LIMIT).await?.shards.first().and_then(|shard| shard.leader);
-    let (node, mut work) = (cluster.node_mut(leader.context("no leader")?)?, Box::pin(work));
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    // After a quick restart the status can still name the old leader.
+    let http = cluster.http();
+    let read = until(HEAL_LIMIT, "the leader", || http.get("/v1/users/1").expect(200)).await?;
+    let leader: u64 = read.need("borough-node")?.parse()?;
+    let (node, mut work) = (cluster.node_mut(leader)?, Box::pin(work));
     ensure!(Breakpoint::set(node, point)?.hit_during(&mut work).await, "{point} was not reached");
     node.kill()?;
     let result = work.await?;
     node.launch().await?;
+    node.wait_ready().await?;
     Ok(result)
 }
 

@@ -181,6 +181,14 @@ async fn a_paused_node_that_was_moved_exits_when_it_resumes() -> Result<()> {
     let copy = live.pause_and_copy("moved")?;
     let _moved = live.run(&copy, ANY_PORT, &[])?;
     reports(&copy, "ready").await?;
+    // A node is ready after some time even if it is not admitted yet, and until then the original would win.
+    let old_addr = live.victim()?.addr.clone();
+    until(HEAL_LIMIT, "the new address to be registered", || async {
+        let nodes = live.cluster.status().await?.nodes;
+        ensure!(nodes.iter().all(|node| node.addr != old_addr), "{nodes:?}");
+        Ok(())
+    })
+    .await?;
     let mut original = live.cluster.nodes.pop().context("no node")?;
     original.signal(Signal::SIGCONT)?;
     exits(original.process()?, 74, OUTDATED).await?;

@@ -224,6 +224,7 @@ async fn kill_one(cluster: &mut Cluster, node: u64) -> anyhow::Result<()> {
         .collect();
 
     cluster.node_mut(node)?.launch().await?;
+    cluster.node_mut(node)?.wait_ready().await?;
     caught_up(cluster).await?;
     load.progress(20, PROGRESS_LIMIT).await?;
     let of_return = load.history.failures(after, load.history.now());
@@ -245,6 +246,7 @@ async fn stop_one(cluster: &mut Cluster, node: u64) -> anyhow::Result<()> {
     let ended = load.history.now();
     load.progress(30, PROGRESS_LIMIT).await?;
     cluster.node_mut(node)?.launch().await?;
+    cluster.node_mut(node)?.wait_ready().await?;
     caught_up(cluster).await?;
     load.progress(30, PROGRESS_LIMIT).await?;
     let failures = load.history.failures(begin, load.history.now());
@@ -377,6 +379,7 @@ async fn replay(cluster: &mut Cluster) -> anyhow::Result<()> {
         ensure!(after.need(headers::NODE)? != before.need(headers::NODE)?, "a dead node answered");
         check_eq!(http.document(&format!("/v1/replay/{id}/a")).await?, None, "the deleted item");
         cluster.node_mut(leader)?.launch().await?;
+        cluster.node_mut(leader)?.wait_ready().await?;
     }
     Ok(())
 }

@@ -311,6 +311,7 @@ async fn warm_cache(cluster: &mut Cluster) -> Result<()> {
     .await?;
     check_eq!(http.get("/v1/users/warm").expect(200).await?.need("cache-status")?, "borough; hit");
     cluster.node_mut(old)?.launch().await?;
+    cluster.node_mut(old)?.wait_ready().await?;
     cluster.wait_whole(HEAL_LIMIT).await.map(drop)
 }
 

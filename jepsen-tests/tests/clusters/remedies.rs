@@ -274,6 +274,7 @@ async fn grow(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     cluster.wait_placed(&[1, 2, 3], HEAL_LIMIT).await?;
     let shared = operator.finds("share a zone").await?;
     restart(cluster, 2, &[("BOROUGH_ZONE", "d")]).await?;
+    cluster.node_mut(2)?.wait_ready().await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     // On a terminal, the command asks instead.
     operator.follow(&shared.fix, "cluster rebalance", &[("rebalance", "rebalance --yes")]).await?;
