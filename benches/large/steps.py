@@ -28,6 +28,8 @@ TWICE_THE_DATA = Aim("at most 2", lambda times: times <= 2)
 REQUESTS_AT_ONCE = 8
 PROBES = 256
 SAMPLED_DOCUMENTS = 500
+# A node that writes less in this time is not compacting.
+QUIET_SECONDS, QUIET_BYTES = 5, 10_000_000
 
 
 @dataclasses.dataclass
@@ -151,6 +153,23 @@ class Steps:
         self.report_disk()
 
     def read(self) -> None:
+        """At once, while compactions catch up with the step before, and again after them."""
+        self.read_cold("at once")
+        self.wait_for_compactions()
+        self.read_cold("at rest")
+
+    def wait_for_compactions(self) -> None:
+        cluster, started = self.cluster, time.monotonic()
+
+        def is_quiet() -> bool:
+            before = cluster.used()
+            time.sleep(QUIET_SECONDS)
+            return (cluster.used() - before)["write_bytes"] < QUIET_BYTES
+
+        cluster.wait("the compactions have ended", is_quiet)
+        self.report("wait for compactions, s", time.monotonic() - started - QUIET_SECONDS)
+
+    def read_cold(self, when: str) -> None:
         """Evicts all the while, or the smaller run would soon find half of its data in the page cache."""
         cluster, usual = self.cluster, self.cluster.evicts_every
         memory.evict(cluster.directory, sync=True)
@@ -163,9 +182,9 @@ class Steps:
         finally:
             cluster.evicts_every = usual
         requests = sum(report["all"]["requests"] for report in reports)
-        self.report("cold GETs/s", requests / sum(report["seconds"] for report in reports), HALF_THE_RATE)
-        self.report("p99, ms", max(report["all"]["p99Us"] for report in reports) / 1e3)
-        self.report("read from disk for each, kB", (cluster.used() - before)["read_bytes"] / requests / 1e3)
+        self.report(f"cold GETs/s {when}", requests / sum(report["seconds"] for report in reports), HALF_THE_RATE)
+        self.report(f"p99 {when}, ms", max(report["all"]["p99Us"] for report in reports) / 1e3)
+        self.report(f"kB read for each {when}", (cluster.used() - before)["read_bytes"] / requests / 1e3)
 
     def overwrite(self) -> None:
         kept = self.data.kept
