@@ -9,9 +9,9 @@ use crate::exit::Failure;
 
 /// What services log. openraft warns of every message to a peer that is away; what a person can act on is logged above it.
 /// Its API and heartbeats log an error for each message to a replica that was just removed, which callers handle.
-/// lsm_tree reports each tree that it opens, and every replica on fjall has one.
-pub const SERVICE: &str =
-    "info,lsm_tree=warn,openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
+/// lsm_tree reports each tree that it opens, and every replica on fjall has one. It also logs an error for each compaction
+/// that a stop or a move cancels. The node logs real failures itself.
+pub const SERVICE: &str = "info,lsm_tree=warn,lsm_tree::compaction=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
 /// What `borough sink` logs. It reports the Kafka client's errors itself.
 pub const SINK: &str = "info,rskafka=off";
 /// What other commands log.
@@ -37,4 +37,17 @@ pub fn init(args: &LogArgs, default_filter: &str) -> Result<(), Failure> {
 /// Colour on a terminal, unless `NO_COLOR` is set (no-color.org).
 fn colour() -> bool {
     std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn a_cancelled_compaction_logs_no_error() {
+        let filter: Targets = super::SERVICE.parse().unwrap();
+        assert!(!filter.would_enable("lsm_tree::compaction::worker", &Level::ERROR));
+        assert!(filter.would_enable("lsm_tree::tree", &Level::ERROR));
+    }
 }
