@@ -370,6 +370,9 @@ pub struct InitArgs {
     /// Initial number of shards; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
+    /// Start with one shard, which splits when it must. Transactions and queries cost less until then
+    #[arg(long, conflicts_with = "shards")]
+    pub start_small: bool,
     /// Replicas per shard, once there are enough nodes [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::REPLICAS_MAX)))]
     pub replicas: Option<u32>,
@@ -496,6 +499,8 @@ mod tests {
             "borough router --config F --listen 127.0.0.1:0 --nodes a:1,b:2",
             "borough cluster init --node a:1 --shards 32 --replicas 3",
             "borough cluster init --node a:1 --if-absent",
+            "borough cluster init --node a:1 --start-small --replicas 3",
+            "borough dev --start-small",
             "borough cluster status --json --watch --router http://r",
             "borough cluster check --wait-seconds 60 --router http://r",
             "borough cluster rebalance --plan",
@@ -537,6 +542,8 @@ mod tests {
             "borough get users",
             "borough put users 1 {} --if-match e1 --if-absent",
             "borough cluster init --node a:1 --shards 0",
+            "borough cluster init --node a:1 --start-small --shards 1",
+            "borough dev --shards 1 --start-small",
             "borough bench --seconds 0",
             "borough bench --collection c --requests f.json",
         ] {

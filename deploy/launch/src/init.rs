@@ -33,3 +33,9 @@ pub fn channel(addr: &str, cert_dir: Option<&Path>) -> Result<Channel> {
 pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
     Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret)?)
 }
+
+/// `request` for a cluster that starts with one shard. It names no number of shards, so that a node of an earlier
+/// release refuses it rather than create an ordinary cluster.
+pub fn start_small(request: wire::InitRequest) -> wire::InitRequest {
+    wire::InitRequest { shards: 0, auto_split: true, start_small: true, ..request }
+}

@@ -26,7 +26,7 @@ pub use layout::{Identity, Runtime, node_dir, read_identity, read_runtime, repla
 pub use port::Port;
 pub use secure::Secure;
 pub use server::{Role, Server};
-pub use startup::start_servers;
+pub use startup::{start_servers, start_servers_with};
 use zones::Network;
 pub use zones::Zones;
 
@@ -115,6 +115,9 @@ pub struct LocalCluster {
     pub router: Server,
     /// Ports from the previous run that were in use, each with its replacement.
     pub moved_ports: Vec<(u16, u16)>,
+    /// Whether a new cluster starts with one shard, whatever [`Options::shards`] says. Set it between
+    /// [`Self::prepare`] and [`Self::start_all`].
+    pub start_small: bool,
     /// In the second and later zones.
     more_routers: Vec<Server>,
     network: Option<Network>,
@@ -169,7 +172,17 @@ impl LocalCluster {
         }
         let client = client.build()?;
         let (nodes, more_routers, network) = (BTreeMap::new(), Vec::new(), zones.map(Network::new));
-        let mut cluster = Self { nodes, router, moved_ports, more_routers, network, options, layout, client };
+        let mut cluster = Self {
+            nodes,
+            router,
+            moved_ports,
+            start_small: false,
+            more_routers,
+            network,
+            options,
+            layout,
+            client,
+        };
         cluster.place_routers()?;
         cluster.apply_layout()?;
         Ok(cluster)
@@ -221,8 +234,9 @@ impl LocalCluster {
     pub async fn start_all(&mut self) -> Result<()> {
         let Options { shards, replicas, auto_split, .. } = self.options;
         let request = borough_proto::wire::InitRequest { shards, replicas, auto_split, ..Default::default() };
+        let request = if self.start_small { crate::init::start_small(request) } else { request };
         let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers).collect();
-        startup::start_with(self.nodes.values_mut().collect(), routers, request).await
+        start_servers_with(self.nodes.values_mut().collect(), routers, request).await
     }
 
     /// The nodes, then the routers.

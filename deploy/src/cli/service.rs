@@ -35,6 +35,9 @@ pub struct DevArgs {
     /// Number of shards in a new cluster; giving it turns automatic splits off [default: 8]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(borough_proto::limits::SHARDS_MAX)))]
     pub shards: Option<u32>,
+    /// Start a new cluster with one shard, which splits when it must. Transactions and queries cost less until then
+    #[arg(long, conflicts_with = "shards")]
+    pub start_small: bool,
     /// Spread the nodes over this many zones, named a, b, c and so on, with a router in each
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=i64::from(Zones::COUNT_MAX)))]
     pub zones: Option<u8>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 pub use borough_launch::init::channel;
-use borough_launch::init::{INIT_TIMEOUT, admin_token};
+use borough_launch::init::{INIT_TIMEOUT, admin_token, start_small};
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::http_api::{FormatUpgrade, StorageEngine, valid_bearer_token};
 use borough_proto::secret::Secret;
@@ -140,6 +140,7 @@ async fn create(args: &InitArgs, secret: &Secret) -> Result<wire::InitReply> {
         admin_token: Some(admin_token(secret)?),
         ..Default::default()
     };
+    let request = if args.start_small { start_small(request) } else { request };
     let deadline = Instant::now() + args.wait.unwrap_or(if several { INIT_TIMEOUT } else { Duration::ZERO });
     let (mut reported, mut attempts) = (String::new(), 0);
     loop {
@@ -210,6 +211,12 @@ async fn create_on(
     let exists = match node.init(request).await {
         Ok(reply) => return Ok(reply.into_inner()),
         Err(status) if status.code() == Code::AlreadyExists && (args.if_absent || is_retry) => status,
+        // Everything else in the request has been checked here, so the node misses the number of shards.
+        Err(status) if status.code() == Code::InvalidArgument && args.start_small => {
+            return Err(
+                anyhow!("{addr} is too old for --start-small; upgrade it to release 0.4 or later").into()
+            );
+        }
         Err(status) => return Err(Failure::of_call(addr, &status)),
     };
     let map = map(&mut node).await.with_context(|| format!("cannot get the cluster map from {addr}"));
@@ -248,7 +255,8 @@ fn check_agreement(args: &InitArgs, map: &wire::ClusterMap) -> Result<()> {
     let differ = settings.into_iter().filter_map(|(name, given, own)| {
         given.filter(|&given| given != own).map(|given| format!("{name} is {own}, not {given}"))
     });
-    let differ: Vec<String> = differ.collect();
+    let not_small = (args.start_small && !map.started_small()).then(|| "it did not start small".to_owned());
+    let differ: Vec<String> = differ.chain(not_small).collect();
     ensure!(
         differ.is_empty(),
         "cluster {} exists with different settings: {}; nothing was changed",

@@ -75,6 +75,7 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
     let mut cluster = LocalCluster::prepare_in(options, zones)?;
+    cluster.start_small = args.start_small;
     // More than were asked for when the directory has more.
     let nodes = cluster.nodes.len();
     let plural = if nodes == 1 { "" } else { "s" };

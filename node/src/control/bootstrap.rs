@@ -94,6 +94,17 @@ fn guarded(request: &wire::InitRequest) -> Result<wire::Security, Status> {
     Ok(wire::Security { tokens_required: true, guarded: true, tokens: vec![token] })
 }
 
+fn first_shards(request: &wire::InitRequest) -> Result<u32, Status> {
+    match (request.start_small, request.shards) {
+        (true, 0) => Ok(1),
+        (true, _) => {
+            Err(Status::invalid_argument("shards: cannot be chosen for a cluster that starts small"))
+        }
+        (false, shards @ 1..=limits::SHARDS_MAX) => Ok(shards),
+        (false, _) => Err(Status::invalid_argument(format!("shards: must be 1 to {}", limits::SHARDS_MAX))),
+    }
+}
+
 /// Creates the cluster with this node as node 1 and returns the cluster id.
 ///
 /// # Errors
@@ -101,9 +112,7 @@ fn guarded(request: &wire::InitRequest) -> Result<wire::Security, Status> {
 pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<String, Status> {
     let exists =
         |cluster: &str| Status::already_exists(format!("this node already belongs to cluster {cluster}"));
-    if !(1..=limits::SHARDS_MAX).contains(&request.shards) {
-        return Err(Status::invalid_argument(format!("shards: must be 1 to {}", limits::SHARDS_MAX)));
-    }
+    let shards = first_shards(request)?;
     if !(1..=limits::REPLICAS_MAX).contains(&request.replicas) {
         return Err(Status::invalid_argument(format!("replicas: must be 1 to {}", limits::REPLICAS_MAX)));
     }
@@ -142,12 +151,13 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
         change: Some(Change::Init(wire::InitCatalog {
             cluster_id: cluster_id.clone(),
             security,
-            shards: request.shards,
+            shards,
             replicas: request.replicas,
             node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),
             meta_replica: FIRST_META_REPLICA.get(),
             format: borough_proto::format::CURRENT,
             auto_split: request.auto_split,
+            start_small: request.start_small,
             engine: engine.into(),
         })),
     };

@@ -116,6 +116,8 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
     let meta =
         wire::ShardInfo { id: 0, first: 0, last: 0, epoch: 1, replicas: vec![voter(init.meta_replica)] };
     let users = wire::CollectionInfo { id: 1, name: FIRST_COLLECTION.to_owned(), ..Default::default() };
+    // Older replicas would drop it (I5).
+    let started_small = init.start_small && init.format >= borough_proto::format::V4;
     catalog.incarnations.insert(join.incarnation.clone(), node);
     catalog.next_node = node + 1;
     catalog.next_replica = next_replica;
@@ -131,7 +133,11 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
         next_collection: 2,
         format: init.format,
         engine: init.engine,
-        resharding: init.auto_split.then(|| wire::Resharding { automatic: true, ..Default::default() }),
+        resharding: (init.auto_split || started_small).then(|| wire::Resharding {
+            automatic: true,
+            started_small,
+            ..Default::default()
+        }),
         ..Default::default()
     });
     wire::CatalogReply { node, ..changed() }

@@ -7,6 +7,11 @@ use crate::id::{GroupId, ShardId};
 use crate::wire;
 
 impl wire::ClusterMap {
+    /// Whether the cluster was created with `--start-small`, however many shards it has now.
+    pub fn started_small(&self) -> bool {
+        self.resharding.as_ref().is_some_and(|resharding| resharding.started_small)
+    }
+
     /// The split or merge that is copying its sources.
     pub fn running_reshard(&self) -> Option<&wire::Reshard> {
         self.resharding.as_ref()?.running.as_ref()

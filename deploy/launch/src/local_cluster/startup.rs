@@ -20,10 +20,14 @@ pub async fn start_servers(
     shards: u32,
     replicas: u32,
 ) -> Result<()> {
-    start_with(nodes, routers, wire::InitRequest { shards, replicas, ..Default::default() }).await
+    start_servers_with(nodes, routers, wire::InitRequest { shards, replicas, ..Default::default() }).await
 }
 
-pub(super) async fn start_with(
+/// [`start_servers`] with any `request`, such as one from [`start_small`](crate::init::start_small).
+///
+/// # Errors
+/// As [`start_servers`].
+pub async fn start_servers_with(
     nodes: Vec<&mut Server>,
     routers: Vec<&mut Server>,
     request: wire::InitRequest,
