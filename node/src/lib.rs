@@ -44,6 +44,8 @@ pub use borough_state as state;
 pub use borough_storage::{disk, identity, store, wal};
 pub use config::Config;
 pub use environment::Environment;
+#[doc(hidden)]
+pub use lifecycle::{InProcess, run_beside, run_with_progress};
 pub use lifecycle::{RunError, exit_on_panic, run, run_in};
 #[doc(hidden)]
-pub use {lifecycle::run_with_progress, opening::Progress};
+pub use opening::Progress;

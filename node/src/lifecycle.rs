@@ -19,6 +19,7 @@ use crate::opening::Progress;
 
 mod admin_port;
 mod announce;
+mod in_process;
 mod open;
 mod preflight;
 mod security;
@@ -27,6 +28,8 @@ mod shutdown;
 mod supervise;
 
 use admin_port::AdminPort;
+#[doc(hidden)]
+pub use in_process::InProcess;
 #[cfg(test)]
 pub(crate) use open::build;
 pub(crate) use open::open_stored;
@@ -76,7 +79,21 @@ pub async fn run_with_progress(
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     server::install_metrics();
-    Box::pin(run_node(config, Environment::default(), &progress, shutdown)).await
+    Box::pin(run_node(config, Environment::default(), &progress, None, shutdown)).await
+}
+
+/// [`run_with_progress`], beside a router that calls the node through `local`.
+///
+/// # Errors
+/// As [`run`].
+#[doc(hidden)]
+pub async fn run_beside(
+    config: Config,
+    local: &InProcess,
+    shutdown: CancellationToken,
+) -> Result<(), RunError> {
+    server::install_metrics();
+    Box::pin(run_node(config, Environment::default(), &local.progress, Some(local), shutdown)).await
 }
 
 /// [`run`], on a machine that may be simulated.
@@ -88,13 +105,14 @@ pub async fn run_in(
     environment: Environment,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    Box::pin(run_node(config, environment, &Progress::default(), shutdown)).await
+    Box::pin(run_node(config, environment, &Progress::default(), None, shutdown)).await
 }
 
 async fn run_node(
     config: Config,
     mut environment: Environment,
     progress: &Progress,
+    local: Option<&InProcess>,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     let started = Instant::now();
@@ -109,7 +127,12 @@ async fn run_node(
     let _announcing = announce::start(&config, &dir, &checked, progress.clone(), incoming.is_none());
     let node = open::recover(config, dir, environment, checked, progress).await?;
     let result = match open_replicas(&node, incoming, admin, progress).await {
-        Ok(server) => serve(&node, server, &shutdown, started.elapsed()).await,
+        Ok(server) => {
+            if let Some(local) = local {
+                local.open(&node);
+            }
+            serve(&node, server, &shutdown, started.elapsed()).await
+        }
         Err(error) => Err(error),
     };
     if result.is_ok() {

@@ -34,6 +34,9 @@ pub(crate) struct Reports {
     pub open_files: parking_lot::Mutex<Option<borough_proto::diagnostics::OpenFiles>>,
     /// The scrub's age, while it is overdue.
     pub scrub_overdue_seconds: parking_lot::Mutex<Option<u64>>,
+    /// The router in this process, and whether it has begun to drain.
+    pub router: std::sync::OnceLock<borough_proto::http_api::EmbeddedRouter>,
+    pub router_drains: std::sync::atomic::AtomicBool,
 }
 
 impl Default for MapCell {

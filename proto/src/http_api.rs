@@ -30,7 +30,9 @@ pub use access::{
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use collection_patch::CollectionPatch;
 pub use engine::{SetEngine, StorageEngine};
-pub use health::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, LastBackup, StandbyInfo};
+pub use health::{
+    ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, EmbeddedRouter, LastBackup, StandbyInfo,
+};
 pub use index::{Count, FieldType, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
 pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryRequest, ReadKey};

@@ -53,30 +53,42 @@ pub(crate) fn start_routes(progress: Progress, down_after: Duration) -> Router {
 }
 
 fn starting(progress: &Progress) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", start_obstacle(progress)))
+}
+
+/// Why a node that is opening its data directory is not ready.
+pub(crate) fn start_obstacle(progress: &Progress) -> String {
     let detail = progress.get().map(|progress| format!(": {progress}")).unwrap_or_default();
-    (StatusCode::SERVICE_UNAVAILABLE, format!("the node is starting{detail}\n"))
+    format!("the node is starting{detail}")
+}
+
+/// Why a node that has served since `started` is not ready.
+pub(crate) fn obstacle(node: &Node, started: Instant) -> Option<String> {
+    let behind = node.behind.lock().len();
+    let obstacle =
+        if node.leaving.load(Ordering::Relaxed) || node.map.reports.router_drains.load(Ordering::Relaxed) {
+            "the node is leaving"
+        } else if node.identity.get().is_none() {
+            "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
+        } else if !node.ready.load(Ordering::Relaxed) {
+            "the node is starting"
+        } else if behind > 0 {
+            return Some(format!("the node is catching up; replicas behind: {behind}"));
+        } else if !node.is_admitted() && started.elapsed() < REGISTRATION_WAIT {
+            "the node is registering with the cluster"
+        } else {
+            return None;
+        };
+    Some(obstacle.to_owned())
 }
 
 async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
     let node = &admin.node;
-    let behind = node.behind.lock().len();
-    let catching_up = format!("the node is catching up; replicas behind: {behind}");
-    let obstacle = if node.leaving.load(Ordering::Relaxed) {
-        Some("the node is leaving")
-    } else if node.identity.get().is_none() {
-        Some("the node has not joined a cluster: run `borough cluster init`, or start it with --join")
-    } else if !node.ready.load(Ordering::Relaxed) {
-        Some("the node is starting")
-    } else if behind > 0 {
-        Some(catching_up.as_str())
-    } else if !node.is_admitted() && admin.started.elapsed() < REGISTRATION_WAIT {
-        Some("the node is registering with the cluster")
-    } else {
-        None
-    };
+    let obstacle = obstacle(node, admin.started);
     // Warnings leave the status alone: when a quorum is lost, restarting the survivors would not help.
-    let (status, reason) =
-        obstacle.map_or((StatusCode::OK, READY), |reason| (StatusCode::SERVICE_UNAVAILABLE, reason));
+    let (status, reason) = obstacle
+        .as_deref()
+        .map_or((StatusCode::OK, READY), |reason| (StatusCode::SERVICE_UNAVAILABLE, reason));
     let warnings: String =
         health::warnings(node).iter().map(|warning| format!("warning: {warning}\n")).collect();
     (status, format!("{reason}\n{warnings}"))

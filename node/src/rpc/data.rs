@@ -7,13 +7,15 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use borough_proto::exchange::local::Replies;
 use borough_proto::exchange::turn::others_first;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
-use futures::stream::FuturesUnordered;
+use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt};
 use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
@@ -62,6 +64,9 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 const FAULTS: &str = "borough_data_faults_total";
 const FORWARDED: &str = "borough_data_forwarded_total";
 
+/// What a caller sends on its stream.
+type Incoming = BoxStream<'static, Result<wire::DataRequests, Status>>;
+
 /// Serves `borough.v1.Data`.
 pub struct DataService {
     node: Arc<Node>,
@@ -74,6 +79,35 @@ impl DataService {
         metrics::counter!(FORWARDED).increment(0);
         Self { relay: Arc::new(Relay::new(&node)), node }
     }
+
+    /// Serves one caller's stream, in tasks of the current runtime.
+    pub(crate) fn answer_stream(&self, requests: Incoming) -> Replies {
+        let node = &self.node;
+        let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
+        node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender));
+        let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(&node.map.reports));
+        let router = reports.router.get().filter(|_| !reports.router_drains.load(Ordering::Relaxed));
+        let router_url = router.and_then(|router| router.url.clone());
+        let mut announced = router_url.is_some();
+        let first = announced.then(|| wire::DataReplies { router_url, ..Default::default() });
+        let message = move |replies| {
+            let withdrawn = announced && reports.router_drains.load(Ordering::Relaxed);
+            announced &= !withdrawn;
+            let router_url = withdrawn.then(String::new);
+            wire::DataReplies { replies, shed_percent: traffic.shed_percent(), router_url }
+        };
+        futures::stream::iter(first).chain(packed(receiver).map(message)).map(Ok).boxed()
+    }
+
+    /// Serves one request in the caller's task. Only a read may be given up halfway.
+    pub(crate) async fn answer_one(&self, request: wire::DataRequest) -> wire::DataReply {
+        let mut tracked = Tracked::new(&self.node, std::slice::from_ref(&request));
+        let reordering = reorder::Stream::default();
+        let (reply, _permit) =
+            serve_unbatched(&self.node, &self.relay, Work::New(request), &reordering).await;
+        tracked.answered(std::iter::once(&reply));
+        reply
+    }
 }
 
 #[tonic::async_trait]
@@ -84,13 +118,7 @@ impl wire::data_server::Data for DataService {
         &self,
         request: Request<Streaming<wire::DataRequests>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let node = Arc::clone(&self.node);
-        let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
-        let tasks = node.tasks.clone();
-        tasks.spawn(receive(node, Arc::clone(&self.relay), request.into_inner(), sender));
-        let traffic = Arc::clone(&self.node.traffic);
-        let message = move |replies| Ok(wire::DataReplies { replies, shed_percent: traffic.shed_percent() });
-        Ok(Response::new(Box::pin(packed(receiver).map(message))))
+        Ok(Response::new(self.answer_stream(request.into_inner().boxed())))
     }
 }
 
@@ -125,17 +153,17 @@ fn packed(receiver: mpsc::Receiver<wire::DataReply>) -> impl Stream<Item = Vec<w
 async fn receive(
     node: Arc<Node>,
     relay: Arc<Relay>,
-    mut requests: Streaming<wire::DataRequests>,
+    mut requests: Incoming,
     replies: mpsc::Sender<wire::DataReply>,
 ) {
     let messages = Arc::new(Semaphore::new(MESSAGES_MAX));
     let reordering = Arc::new(reorder::Stream::default());
     loop {
         let message = tokio::select! {
-            message = requests.message() => message,
+            message = requests.next() => message,
             () = node.stop.cancelled() => return,
         };
-        let Ok(Some(message)) = message else { return };
+        let Some(Ok(message)) = message else { return };
         // Stop reading from a caller that does not take its replies (I8). The semaphore is never closed.
         let Ok(message_permit) = Arc::clone(&messages).acquire_owned().await else { return };
         let (batch_node, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));

@@ -6,11 +6,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tower::service_fn;
+use tower::{ServiceExt as _, service_fn};
 
+use super::local::LocalNode;
 use crate::limits::MESSAGE_BYTES_MAX;
 
 /// Tells nodes that the caller knows catalog tokens. Once tokens are required, they refuse callers without it.
@@ -26,6 +29,21 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Connects to `addr` (`host:port`).
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
+
+    /// The node in this process, which needs no connection.
+    #[doc(hidden)]
+    fn local(&self) -> Option<&'static dyn LocalNode> {
+        None
+    }
+}
+
+/// A TCP connection to `addr` (`host:port`), for a [`Connect`].
+pub(crate) async fn tcp(addr: &str, local_address: Option<IpAddr>) -> io::Result<TcpStream> {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    connector.set_local_address(local_address);
+    let uri = format!("http://{addr}").parse::<Uri>().map_err(io::Error::other)?;
+    Ok(connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner())
 }
 
 /// Settings of a connection. tonic has no keepalive unless told, so a silent peer would hang its callers.

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::pool::{Pool, PoolSettings};
-use super::route::local_replicas;
+use super::route::{Route, local_replicas, own_replica};
 use super::sequence::Sessions;
 use super::tries::Tries;
 use super::watch::MapWatch;
@@ -178,9 +178,18 @@ impl Forwarder {
         self.zone.get().map(String::as_str)
     }
 
+    /// The route of a new request.
+    pub(super) fn route(&self, anyone: bool) -> Route<'_> {
+        Route::new(anyone).near(self.zone()).beside(self.pool.own_node())
+    }
+
     /// The nodes that are asked first where any replica may answer. Empty if all are alike.
     fn local_replicas(&self, map: &ClusterMap, shard: &wire::ShardInfo) -> Vec<NodeId> {
-        local_replicas(map, shard, self.zone(), |node| self.pool.backlog(node))
+        let load = |node| self.pool.backlog(node);
+        match own_replica(shard, self.pool.own_node(), load) {
+            Some(own) => vec![own],
+            None => local_replicas(map, shard, self.zone(), load),
+        }
     }
 
     /// The cluster map, as it is kept current.

@@ -13,6 +13,8 @@ mod data;
 pub mod fence;
 pub mod forward;
 pub mod leader;
+#[doc(hidden)]
+pub mod local;
 pub mod mux;
 pub mod pool;
 pub mod reader;

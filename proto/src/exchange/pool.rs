@@ -3,30 +3,35 @@
 //! A breaker for each node keeps a dead one from costing time: after a failed connect its calls are refused at once
 //! while a probe in the background, after a pause that grows, finds out whether it is back.
 //! For routers and clients it also opens when a connected node falls silent; see `health`.
+//!
+//! The node in this process, if there is one, has a stream in memory, and its reads use no stream at all.
 
 use std::collections::HashMap;
 use std::future::{Future as _, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
 use tracing::{debug, info, warn};
 
 use super::DataProtocol;
 use super::backoff::Backoff;
 use super::channel::{ChannelSettings, data_client};
 use super::fence::{FencedChannel, Headers};
-use super::mux::{Answers, CallError, Ended, Limits, Mux};
+use super::local::{LocalNode, Replies, only_reads};
+use super::mux::{Answers, CallError, Ended, Limits, Mux, Requests};
 use super::trace::Span;
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
@@ -71,13 +76,20 @@ pub struct Pool {
     settings: PoolSettings,
     silence: Duration,
     peers: ArcSwap<HashMap<NodeId, Arc<Peer>>>,
+    /// The id of the node in this process, or 0.
+    own: AtomicU64,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
+/// A read that the node in this process serves.
+type LocalRead = BoxFuture<'static, Result<wire::DataReply, CallError>>;
+
 /// Calls of several nodes made together; dropping it gives up those that still wait.
 pub struct Calls {
     streams: Vec<Answers<DataProtocol>>,
+    /// Never locked. The mutex only keeps this type `Sync`.
+    local: Mutex<Vec<(usize, LocalRead)>>,
     refused: Vec<(usize, CallError)>,
     spans: Vec<(usize, Span)>,
 }
@@ -98,6 +110,9 @@ impl Calls {
             if late.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
+            if let Some((name, _)) = self.local.get_mut().pop() {
+                return Poll::Ready(Some((name, Err(CallError::TimedOut { sent: true }))));
+            }
             self.streams.iter_mut().for_each(Answers::give_up);
             self.poll_streams(cx)
         })
@@ -106,8 +121,18 @@ impl Calls {
 
     fn poll_streams(
         &mut self,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<(usize, Result<wire::DataReply, CallError>)>> {
+        let local = self.local.get_mut();
+        let ready = local.iter_mut().enumerate().find_map(|(place, (_, read))| match read.poll_unpin(cx) {
+            Poll::Ready(result) => Some((place, result)),
+            Poll::Pending => None,
+        });
+        if let Some((place, result)) = ready {
+            let (ended, _) = local.swap_remove(place);
+            self.spans.retain(|(name, _)| *name != ended);
+            return Poll::Ready(Some((ended, result)));
+        }
         let mut next = 0;
         while let Some(stream) = self.streams.get_mut(next) {
             match stream.poll_next(cx) {
@@ -119,13 +144,17 @@ impl Calls {
                 Poll::Pending => next += 1,
             }
         }
-        if self.streams.is_empty() { Poll::Ready(None) } else { Poll::Pending }
+        if self.streams.is_empty() && local.is_empty() { Poll::Ready(None) } else { Poll::Pending }
     }
 }
 
 /// One node's stream and breaker.
 struct Peer {
     addr: String,
+    /// Set if it runs in this process.
+    local: Option<&'static dyn LocalNode>,
+    /// Of its embedded router, as the open stream has announced it.
+    router_url: ArcSwapOption<String>,
     settings: PoolSettings,
     silence: Duration,
     health: Health,
@@ -136,6 +165,12 @@ struct Peer {
     state: Mutex<PeerState>,
     tracker: TaskTracker,
     stop: CancellationToken,
+}
+
+/// How a request gets to its node.
+enum Way {
+    Stream(Arc<Mux<DataProtocol>>),
+    Local(&'static dyn LocalNode),
 }
 
 #[derive(Default)]
@@ -156,7 +191,14 @@ struct PeerState {
 impl Pool {
     /// An empty pool. Its connections are tasks of `tracker` and end with `stop`.
     pub fn new(settings: PoolSettings, tracker: TaskTracker, stop: CancellationToken) -> Self {
-        Self { settings, silence: SILENCE_MIN, peers: ArcSwap::default(), tracker, stop }
+        Self {
+            settings,
+            silence: SILENCE_MIN,
+            peers: ArcSwap::default(),
+            own: AtomicU64::new(0),
+            tracker,
+            stop,
+        }
     }
 
     /// Makes the breaker for silent nodes open after half of `attempt`, the timeout of a call.
@@ -166,6 +208,33 @@ impl Pool {
 
     pub(super) fn caller(&self) -> Caller {
         self.settings.caller
+    }
+
+    /// The node in this process, also while it is no member of a cluster.
+    #[doc(hidden)]
+    pub fn local(&self) -> Option<&'static dyn LocalNode> {
+        self.settings.channel.connector?.local()
+    }
+
+    /// The id of [`Self::local`], once the map has it.
+    #[doc(hidden)]
+    pub fn own_node(&self) -> Option<NodeId> {
+        Some(self.own.load(Ordering::Relaxed)).filter(|&id| id != 0).map(NodeId)
+    }
+
+    /// The base URL of the router in `node`, if that is another process which answers. Asking opens its stream.
+    #[doc(hidden)]
+    pub fn router_url(&self, node: NodeId) -> Option<Arc<String>> {
+        let peers = self.peers.load();
+        peers.get(&node).filter(|peer| peer.local.is_none() && peer.mux().is_ok())?.router_url.load_full()
+    }
+
+    /// The percentage of new requests that `node` wants refused.
+    pub(super) fn shed_percent(&self, node: NodeId) -> u32 {
+        self.peers.load().get(&node).map_or(0, |peer| match peer.local {
+            Some(local) => local.shed_percent(),
+            None => peer.health.shed_percent(),
+        })
     }
 
     pub(super) fn health<T>(&self, node: NodeId, read: impl FnOnce(&Health) -> T) -> Option<T> {
@@ -207,10 +276,15 @@ impl Pool {
         let members = map.nodes().iter().filter(|node| node.state() != wire::NodeState::Removed);
         let peers = members.map(|node| {
             let id = NodeId(node.id);
-            let kept = old.get(&id).filter(|peer| peer.addr == node.addr).cloned();
-            (id, kept.unwrap_or_else(|| self.peer(id, &node.addr)))
+            let local = self.local().filter(|local| local.is(map, id));
+            let is_same =
+                |peer: &&Arc<Peer>| peer.addr == node.addr && peer.local.is_some() == local.is_some();
+            let kept = old.get(&id).filter(is_same).cloned();
+            (id, kept.unwrap_or_else(|| self.peer(id, &node.addr, local)))
         });
         let peers: HashMap<NodeId, Arc<Peer>> = peers.collect();
+        let own = peers.iter().find(|(_, peer)| peer.local.is_some());
+        self.own.store(own.map_or(0, |(id, _)| id.get()), Ordering::Relaxed);
         peers.iter().for_each(|(&id, peer)| peer.headers.store(Arc::new(Headers::to_node(map, id))));
         let peers = Arc::new(peers);
         self.peers.store(Arc::clone(&peers));
@@ -221,9 +295,11 @@ impl Pool {
         }
     }
 
-    fn peer(&self, id: NodeId, addr: &str) -> Arc<Peer> {
+    fn peer(&self, id: NodeId, addr: &str, local: Option<&'static dyn LocalNode>) -> Arc<Peer> {
         Arc::new(Peer {
             addr: addr.to_owned(),
+            local,
+            router_url: ArcSwapOption::empty(),
             settings: self.settings,
             silence: self.silence,
             health: Health::new(id, self.settings.caller),
@@ -245,15 +321,23 @@ impl Pool {
         mut request: wire::DataRequest,
         deadline: Instant,
     ) -> Result<wire::DataReply, CallError> {
-        let mux = {
+        let way = {
             let peers = self.peers.load();
             let Some(peer) = peers.get(&node) else { return Err(CallError::NotSent) };
-            peer.mux()?
+            match peer.reader_of(&request) {
+                Some(local) => Way::Local(local),
+                None => Way::Stream(peer.mux()?),
+            }
         };
         let (span, started) = (Span::of_call(node.get(), &mut request), Instant::now());
         let (reads, writes) =
             (matches!(request.op, Some(Op::Read(_))), matches!(request.op, Some(Op::Write(_))));
-        let result = mux.call(request, deadline).await;
+        let result = match way {
+            Way::Stream(mux) => mux.call(request, deadline).await,
+            Way::Local(local) => tokio::time::timeout_at(deadline, local.read(request))
+                .await
+                .unwrap_or(Err(CallError::TimedOut { sent: true })),
+        };
         if result.is_ok() {
             self.health(node, |health| {
                 let latency = started.elapsed();
@@ -282,15 +366,24 @@ impl Pool {
     pub fn call_many(&self, requests: Vec<(NodeId, usize, wire::DataRequest)>) -> Calls {
         let peers = self.peers.load();
         let mut by_node: Vec<(NodeId, Vec<(usize, wire::DataRequest)>)> = Vec::new();
-        let mut spans = Vec::new();
+        let (mut spans, mut local) = (Vec::new(), Vec::new());
         for (node, name, mut request) in requests {
             spans.extend(Span::of_call(node.get(), &mut request).map(|span| (name, span)));
+            if let Some(reader) = peers.get(&node).and_then(|peer| peer.reader_of(&request)) {
+                local.push((name, reader.read(request)));
+                continue;
+            }
             match by_node.iter_mut().find(|(known, _)| *known == node) {
                 Some((_, requests)) => requests.push((name, request)),
                 None => by_node.push((node, vec![(name, request)])),
             }
         }
-        let mut calls = Calls { streams: Vec::with_capacity(by_node.len()), refused: Vec::new(), spans };
+        let mut calls = Calls {
+            streams: Vec::with_capacity(by_node.len()),
+            local: Mutex::new(local),
+            refused: Vec::new(),
+            spans,
+        };
         for (node, requests) in by_node {
             match peers.get(&node).ok_or(CallError::NotSent).and_then(Peer::mux) {
                 Ok(mux) => calls.streams.push(mux.call_many(requests)),
@@ -358,6 +451,11 @@ impl Pool {
 }
 
 impl Peer {
+    /// The node itself, if it can serve `request` in the caller's task.
+    fn reader_of(&self, request: &wire::DataRequest) -> Option<&'static dyn LocalNode> {
+        self.local.filter(|_| only_reads(request))
+    }
+
     fn mux(self: &Arc<Self>) -> Result<Arc<Mux<DataProtocol>>, CallError> {
         match self.current.load_full() {
             Some(_) if self.health.is_silent() => Err(CallError::NotSent),
@@ -394,15 +492,8 @@ impl Peer {
         // With TLS a stream takes three round trips to open. No call waits for a probe, so it can allow for a slow link.
         let patience = self.settings.channel.connect_timeout * if is_probe { 3 } else { 1 };
         let peer = Arc::clone(self);
-        let (mux, run) = Mux::new(self.settings.mux, async move |requests| {
-            let requests = peer.headers.load().request(requests);
-            let opened = tokio::time::timeout(patience, data_client(channel).exchange(requests)).await;
-            let replies =
-                opened.unwrap_or_else(|_| Err(Status::unavailable("timed out opening the stream")))?;
-            peer.opened();
-            Ok(Response::into_inner(replies)
-                .inspect_ok(move |message| peer.health.heard(message.shed_percent)))
-        });
+        let (mux, run) =
+            Mux::new(self.settings.mux, move |requests| peer.exchange(channel, patience, requests));
         let peer = Arc::clone(self);
         // A panic counts as a broken stream, or the node would never be reconnected.
         let run = AssertUnwindSafe(run).catch_unwind().boxed();
@@ -424,6 +515,33 @@ impl Peer {
             peer.ended(&ended, started.elapsed());
         });
         Ok(Arc::new(mux))
+    }
+
+    async fn exchange(
+        self: Arc<Self>,
+        channel: Channel,
+        patience: Duration,
+        requests: Requests<DataProtocol>,
+    ) -> Result<Replies, Status> {
+        if let Some(local) = self.local {
+            return local.exchange(requests).map(|replies| self.follow(replies));
+        }
+        let requests = self.headers.load().request(requests);
+        let opened = tokio::time::timeout(patience, data_client(channel).exchange(requests)).await;
+        let replies = opened.unwrap_or_else(|_| Err(Status::unavailable("timed out opening the stream")))?;
+        Ok(self.follow(replies.into_inner().boxed()))
+    }
+
+    /// Notes that the stream is open, and then what its messages say about the node.
+    fn follow(self: Arc<Self>, replies: Replies) -> Replies {
+        self.opened();
+        let heard = move |message: &wire::DataReplies| {
+            self.health.heard(message.shed_percent);
+            if let Some(url) = &message.router_url {
+                self.router_url.store((!url.is_empty()).then(|| Arc::new(url.clone())));
+            }
+        };
+        replies.inspect_ok(heard).boxed()
     }
 
     /// Never returns.
@@ -461,6 +579,7 @@ impl Peer {
         let mut state = self.state.lock();
         let opened = self.current.swap(None).is_some() && !self.health.is_silent();
         state.opening = None;
+        self.router_url.store(None);
         match ended {
             Ended::Closed => {}
             Ended::Broken(_) | Ended::ClosedByPeer | Ended::Stalled(_) if opened && lived >= LIVED_MIN => {

@@ -12,6 +12,8 @@ pub(super) struct Route<'a> {
     anyone: bool,
     /// While any replica may answer, those in this zone are asked first.
     zone: Option<&'a str>,
+    /// The node in this process, which is asked even before those.
+    own: Option<NodeId>,
     /// Named by the last fault.
     hint: Option<NodeId>,
     failed: Vec<NodeId>,
@@ -24,11 +26,15 @@ const REDIRECTS_MAX: u32 = 2;
 
 impl<'a> Route<'a> {
     pub(super) fn new(anyone: bool) -> Self {
-        Self { anyone, zone: None, hint: None, failed: Vec::new(), redirects: 0 }
+        Self { anyone, zone: None, own: None, hint: None, failed: Vec::new(), redirects: 0 }
     }
 
     pub(super) fn near(self, zone: Option<&'a str>) -> Self {
         Self { zone, ..self }
+    }
+
+    pub(super) fn beside(self, own: Option<NodeId>) -> Self {
+        Self { own, ..self }
     }
 
     pub(super) fn anyone(&self) -> bool {
@@ -70,6 +76,9 @@ impl<'a> Route<'a> {
             return Some(leader);
         }
         if self.anyone {
+            if let Some(own) = own_replica(info, self.own, &load).filter(|own| !self.failed.contains(own)) {
+                return Some(own);
+            }
             let mut local = local_replicas(topology.map(), info, self.zone, &load);
             local.retain(|node| !self.failed.contains(node));
             if !local.is_empty() {
@@ -123,6 +132,17 @@ impl<'a> Route<'a> {
         }
         follow
     }
+}
+
+/// `own`, the node in this process, if it votes in the shard and can be called.
+pub(super) fn own_replica(
+    info: &wire::ShardInfo,
+    own: Option<NodeId>,
+    load: impl Fn(NodeId) -> Option<usize>,
+) -> Option<NodeId> {
+    let own = own?;
+    let replica = info.replicas.iter().find(|replica| replica.node == own.get())?;
+    (replica.role() != wire::ReplicaRole::Learner && load(own).is_some()).then_some(own)
 }
 
 /// The nodes in `zone` that vote in the shard and can be called. A leaving replica votes until its move ends.
@@ -238,6 +258,20 @@ mod tests {
         for mut route in [too_stale, near(false)] {
             assert_eq!(route.next(&topology, SHARD, busy).unwrap().0, NodeId(1));
         }
+    }
+
+    #[test]
+    fn the_node_in_this_process_is_asked_before_its_zone_if_it_has_a_replica() {
+        let topology = topology(&[1, 2, 3]);
+        topology.set_leader(SHARD, NodeId(1));
+        let route = |anyone, own| Route::new(anyone).near(Some("z2")).beside(Some(NodeId(own)));
+        let next = |route: &mut Route<'_>| route.next(&topology, SHARD, |_| Some(0)).unwrap().0.get();
+        let mut stale = route(true, 3);
+        assert_eq!(next(&mut stale), 3);
+        stale.fail(NodeId(3));
+        assert_eq!(next(&mut stale), 2, "it failed");
+        assert_eq!(next(&mut route(true, 4)), 2, "it has no replica");
+        assert_eq!(next(&mut route(false, 3)), 1, "only the leader may answer");
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl<'a> Tries<'a> {
             shard,
             deadline,
             started: Instant::now(),
-            route: Route::new(anyone).near(forwarder.zone()),
+            route: forwarder.route(anyone),
             writes: false,
             tainted: false,
             attempts: 0,

@@ -39,6 +39,20 @@ impl ClusterDetails {
     }
 }
 
+/// A router that runs inside a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EmbeddedRouter {
+    pub node: u64,
+    /// The address that it is bound to.
+    pub listen: String,
+    /// What other embedded routers put into `Borough-Leader`. Absent if it advertises none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub url: Option<String>,
+}
+
 /// The newest backup that was stored completely, in any location.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
 use rustls::{CertificateError, InvalidMessage};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tower::ServiceExt as _;
 
 use super::{ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError};
-use crate::exchange::channel::{ByteStream, ChannelSettings, Connect};
+use crate::exchange::channel::{ByteStream, ChannelSettings, Connect, tcp};
 use crate::listen::LogThrottle;
 
 /// [`ChannelSettings`] needs a connector that lives as long as the process. Equal ones are shared, so that building
@@ -72,19 +69,11 @@ impl ClusterTls {
         Ok(Some(Arc::clone(&tls.credentials)))
     }
 
-    async fn tcp(&self, addr: &str) -> io::Result<TcpStream> {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_local_address(self.local_address);
-        let uri = format!("http://{addr}").parse::<tonic::transport::Uri>().map_err(io::Error::other)?;
-        Ok(connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner())
-    }
-
     async fn dial(self, addr: String) -> io::Result<Box<dyn ByteStream>> {
         let loaded = self.credentials.current();
         let connector = TlsConnector::from(loaded.client.clone().ok_or(io::ErrorKind::Unsupported)?);
         let name = Role::Node.dns_name().try_into().map_err(io::Error::other)?;
-        let error = match connector.connect(name, self.tcp(&addr).await?).await {
+        let error = match connector.connect(name, tcp(&addr, self.local_address).await?).await {
             Ok(tls) => return Ok(Box::new(Stream::new(tls, (), loaded.retired()))),
             Err(error) => error,
         };
@@ -92,7 +81,7 @@ impl ClusterTls {
             // A plain HTTP/2 server has sent its settings. No other failure leads to a plain connection.
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                 if self.config.effective_mode() == Mode::Prefer {
-                    return Ok(Box::new(self.tcp(&addr).await?));
+                    return Ok(Box::new(tcp(&addr, self.local_address).await?));
                 }
                 "the node does not speak TLS".to_owned()
             }

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep_until};
 use super::{Answer, ForwardError, Forwarder, anyone};
 use crate::exchange::mux::CallError;
 use crate::exchange::pool::Caller;
-use crate::exchange::route::Route;
 use crate::exchange::tries::Tries;
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
@@ -116,7 +115,7 @@ impl Forwarder {
         }
         match nodes.into_iter().find(|&node| is_asked(node)) {
             Some(node) => Some((node, info.epoch)),
-            None => Route::new(true).near(self.zone()).next(&topology, shard, |node| self.pool.backlog(node)),
+            None => self.route(true).next(&topology, shard, |node| self.pool.backlog(node)),
         }
     }
 

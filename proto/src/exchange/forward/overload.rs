@@ -69,7 +69,7 @@ impl Forwarder {
     /// [`Self::shed_percent`], with the node that asks for it.
     pub fn deciding_node(&self, id: Option<&str>, any_replica: bool) -> Option<(NodeId, u32)> {
         let topology = self.watch.topology();
-        let of = |node| (NodeId(node), self.pool.health(NodeId(node), Health::shed_percent).unwrap_or(0));
+        let of = |node| (NodeId(node), self.pool.shed_percent(NodeId(node)));
         let percent = |&(_, percent): &(NodeId, u32)| percent;
         match id.and_then(|id| topology.map().shard_of_id(id)) {
             Some(shard) if any_replica => {

@@ -1,0 +1,158 @@
+//! Serves a router that runs in this process, on a runtime of its own.
+//!
+//! The router's tasks never enter the node's queues, so a flood of HTTP requests cannot delay a heartbeat. Its reads
+//! are polled on its threads, but inside the node's runtime: whatever they start, such as a stream to a peer, is
+//! the node's.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use borough_proto::exchange::DataProtocol;
+use borough_proto::exchange::channel::ByteStream;
+use borough_proto::exchange::fence::Run;
+use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
+use borough_proto::exchange::mux::{CallError, Requests};
+use borough_proto::http_api::EmbeddedRouter;
+use borough_proto::tls::{Role, Stream};
+use borough_proto::{ClusterMap, NodeId, wire};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use tokio::io::DuplexStream;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::server::grpc;
+use crate::node::Node;
+use crate::opening::Progress;
+use crate::rpc::admin;
+use crate::rpc::authorize::{Peer, Trust};
+use crate::rpc::data::DataService;
+
+/// Connections that wait to be accepted (I8).
+const BACKLOG: usize = 4096;
+/// What one direction of a connection buffers.
+const PIPE_BYTES: usize = 256 << 10;
+const NOT_RUNNING: &str = "the node in this process is not running";
+
+/// The node's side of an embedded router. Give it to the router and to [`run_beside`](super::run_beside).
+pub struct InProcess {
+    pub(super) progress: Progress,
+    router: OnceLock<EmbeddedRouter>,
+    open: OnceLock<Open>,
+}
+
+struct Open {
+    node: Arc<Node>,
+    data: DataService,
+    runtime: Handle,
+    connections: mpsc::Sender<DuplexStream>,
+    since: Instant,
+}
+
+impl InProcess {
+    /// `progress` follows the node's start.
+    pub fn new(progress: Progress) -> Self {
+        Self { progress, router: OnceLock::new(), open: OnceLock::new() }
+    }
+
+    /// Sets what the node tells others about the router. Call it before the node starts.
+    pub fn announce(&self, router: EmbeddedRouter) {
+        self.router.get_or_init(|| router);
+    }
+
+    /// The router has begun to drain, so other routers stop sending clients to it.
+    pub fn withdraw(&self) {
+        if let Some(open) = self.open.get() {
+            open.node.map.reports.router_drains.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Starts to serve. Called within the node's runtime, once its replicas are open.
+    pub(super) fn open(&self, node: &Arc<Node>) {
+        if let Some(router) = self.router.get() {
+            node.map.reports.router.get_or_init(|| router.clone());
+        }
+        let trust = Trust::Certified { subject: "embedded router".to_owned(), roles: vec![Role::Router] };
+        let peer = Arc::new(Peer { addr: SocketAddr::from(([127, 0, 0, 1], 0)), trust });
+        let (connections, pipes) = mpsc::channel::<DuplexStream>(BACKLOG);
+        let incoming = ReceiverStream::new(pipes).map(move |pipe| {
+            Ok::<_, io::Error>(Stream::new(pipe, Arc::clone(&peer), std::future::pending()))
+        });
+        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Box::pin(grpc(node, incoming))));
+        self.open.get_or_init(|| Open {
+            node: Arc::clone(node),
+            data: DataService::new(Arc::clone(node)),
+            runtime: Handle::current(),
+            connections,
+            since: Instant::now(),
+        });
+    }
+
+    fn running(&self) -> Option<&Open> {
+        self.open.get().filter(|open| !open.node.stop.is_cancelled())
+    }
+
+    async fn serve_read(&self, request: wire::DataRequest) -> Result<wire::DataReply, CallError> {
+        let open = self.running().filter(|_| only_reads(&request)).ok_or(CallError::NotSent)?;
+        let mut reading = pin!(open.data.answer_one(request));
+        let reply = std::future::poll_fn(|cx| {
+            let _inside = open.runtime.enter();
+            reading.as_mut().poll(cx)
+        });
+        Ok(reply.await)
+    }
+}
+
+impl LocalNode for InProcess {
+    fn is_open(&self) -> bool {
+        self.open.get().is_some()
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        match self.open.get() {
+            None => Some(admin::start_obstacle(&self.progress)),
+            Some(open) if open.node.stop.is_cancelled() => Some("the node has stopped".to_owned()),
+            Some(open) => admin::obstacle(&open.node, open.since),
+        }
+    }
+
+    fn is(&self, map: &ClusterMap, id: NodeId) -> bool {
+        self.open.get().is_some_and(|Open { node, .. }| {
+            node.identity.get().is_some_and(|own| own.node == id && own.cluster_id == map.cluster_id())
+                && node.lineage.descends_from(Run::recorded(map, id))
+        })
+    }
+
+    fn connect(&self, addr: &str) -> Option<io::Result<Box<dyn ByteStream>>> {
+        let advertised = self.open.get().and_then(|open| open.node.advertised.get());
+        if addr != OWN_ADDRESS && advertised.is_none_or(|own| own.addr != addr) {
+            return None;
+        }
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        Some(match self.running().map(|open| open.connections.try_send(far).is_ok()) {
+            Some(true) => Ok(Box::new(near) as Box<dyn ByteStream>),
+            Some(false) => Err(io::Error::other("too many connections wait for the node in this process")),
+            None => Err(io::Error::other(NOT_RUNNING)),
+        })
+    }
+
+    fn exchange(&self, requests: Requests<DataProtocol>) -> Result<Replies, Status> {
+        let open = self.running().ok_or_else(|| Status::unavailable(NOT_RUNNING))?;
+        let _inside = open.runtime.enter();
+        Ok(open.data.answer_stream(requests.map(Ok).boxed()))
+    }
+
+    fn read(&self, request: wire::DataRequest) -> BoxFuture<'_, Result<wire::DataReply, CallError>> {
+        Box::pin(self.serve_read(request))
+    }
+
+    fn shed_percent(&self) -> u32 {
+        self.open.get().map_or(0, |open| open.node.traffic.shed_percent())
+    }
+}
