@@ -52,6 +52,8 @@ const ENV_REMOVED: &[&str] = &[
     "BOROUGH_JOIN",
     "BOROUGH_NODES",
     "BOROUGH_CONFIG",
+    "BOROUGH_ROUTER__LISTEN",
+    "BOROUGH_ROUTER__ADVERTISE",
 ];
 
 /// What to start.
@@ -118,8 +120,13 @@ pub struct LocalCluster {
     /// Whether a new cluster starts with one shard, whatever [`Options::shards`] says. Set it between
     /// [`Self::prepare`] and [`Self::start_all`].
     pub start_small: bool,
+    /// Whether every node runs a router, and no separate one starts. Set it between [`Self::prepare`] and
+    /// [`Self::start_all`]. The first node then serves [`Self::router_url`]; see [`Self::router_urls`] for all.
+    pub embedded_router: bool,
     /// In the second and later zones.
     more_routers: Vec<Server>,
+    /// Keeps the ports of embedded routers reserved.
+    embedded_ports: Vec<Port>,
     network: Option<Network>,
     options: Options,
     layout: Layout,
@@ -177,7 +184,9 @@ impl LocalCluster {
             router,
             moved_ports,
             start_small: false,
+            embedded_router: false,
             more_routers,
+            embedded_ports: Vec::new(),
             network,
             options,
             layout,
@@ -221,6 +230,9 @@ impl LocalCluster {
             }
             self.nodes.insert(number, node);
         }
+        if self.embedded_router {
+            self.embed_routers()?;
+        }
         let addrs: Vec<String> = self.nodes.values().map(|node| node.addr.clone()).collect();
         let processes = self.servers().count();
         for (index, server) in self.servers().enumerate() {
@@ -230,18 +242,47 @@ impl LocalCluster {
         self.layout.save(self.data_dir())
     }
 
+    /// Gives each node a router. The first node of a zone takes the address of that zone's separate router.
+    fn embed_routers(&mut self) -> Result<()> {
+        let mut separate: Vec<Option<String>> = (self.separate_routers())
+            .map(|router| self.serving(router).embedded_router.is_none().then(|| router.addr.clone()))
+            .collect();
+        let zones = separate.len();
+        for (number, ports) in (1_usize..).zip(&mut self.layout.nodes) {
+            let node = self.nodes.get_mut(&number).filter(|node| node.embedded_router.is_none());
+            let Some(node) = node else { continue };
+            node.embedded_router = separate.get_mut((number - 1) % zones).and_then(Option::take);
+            if node.embedded_router.is_none() {
+                let port = reserve(ports.router.get_or_insert(0), &mut self.moved_ports)?;
+                node.embedded_router = Some(port.addr());
+                self.embedded_ports.push(port);
+            }
+            let delays = ["BOROUGH_DRAIN_DELAY", "BOROUGH_ROUTER__DRAIN_DELAY"];
+            if delays.iter().all(|name| std::env::var_os(name).is_none()) {
+                node.args.insert(0, "--set=router.drain-delay=0s".to_owned());
+            }
+        }
+        Ok(())
+    }
+
     /// Starts the servers of a prepared cluster.
     pub async fn start_all(&mut self) -> Result<()> {
+        if self.embedded_router {
+            self.apply_layout()?;
+        }
         let Options { shards, replicas, auto_split, .. } = self.options;
         let request = borough_proto::wire::InitRequest { shards, replicas, auto_split, ..Default::default() };
         let request = if self.start_small { crate::init::start_small(request) } else { request };
-        let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers).collect();
+        let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers);
+        let routers = if self.embedded_router { Vec::new() } else { routers.collect() };
         start_servers_with(self.nodes.values_mut().collect(), routers, request).await
     }
 
-    /// The nodes, then the routers.
+    /// The nodes, then the separate routers.
     pub fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
-        self.nodes.values_mut().chain([&mut self.router]).chain(&mut self.more_routers)
+        let are_used = !self.embedded_router;
+        let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers);
+        self.nodes.values_mut().chain(routers.filter(move |_| are_used))
     }
 
     pub fn zones(&self) -> Option<Zones> {
@@ -251,11 +292,32 @@ impl LocalCluster {
     /// Each zone's name and router, starting with [`Self::router`]. Empty without zones.
     pub fn zone_routers(&self) -> impl Iterator<Item = (char, &Server)> {
         let zones = self.zones();
-        (1..).zip(self.routers()).filter_map(move |(number, router)| Some((zones?.name(number), router)))
+        let routers = (1..).zip(self.separate_routers());
+        routers.filter_map(move |(number, router)| Some((zones?.name(number), self.serving(router))))
     }
 
-    fn routers(&self) -> impl Iterator<Item = &Server> {
+    fn separate_routers(&self) -> impl Iterator<Item = &Server> {
         std::iter::once(&self.router).chain(&self.more_routers)
+    }
+
+    /// The node that has taken the address of `router`, or else `router`.
+    fn serving<'a>(&'a self, router: &'a Server) -> &'a Server {
+        self.nodes.values().find(|node| node.embedded_router.as_ref() == Some(&router.addr)).unwrap_or(router)
+    }
+
+    /// The servers that answer HTTP.
+    fn routers(&self) -> Vec<&Server> {
+        if self.embedded_router { self.nodes.values().collect() } else { self.separate_routers().collect() }
+    }
+
+    /// The URLs of all routers.
+    pub fn router_urls(&self) -> Vec<String> {
+        self.routers().into_iter().map(Server::url).collect()
+    }
+
+    /// The process that serves [`Self::router_url`].
+    pub fn router_pid(&self) -> Option<u32> {
+        self.serving(&self.router).pid()
     }
 
     /// `http://127.0.0.1:PORT`, or `https://` in a secure cluster.
@@ -327,12 +389,13 @@ impl LocalCluster {
     pub async fn missing(&mut self) -> Result<Option<String>> {
         self.take_removed();
         self.servers().try_for_each(Server::check_startup)?;
+        let article = if self.embedded_router { "" } else { "the " };
         for router in self.routers() {
             if router.secure.is_none()
                 && let Err(error) =
                     Http::new().get(&format!("{}/readyz", router.url()), REQUEST_TIMEOUT).await
             {
-                return Ok(Some(format!("the {} is not ready: {error:#}", router.name())));
+                return Ok(Some(format!("{article}{} is not ready: {error:#}", router.name())));
             }
         }
         Ok(match self.status().await {

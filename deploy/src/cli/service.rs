@@ -38,6 +38,9 @@ pub struct DevArgs {
     /// Start a new cluster with one shard, which splits when it must. Transactions and queries cost less until then
     #[arg(long, conflicts_with = "shards")]
     pub start_small: bool,
+    /// Run a router inside each node, and no separate one; the first node serves --port
+    #[arg(long)]
+    pub embedded_router: bool,
     /// Spread the nodes over this many zones, named a, b, c and so on, with a router in each
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=i64::from(Zones::COUNT_MAX)))]
     pub zones: Option<u8>,
@@ -65,6 +68,9 @@ pub struct NodeArgs {
     /// HOST:PORT for /livez, /readyz and /metrics [default: 127.0.0.1:7071]
     #[arg(long, value_name = "ADDR")]
     pub admin_listen: Option<String>,
+    /// HOST:PORT for the API: also run a router in this process. Its other settings are in the section `router`
+    #[arg(long, value_name = "ADDR")]
+    pub router_listen: Option<String>,
     /// gRPC address that routers and other nodes connect to (default: the bound address)
     #[arg(long, value_name = "ADDR")]
     pub advertise: Option<String>,
@@ -124,6 +130,11 @@ impl NodeArgs {
         push(&mut flags, "zone", self.zone.as_ref());
         push_list(&mut flags, "join", &self.join);
         push(&mut flags, "engine", self.engine.as_ref());
+        flags.extend(self.router_listen.iter().map(|addr| Flag {
+            name: "--router-listen".to_owned(),
+            key: "router.listen".to_owned(),
+            value: FlagValue::Text(addr.clone()),
+        }));
         flags
     }
 }

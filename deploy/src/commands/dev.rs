@@ -76,11 +76,18 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
     };
     let mut cluster = LocalCluster::prepare_in(options, zones)?;
     cluster.start_small = args.start_small;
+    cluster.embedded_router = args.embedded_router;
     // More than were asked for when the directory has more.
     let nodes = cluster.nodes.len();
     let plural = if nodes == 1 { "" } else { "s" };
-    let routers = args.zones.map_or("a router".to_owned(), |count| format!("{count} routers"));
-    say(&format!("borough dev: {nodes} node{plural} and {routers} in {}", dir.display()));
+    let routers = match args.zones {
+        _ if args.embedded_router => {
+            format!("with {}embedded router{plural}", if nodes == 1 { "an " } else { "" })
+        }
+        Some(count) => format!("and {count} routers"),
+        None => "and a router".to_owned(),
+    };
+    say(&format!("borough dev: {nodes} node{plural} {routers} in {}", dir.display()));
     if let Some(flags) = flags {
         say(&format!("borough dev: for a delay above {DEFAULT_DELAY_MAX:?}, the nodes run with {flags}"));
     }
@@ -115,6 +122,9 @@ async fn serve(
         None => ready_message(cluster.router.port.number()),
     })?;
     say(&format!("borough dev: web console at {}/console", cluster.router_url()));
+    if cluster.embedded_router {
+        say(&format!("borough dev: the nodes' routers are at {}", cluster.router_urls().join(", ")));
+    }
     for (zone, router) in cluster.zone_routers() {
         say(&format!("borough dev: router of zone {zone} at {}", router.url()));
     }

@@ -31,6 +31,9 @@ pub struct Layout {
 pub struct Ports {
     pub grpc: u16,
     pub admin: u16,
+    /// Of its embedded router, unless that has the port of the cluster's or a zone's router.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router: Option<u16>,
     /// The cluster has removed the node for good: it would not start, and its directory may be gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
@@ -94,7 +97,7 @@ impl Layout {
     }
 
     pub(super) fn add_node(&mut self) {
-        self.nodes.push(Ports { grpc: 0, admin: 0, removed: false });
+        self.nodes.push(Ports { grpc: 0, admin: 0, router: None, removed: false });
     }
 
     /// Takes up which nodes the cluster has removed.

@@ -64,4 +64,11 @@ impl Secure {
         }
         settings.iter().map(|(name, path)| format!("--set={name}={}", path.display())).collect()
     }
+
+    /// The further flags of a node that has a router.
+    pub(super) fn embedded_router_args(&self) -> [String; 2] {
+        let ClusterTlsConfig { cert, key, .. } = ClusterTlsConfig::in_dir(&self.cert_dir, Role::Router);
+        [("cert", cert), ("key", key)]
+            .map(|(name, path)| format!("--set=router.tls.{name}={}", path.display()))
+    }
 }

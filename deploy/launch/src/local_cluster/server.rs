@@ -46,6 +46,8 @@ pub struct Server {
     pub admin_port: Option<Port>,
     /// A node's admin address, once it is listening.
     pub admin: String,
+    /// Makes a node run a router on this address.
+    pub embedded_router: Option<String>,
     /// The latest process. It stays here after exiting, until the owner has dealt with the exit.
     pub process: Option<Process>,
     /// Whether the latest process was seen listening.
@@ -67,6 +69,7 @@ impl Server {
             secure: None,
             admin_port: None,
             admin: String::new(),
+            embedded_router: None,
             process: None,
             listening: false,
         }
@@ -76,9 +79,10 @@ impl Server {
         &self.name
     }
 
-    /// A router's URL.
+    /// The URL of a router, or of a node's embedded router.
     pub fn url(&self) -> String {
-        format!("{}://{}", if self.secure.is_some() { "https" } else { "http" }, self.addr)
+        let addr = self.embedded_router.as_ref().unwrap_or(&self.addr);
+        format!("{}://{addr}", if self.secure.is_some() { "https" } else { "http" })
     }
 
     pub fn pid(&self) -> Option<u32> {
@@ -150,6 +154,10 @@ impl Server {
             if self.addr != self.port.addr() {
                 flag("--advertise", &self.addr);
             }
+        }
+        if let Some(addr) = &self.embedded_router {
+            flag("--router-listen", addr);
+            args.extend(self.secure.iter().flat_map(super::Secure::embedded_router_args).map(OsString::from));
         }
         let role = if self.role == Role::Node { tls::Role::Node } else { tls::Role::Router };
         args.extend(self.secure.iter().flat_map(|secure| secure.args(role)).map(OsString::from));

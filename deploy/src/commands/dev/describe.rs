@@ -43,6 +43,9 @@ struct Node {
     /// Unknown for a node that was started by hand.
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<char>,
+    /// The URL of its embedded router.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    router: Option<String>,
 }
 
 /// The file and what was last written to it.
@@ -104,11 +107,14 @@ fn look(cluster: &LocalCluster) -> Dev {
             admin: addr(|runtime| &runtime.admin, child.map(|child| child.admin.clone())),
             data_dir: dir,
             zone: cluster.zones().filter(|_| child.is_some() && pid == own).map(|zones| zones.name(number)),
+            router: child
+                .filter(|child| child.embedded_router.is_some() && pid == own)
+                .map(|child| child.url()),
         });
     }
     let routers = cluster.zone_routers();
     let zones = routers.map(|(name, router)| Zone { name, router: router.url(), router_pid: router.pid() });
-    Dev { router: cluster.router_url(), router_pid: cluster.router.pid(), nodes, zones: zones.collect() }
+    Dev { router: cluster.router_url(), router_pid: cluster.router_pid(), nodes, zones: zones.collect() }
 }
 
 /// The process that a node's directory says it belongs to, if it is alive and one of ours: after a kill the
