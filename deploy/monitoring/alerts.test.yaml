@@ -118,6 +118,15 @@ tests:
       - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
         eval_time: 360s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: Overloaded (window)
+    interval: 10s
+    input_series:
+      - {series: 'borough_router_refusals_total{reason="window"}', values: '0+100x200'}
+    alert_rule_test: [{eval_time: 270s, alertname: Overloaded, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
+        eval_time: 420s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: DamageFound (warning)
     interval: 30s
     input_series:

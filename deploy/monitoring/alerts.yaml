@@ -93,7 +93,7 @@ groups:
           summary: A node uses over three quarters of its limit on open files
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#too-many-open-files'
       - alert: Overloaded
-        expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9
+        expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9 or rate(borough_router_refusals_total{reason="window"}[1m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -52,6 +52,8 @@ pub const ALL: &[Metric] = table! {
     Router Counter "borough_router_requests_total" [route status] "Requests answered";
     Router Histogram "borough_router_request_duration_seconds" [route] "Time until the response was ready";
     Router Gauge "borough_router_requests_in_flight" [] "Requests being served";
+    Router Gauge "borough_router_requests_parked" [] "Requests that wait for a place in the window";
+    Router Gauge "borough_router_window_size" [] "Weight of requests that the window forwards at a time; 0 while it is off";
     Router Counter "borough_router_refusals_total" [reason] "Requests refused for load; none was applied";
     Router Counter "borough_router_auth_refusals_total" [reason] "Requests refused because of their token";
     Router Gauge "borough_router_limit_used_ratio" [limit] "Fraction of a limit in use";

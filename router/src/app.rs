@@ -19,6 +19,7 @@ use crate::catalog::Catalog;
 use crate::changes::Watches;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
+use crate::fair::window::Window;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
 use crate::http::answer::SHARD;
 use crate::http::refusal::Refusal;
@@ -54,6 +55,7 @@ pub struct App {
     pub admission: Admission,
     pub offered: Offered,
     pub offered_to_nodes: OfferedToNodes,
+    pub window: Window,
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
@@ -72,6 +74,9 @@ impl App {
         let limit = ArcSwapOption::from_pointee(ClientLimit::new(&config.rate_limit));
         let bodies = Room::new(config.limits.body_bytes_max, 0);
         let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
+        let capacity = Capacity::of_process(config.limits.connections_max);
+        // Each parked request holds a connection, and light clients must still find one.
+        let parked_max = config.limits.requests_max.min(capacity.connections) / 2;
         Self {
             admission: Admission::new(
                 config.limits.queue_delay_max,
@@ -81,9 +86,10 @@ impl App {
             requests: Holdings::default(),
             offered: Offered::new(tokio::time::Instant::now()),
             offered_to_nodes: OfferedToNodes::default(),
+            window: Window::new(config.limits.queue_delay_max, parked_max),
             watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
-            capacity: Capacity::of_process(config.limits.connections_max),
+            capacity,
             catalog: Catalog::new(Arc::clone(&cluster), Arc::clone(&forwarder)),
             config,
             forwarder,
@@ -107,7 +113,7 @@ impl App {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Stops counting the calling request as in flight until the guard is dropped. For long polls.
+    /// Stops counting the calling request as in flight until the guard is dropped. For long polls and parked requests.
     pub fn waiting(&self) -> Waiting<'_> {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         Waiting(&self.in_flight)
@@ -157,6 +163,8 @@ impl App {
         #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
         {
             self.metrics.in_flight.set(self.in_flight() as f64);
+            metrics::gauge!("borough_router_requests_parked").set(self.window.parked() as f64);
+            metrics::gauge!("borough_router_window_size").set(self.window.size().unwrap_or(0) as f64);
             self.metrics.map_epoch.set(self.forwarder.watch().map().epoch() as f64);
             self.metrics.nodes_connected.set(self.forwarder.pool().connected() as f64);
         }

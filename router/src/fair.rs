@@ -1,4 +1,5 @@
-//! Divides the router's limits among clients: what each one holds, how much it sends, and the slots for watches.
+//! Divides the router's limits among clients: what each one holds, how much it sends, the slots for watches, and
+//! the [`window`] in front of the nodes.
 //!
 //! A client that is alone may use all of a limit. Counts are kept in fixed tables (I8). Two clients that hash to the
 //! same row are counted together, until the next start draws another hash.
@@ -16,15 +17,16 @@ use tokio_util::sync::CancellationToken;
 
 #[cfg(test)]
 pub mod tests;
+pub mod window;
 
 const ROW_BITS: u32 = 12;
 /// A client is light while it holds at most this fraction of a limit.
 const LIGHT_PARTS: usize = 16;
 /// Light clients together may pass a limit by this fraction of it.
 const HEADROOM_PARTS: usize = 8;
-/// Clients are compared by what they sent in the last window.
-const WINDOW: Duration = Duration::from_millis(250);
-/// A client's count falls by at most this fraction per window. One that waits for its queued requests sends nothing, but
+/// Clients are compared by what they sent in the last period.
+const PERIOD: Duration = Duration::from_millis(250);
+/// A client's count falls by at most this fraction per period. One that waits for its queued requests sends nothing, but
 /// is not light.
 const DECAY_PARTS: u32 = 4;
 /// A node's counts are dropped after this long without a request, so that removed nodes are forgotten.
@@ -67,16 +69,14 @@ impl Holdings {
         self.0.get(client.row()).map_or(0, |held| held.load(Relaxed))
     }
 
-    pub fn add(&self, client: Client, amount: usize) {
-        if let Some(held) = self.0.get(client.row()) {
-            held.fetch_add(amount, Relaxed);
-        }
+    /// Returns what the client held before.
+    pub fn add(&self, client: Client, amount: usize) -> usize {
+        self.0.get(client.row()).map_or(0, |held| held.fetch_add(amount, Relaxed))
     }
 
-    pub fn subtract(&self, client: Client, amount: usize) {
-        if let Some(held) = self.0.get(client.row()) {
-            held.fetch_sub(amount, Relaxed);
-        }
+    /// Returns what the client held before.
+    pub fn subtract(&self, client: Client, amount: usize) -> usize {
+        self.0.get(client.row()).map_or(0, |held| held.fetch_sub(amount, Relaxed))
     }
 
     /// Counts one until the guard is dropped.
@@ -98,11 +98,11 @@ impl Drop for Held<'_> {
 /// The load that each client offers, including what is refused.
 pub struct Offered {
     current: Box<[AtomicU32]>,
-    last: ArcSwap<Window>,
+    last: ArcSwap<Period>,
     closing: Mutex<()>,
 }
 
-struct Window {
+struct Period {
     ended: Instant,
     counts: Box<[u32]>,
     /// For each percentage to shed, the most that a client may keep. Empty if nothing was sent.
@@ -111,7 +111,7 @@ struct Window {
     total: f64,
 }
 
-impl Window {
+impl Period {
     /// Max-min fairness: clients below a cap keep all, and the others are cut to it.
     fn new(counts: Box<[u32]>, ended: Instant) -> Self {
         let mut sorted: Vec<f64> =
@@ -137,14 +137,14 @@ impl Offered {
     pub fn new(now: Instant) -> Self {
         Self {
             current: table(),
-            last: ArcSwap::from_pointee(Window::new(table(), now)),
+            last: ArcSwap::from_pointee(Period::new(table(), now)),
             closing: Mutex::new(()),
         }
     }
 
     /// Counts a request that weighs `weight`.
     pub fn record(&self, client: Client, weight: u32, now: Instant) {
-        let is_due = || now.saturating_duration_since(self.last.load().ended) >= WINDOW;
+        let is_due = || now.saturating_duration_since(self.last.load().ended) >= PERIOD;
         if is_due()
             && let Some(_closing) = self.closing.try_lock()
             && is_due()
@@ -154,7 +154,7 @@ impl Offered {
                 count.swap(0, Relaxed).max(before - before.div_ceil(DECAY_PARTS))
             };
             let counts = self.current.iter().zip(last.counts.iter()).map(close).collect();
-            self.last.store(Arc::new(Window::new(counts, now)));
+            self.last.store(Arc::new(Period::new(counts, now)));
         }
         if let Some(count) = self.current.get(client.row()) {
             count.fetch_add(weight, Relaxed);

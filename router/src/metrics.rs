@@ -114,7 +114,9 @@ impl Metrics {
                 counter!(REQUESTS, "route" => route.name(), "status" => status).increment(0);
             }
         }
-        for reason in ["share", "requests", "connections", "bodies", "answers", "rate", "node", "watches"] {
+        for reason in
+            ["share", "window", "requests", "connections", "bodies", "answers", "rate", "node", "watches"]
+        {
             counter!(REFUSALS, "reason" => reason).increment(0);
         }
         for reader in ["tail", "watcher"] {

@@ -1,17 +1,15 @@
 //! Admission control: refuses a share of new requests while this router or their node has a standing queue.
-//! The share is taken from the clients that send the most to the process that has the queue.
-
-use std::time::Duration;
+//! The share is taken from the clients that send the most to the process that has the queue. The rest enter the window.
 
 use axum::response::Response;
 use borough_proto::ShardId;
-use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::sheds;
 use tokio::time::Instant;
 
-use crate::api::call::Call;
+use crate::api::call::{Call, overloaded};
+use crate::fair::window::LOAD_MIN;
 use crate::http::refusal::Refusal;
-use crate::metrics::{self, Route};
+use crate::metrics::Route;
 use crate::routes::Spec;
 
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
@@ -21,21 +19,38 @@ const LIGHT_LOAD_MIN: usize = 8;
 const WEIGHT_BYTES: u64 = 4 << 10;
 /// What the largest body weighs. A request may announce any length.
 const WEIGHT_MAX: u64 = borough_proto::limits::BATCH_BYTES_MAX as u64 / WEIGHT_BYTES;
+/// In the window, a request for many documents weighs this many times as much.
+const MANY_FACTOR: usize = 8;
 
-/// Decides on a request before its body is read.
+/// Decides on a request before its body is read, and waits for its turn.
 ///
 /// # Errors
-/// 503 if it is shed.
-pub fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Refusal> {
+/// 503 if it is shed, or gets no place in the window.
+pub async fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Refusal> {
+    if !spec.label.is_data() {
+        return Ok(());
+    }
+    let weight = 1 + (body_bytes / WEIGHT_BYTES).min(WEIGHT_MAX) as u32;
+    shed(call, spec, weight)?;
+    call.enter_window(window_weight(spec.label, weight)).await
+}
+
+/// A guess is enough, because the window's size follows the latency. The cap lets it reach two of the largest soon.
+fn window_weight(route: Route, weight: u32) -> usize {
+    let is_many =
+        matches!(route, Route::List | Route::Count | Route::BatchGet | Route::BatchWrite | Route::DeleteAll);
+    (weight as usize * if is_many { MANY_FACTOR } else { 1 }).min(LOAD_MIN)
+}
+
+fn shed(call: &Call<'_>, spec: &Spec<'_>, weight: u32) -> Result<(), Refusal> {
     let (route, id) = (spec.label, spec.id);
     let (app, in_flight) = (call.app, call.app.in_flight());
     let limits = &app.config.limits;
     // A router with few requests is not the cause of a node's queue.
-    if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) || !route.is_data() {
+    if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) {
         return Ok(());
     }
     let any_replica = route == Route::Get && id.is_some_and(|id| may_be_stale(call, id));
-    let weight = 1 + (body_bytes / WEIGHT_BYTES).min(WEIGHT_MAX) as u32;
     app.offered.record(call.client, weight, call.arrived);
     if let Some(node) = app.forwarder.likely_node(id, any_replica) {
         app.offered_to_nodes.record(node, call.client, weight, call.arrived);
@@ -49,21 +64,20 @@ pub fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<(), Re
     if !sheds(for_node.max(for_router)) {
         return Ok(());
     }
-    metrics::refused("share");
     let place = if asking.is_some() { "on a node" } else { "in the router" };
     let detail = format!("overloaded: requests wait longer than limits.queue-delay-max {place}");
-    // The jitter keeps refused clients from returning together.
-    let pause = Duration::from_secs(rand::random_range(1..=3));
-    Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(pause))
+    Err(overloaded("share", detail))
 }
 
-/// Reports the latency of an admitted request, unless it was refused for load or failed.
+/// Frees the place of an admitted request. Reports its latency, unless it was refused for load or failed.
 pub fn record(call: &Call<'_>, route: Route, result: &Result<Response, Refusal>) {
     let status = match result {
         Ok(response) => response.status().as_u16(),
         Err(refusal) => refusal.problem().status,
     };
-    if route.is_data() && status < 429 {
+    let is_served = status < 429;
+    call.ticket.leave(is_served);
+    if route.is_data() && is_served {
         let now = Instant::now();
         call.app.admission.served(1, call.busy_time(now), now, call.app.in_flight());
     }

@@ -121,7 +121,8 @@ async fn answer(
         return Err(refusal.retry_after(Duration::from_secs(1)));
     }
     let call = Call::new(app, head, arrived, caller, client)?;
-    if let Err(refusal) = overload::admit(&call, &spec, body.size_hint().lower()) {
+    let body_bytes = body.size_hint().lower();
+    if let Err(refusal) = overload::admit(&call, &spec, body_bytes).await {
         if body::is_large(body) {
             Box::pin(body::discard(&head.headers, body, call.deadline)).await;
         }

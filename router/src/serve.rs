@@ -99,6 +99,7 @@ pub async fn run_with_handle(
     let app = Arc::new(App::new(config, forwarder, security));
     tasks.spawn(stop.clone().run_until_cancelled_owned(recorder::upkeep()));
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
+    tasks.spawn(sweep_window(Arc::clone(&app), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(check_zone(Arc::clone(&app))));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
     info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
@@ -174,6 +175,11 @@ async fn check_zone(app: Arc<App>) {
         }
         was_missing = is_missing;
     }
+}
+
+async fn sweep_window(app: Arc<App>, stop: CancellationToken) {
+    let _stop_on_panic = stop.clone().drop_guard();
+    stop.run_until_cancelled(app.window.run()).await;
 }
 
 async fn upkeep(app: Arc<App>, stop: CancellationToken) {

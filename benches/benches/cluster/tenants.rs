@@ -83,7 +83,9 @@ pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     });
     let beside = light.measure().await?;
     print("light, beside the heavy tenant", &beside);
-    print("heavy", &flood.await??);
+    let heavy = flood.await??;
+    print("heavy", &heavy);
+    println!("both together were served at {:.2} of the peak", (heavy.per_second + beside.per_second) / peak);
     println!(
         "the light tenant's p99 grew by a factor of {:.2}",
         beside.all.p99_us as f64 / alone.all.p99_us as f64

@@ -1,7 +1,9 @@
 //! One request: its headers, its deadline, and what it needs of the cluster map.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -21,6 +23,7 @@ use tokio::time::Instant;
 use crate::app::App;
 use crate::auth::{Caller, Ids, Right};
 use crate::fair::Client;
+use crate::fair::window::{Ticket, Turn};
 use crate::http::answer::{Gathered, Trace};
 use crate::http::body;
 use crate::http::headers::{self, CacheControl};
@@ -35,12 +38,13 @@ pub struct Call<'a> {
     pub caller: Caller<'a>,
     /// Whose share of the router's limits it uses.
     pub client: Client,
+    pub ticket: Ticket<'a>,
     /// When the caller must have its answer; the same for every hop (I8).
     pub deadline: Instant,
     session: Option<Session>,
     cache: CacheControl,
     body: Taken<&'a Room>,
-    /// Time spent in [`Self::idle`].
+    /// Time spent in [`Self::idle`] or parked.
     idle_us: AtomicU64,
 }
 
@@ -64,6 +68,7 @@ impl<'a> Call<'a> {
             arrived,
             caller,
             client,
+            ticket: app.window.ticket(client),
             deadline: arrived + timeout,
             session,
             cache,
@@ -72,12 +77,53 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Awaits something whose duration says nothing about load, such as the client's upload.
-    async fn idle<T>(&self, wait: impl Future<Output = T>) -> T {
-        let start = Instant::now();
+    /// Awaits something whose duration says nothing about load, such as the client's upload. Meanwhile the request
+    /// leaves the window. Use it only before anything is written: entering again can be refused as `not-applied`.
+    async fn idle<T>(&self, wait: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+        let mut wait = pin!(wait);
+        if let Poll::Ready(result) = futures::poll!(wait.as_mut()) {
+            return result;
+        }
+        let (weight, start) = (self.ticket.leave(false), Instant::now());
         let result = wait.await;
+        self.count_idle(start);
+        let value = result?;
+        self.enter_window(weight).await?;
+        Ok(value)
+    }
+
+    fn count_idle(&self, start: Instant) {
         self.idle_us.fetch_add(start.elapsed().as_micros() as u64, Relaxed);
-        result
+    }
+
+    /// Waits until the request may be forwarded.
+    ///
+    /// # Errors
+    /// 503 if it has joined a long queue and gets no place in time.
+    pub async fn enter_window(&self, weight: usize) -> Result<(), Refusal> {
+        let Some(turn) = self.ticket.enter(weight) else { return Ok(()) };
+        Box::pin(self.park(turn)).await
+    }
+
+    /// Admission control does not see parked requests: they cost nothing, while refused ones come back.
+    async fn park(&self, turn: Turn) -> Result<(), Refusal> {
+        let (app, start) = (self.app, Instant::now());
+        let is_queue_short = app.in_flight() + app.window.parked() <= app.config.limits.queue_length_min;
+        let _waiting = app.waiting();
+        // A write that is forwarded just before its deadline would end as unknown.
+        let wait_max = self.deadline.saturating_duration_since(start) / 2;
+        let has_place = matches!(tokio::time::timeout(wait_max, turn).await, Ok(Ok(())));
+        self.count_idle(start);
+        if !has_place {
+            self.ticket.stop_waiting();
+        }
+        if has_place || is_queue_short {
+            return Ok(());
+        }
+        Err(overloaded(
+            "window",
+            "overloaded: too many of this caller's requests are waiting in the router".to_owned(),
+        ))
     }
 
     /// The latency that admission control goes by: the time since arrival, without idle waits.
@@ -219,6 +265,14 @@ impl<'a> Call<'a> {
 /// 404.
 pub fn collection(map: &ClusterMap, name: &str) -> Result<Arc<CollectionInfo>, Refusal> {
     Ok(Arc::clone(write::collection(map, name)?))
+}
+
+/// Counts and words the refusal of a request that the cluster has no capacity for.
+pub fn overloaded(reason: &'static str, detail: String) -> Refusal {
+    crate::metrics::refused(reason);
+    // The jitter keeps refused clients from returning together.
+    let pause = Duration::from_secs(rand::random_range(1..=3));
+    Refusal::new(ProblemType::Overloaded, detail).retry_after(pause)
 }
 
 /// What a panic is answered with: nobody knows how far the request was (I9).

@@ -11,12 +11,12 @@ pub fn clients(count: usize) -> Vec<Client> {
         .collect()
 }
 
-/// The percentage that each client loses after a window in which it sent this much.
+/// The percentage that each client loses after a period in which it sent this much.
 fn shed(sent: &[u32], percent: u32) -> Vec<u32> {
     let (start, clients) = (Instant::now(), clients(sent.len()));
     let offered = Offered::new(start);
     clients.iter().zip(sent).for_each(|(&client, &weight)| offered.record(client, weight, start));
-    offered.record(clients[0], 0, start + WINDOW);
+    offered.record(clients[0], 0, start + PERIOD);
     clients.iter().map(|&client| offered.shed_percent(client, percent)).collect()
 }
 
@@ -31,14 +31,14 @@ fn the_heaviest_client_is_shed_first() {
 }
 
 #[test]
-fn without_a_window_all_are_shed_alike_and_a_new_client_counts_at_once() {
+fn without_a_period_all_are_shed_alike_and_a_new_client_counts_at_once() {
     let (start, clients) = (Instant::now(), clients(2));
     let offered = Offered::new(start);
     offered.record(clients[0], 100, start);
     assert_eq!(offered.shed_percent(clients[0], 20), 20);
-    offered.record(clients[1], 1, start + WINDOW);
+    offered.record(clients[1], 1, start + PERIOD);
     assert_eq!(offered.shed_percent(clients[1], 20), 0);
-    offered.record(clients[1], 799, start + WINDOW);
+    offered.record(clients[1], 799, start + PERIOD);
     assert_eq!(offered.shed_percent(clients[1], 20), 90);
 }
 
@@ -47,7 +47,7 @@ fn a_burst_of_the_only_client_is_shed_no_more_than_asked() {
     let (start, client) = (Instant::now(), Client(1));
     let offered = Offered::new(start);
     offered.record(client, 5, start);
-    offered.record(client, 1000, start + WINDOW);
+    offered.record(client, 1000, start + PERIOD);
     assert_eq!(offered.shed_percent(client, 20), 20);
 }
 
@@ -56,8 +56,8 @@ fn a_client_that_waits_for_its_requests_stays_heavy_for_a_while() {
     let (start, clients) = (Instant::now(), clients(2));
     let offered = Offered::new(start);
     offered.record(clients[0], 1000, start);
-    let light_loses = |window| {
-        offered.record(clients[1], 10, start + WINDOW * window);
+    let light_loses = |period| {
+        offered.record(clients[1], 10, start + PERIOD * period);
         offered.shed_percent(clients[1], 50)
     };
     let losses: Vec<_> = (1..=30).map(light_loses).collect();
@@ -67,7 +67,7 @@ fn a_client_that_waits_for_its_requests_stays_heavy_for_a_while() {
 #[test]
 fn a_node_is_relieved_of_the_clients_that_load_it() {
     let (start, clients, offered) = (Instant::now(), clients(2), OfferedToNodes::default());
-    for now in [start, start + WINDOW] {
+    for now in [start, start + PERIOD] {
         for (node, client, weight) in [(1, 0, 300), (1, 1, 10), (2, 1, 5000)] {
             offered.record(NodeId(node), clients[client], weight, now);
         }

@@ -13,6 +13,7 @@ mod lists;
 pub mod log;
 mod process;
 mod refusals;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
