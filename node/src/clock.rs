@@ -38,6 +38,16 @@ pub fn now_ms() -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The CPU time that this process has used.
+pub(crate) fn process_cpu_time() -> Duration {
+    ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
+}
+
+/// The CPU time that this thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
+}
+
 /// Extends a retention period by the time recently skipped in steps and suspends. A write from just before one can still be
 /// retried just after it, so its deduplication record must not look old. Call this after [`now_ms`].
 pub fn extend_retention(retention: Duration) -> Duration {

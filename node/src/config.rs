@@ -278,6 +278,7 @@ impl LimitsConfig {
         borough_proto::wire::ChangeLimits {
             bytes_max,
             held_bytes_max: self.changes_held_bytes_max.max(bytes_max),
+            factor: 0,
         }
     }
 }

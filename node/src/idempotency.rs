@@ -28,6 +28,7 @@ pub struct Budget {
     explicit: Option<u64>,
     bytes_max: u64,
     used: u64,
+    /// Each counts as often as its factor.
     shards: u64,
 }
 
@@ -37,7 +38,7 @@ impl Budget {
         // The copies that a split or merge makes must not push out their originals.
         let serving = shards.iter().filter(|(id, _)| map.is_in_service(**id));
         let (shards, used) = serving.fold((0, 0), |(count, used), (_, shard)| {
-            (count + 1, used + shard.machine.header().idempotency_bytes)
+            (count + shard.machine.factor(), used + shard.machine.header().idempotency_bytes)
         });
         let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(node.groups.reserve.bytes());
         Self {
@@ -48,16 +49,13 @@ impl Budget {
         }
     }
 
-    /// A shard has an even share, and whatever the others leave unused.
-    pub fn limits(&self, header: &Header) -> KeyLimits {
+    /// A shard has `factor` even shares, and whatever the others leave unused.
+    pub fn limits(&self, header: &Header, factor: u64) -> KeyLimits {
         let others = self.used.saturating_sub(header.idempotency_bytes);
-        let room = self
-            .bytes_max
-            .saturating_sub(others)
-            .max(self.bytes_max / self.shards.max(1))
-            .max(SHARD_BYTES_MIN);
+        let share = (self.bytes_max / self.shards.max(1)).max(SHARD_BYTES_MIN);
+        let room = self.bytes_max.saturating_sub(others).max(share.saturating_mul(factor));
         match self.explicit {
-            Some(bytes_max) => KeyLimits::evicting(bytes_max),
+            Some(bytes_max) => KeyLimits::evicting(bytes_max.saturating_mul(factor)),
             None if header.format < format::V3 => KeyLimits::evicting(room),
             None => KeyLimits::protecting(room),
         }
@@ -151,12 +149,19 @@ mod tests {
         const GIB: u64 = 1 << 30;
         let limits = |explicit, bytes_max, used, own, format| {
             let header = Header { idempotency_bytes: own, format, ..Header::default() };
-            Budget { explicit, bytes_max, used, shards: 8 }.limits(&header)
+            Budget { explicit, bytes_max, used, shards: 8 }.limits(&header, 1)
         };
         assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB, 3), KeyLimits::protecting(6 * GIB));
         assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0, 3), KeyLimits::protecting(GIB));
         assert_eq!(limits(None, 0, GIB, 0, 3), KeyLimits::protecting(SHARD_BYTES_MIN));
         assert_eq!(limits(None, 8 * GIB, 0, 0, 0), KeyLimits::evicting(8 * GIB));
         assert_eq!(limits(Some(1 << 16), 8 * GIB, 0, 0, 3), KeyLimits::evicting(1 << 16));
+
+        let of_half = |explicit| {
+            let header = Header { format: 4, ..Header::default() };
+            Budget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shards: 8 }.limits(&header, 4)
+        };
+        assert_eq!(of_half(None), KeyLimits::protecting(4 * GIB));
+        assert_eq!(of_half(Some(1 << 16)), KeyLimits::evicting(4 << 16));
     }
 }

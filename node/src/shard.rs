@@ -14,6 +14,7 @@ use crate::store::{Space, StoreError};
 
 mod changes;
 mod index_scan;
+pub(crate) mod limits;
 pub mod locks;
 mod machine;
 mod row_cache;

@@ -137,7 +137,7 @@ impl Subscription<'_> {
         if queue.refuses() || queue.info.restoring || queue.events == 0 {
             return Ok(None);
         }
-        let total_max = self.node.config.limits.changes_held_bytes_max;
+        let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
         let retention_ms = clock::extend_retention(IDLE_RETENTION).as_secs().saturating_mul(1000);
         let before_ms = clock::now_ms().saturating_sub(retention_ms);
@@ -284,7 +284,7 @@ impl Subscription<'_> {
             let settings = Some(self.leader.map().change_settings().clone());
             Box::new(wire::ChangeTask {
                 settings,
-                limits: Some(self.node.config.limits.changes()),
+                limits: self.leader.shard.change_limits(&self.leader.map(), &self.node.config.limits),
                 ..Default::default()
             })
         });

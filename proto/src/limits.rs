@@ -40,6 +40,8 @@ pub const COLLECTIONS_MAX: usize = 10_000;
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Most shards of a cluster.
 pub const SHARDS_MAX: u32 = 16_384;
+/// In a cluster that started small, a shard with all hashes has this many times the limits per shard.
+pub const LIMIT_FACTOR_MAX: u32 = 8;
 /// Most replicas of a shard.
 pub const REPLICAS_MAX: u32 = 7;
 /// Largest gRPC message between our own processes, in bytes.

@@ -131,6 +131,7 @@ impl Modify for AddedMembers {
             let starting = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("StartProgress"));
             status.properties.insert("starting".to_owned(), starting.into());
             status.properties.insert("engine".to_owned(), String::schema());
+            status.properties.insert("startedSmall".to_owned(), bool::schema());
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());

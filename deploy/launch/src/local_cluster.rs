@@ -22,7 +22,9 @@ mod startup;
 mod zones;
 
 use layout::Layout;
-pub use layout::{Identity, Runtime, node_dir, read_identity, read_runtime, replace_json, was_removed};
+pub use layout::{
+    Identity, Runtime, node_dir, read_identity, read_map, read_runtime, replace_json, was_removed,
+};
 pub use port::Port;
 pub use secure::Secure;
 pub use server::{Role, Server};

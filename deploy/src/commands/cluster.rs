@@ -399,6 +399,20 @@ mod tests {
         for part in [&made, "shards is 2, not 4", "replicas is 3, not 1"] {
             assert!(other.contains(part), "{part}: {other}");
         }
+        let small = node.init(&["--if-absent", "--start-small"]).await.unwrap_err().to_string();
+        assert!(small.contains("it did not start small"), "{small}");
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_cluster_that_starts_small_has_one_shard_and_records_why() {
+        let node = Running::start(&TaskTracker::new(), &[]).await;
+        let made = node.init(&["--start-small"]).await.unwrap();
+        let map = map(&mut cluster_client(channel(&node.addr, None).unwrap())).await.unwrap();
+        assert_eq!((map.shards.len(), map.started_small()), (1, true));
+        for options in [&["--if-absent"][..], &["--if-absent", "--start-small"]] {
+            assert_eq!(node.init(options).await.unwrap(), made, "{options:?}");
+        }
         node.stop().await;
     }
 

@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cli::DevArgs;
 use crate::exit::{Failure, print, say};
-use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server, Zones};
+use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server, Zones, read_map};
 use crate::shutdown;
 
 mod describe;
@@ -90,6 +90,10 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
     say(&format!("borough dev: {nodes} node{plural} {routers} in {}", dir.display()));
     if let Some(flags) = flags {
         say(&format!("borough dev: for a delay above {DEFAULT_DELAY_MAX:?}, the nodes run with {flags}"));
+    }
+    let is_ordinary = |node: &Server| read_map(&node.data_dir).is_some_and(|map| !map.started_small());
+    if args.start_small && cluster.nodes.values().any(is_ordinary) {
+        say("borough dev: --start-small has no effect on an existing cluster; --fresh deletes it");
     }
     for (old, new) in &cluster.moved_ports {
         say(&format!("borough dev: port {old} is in use; using {new} instead"));

@@ -95,6 +95,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     let tables = role.unwrap_or_default()
         + &compact::render(&status.base, args.shards, size.columns)
         + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
+        + if status.started_small { "started small: shards split when they must\n" } else { "" }
         + &last_backup(&status);
     let conditions = conditions(&status);
     if conditions.is_empty() {

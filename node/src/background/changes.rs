@@ -38,21 +38,31 @@ async fn propose(shard: &Shard, task: wire::ChangeTask) -> bool {
 }
 
 async fn follow_settings(node: &Arc<Node>) {
-    let (mut maps, limits) = (node.map.watch(), Some(node.config.limits.changes()));
+    let mut maps = node.map.watch();
     loop {
         let map = node.map.get();
         let settings = map.change_settings();
-        let outdated = |machine: &ShardMachine| {
-            let rules = machine.rules.load();
-            rules.version < settings.version || (machine.header().has_changes && rules.limits != limits)
-        };
-        let update = |leader: Leader| async move {
+        let lacks_settings = |machine: &ShardMachine| machine.rules.load().version < settings.version;
+        // In a cluster that started small, these limits carry the factor of all others.
+        let has_limits = |machine: &ShardMachine| machine.header().has_changes || map.wire().started_small();
+        let mut outdated = Vec::new();
+        for Leader { shard, .. } in
+            Leader::all(node, |machine| lacks_settings(machine) || has_limits(machine))
+        {
+            let limits = shard.change_limits(&map, &node.config.limits);
+            if lacks_settings(&shard.machine)
+                || (limits.is_some() && limits != shard.machine.rules.load().limits)
+            {
+                outdated.push((shard, limits));
+            }
+        }
+        let update = |(shard, limits): (Shard, Option<wire::ChangeLimits>)| async move {
             let task = wire::ChangeTask { limits, settings: Some(settings.clone()), ..Default::default() };
-            if propose(&leader.shard, task).await {
+            if propose(&shard, task).await {
                 crash::reached("recording-on");
             }
         };
-        futures::stream::iter(Leader::all(node, outdated)).for_each_concurrent(None, update).await;
+        futures::stream::iter(outdated).for_each_concurrent(None, update).await;
         // A new leadership does not change the map.
         let _ = timeout(POLL, maps.changed()).await;
     }

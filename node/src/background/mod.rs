@@ -18,6 +18,7 @@ pub mod recovery;
 pub mod report;
 pub(crate) mod scrub;
 mod shrink;
+mod strain;
 pub mod subscriptions;
 
 use std::time::Duration;

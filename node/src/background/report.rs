@@ -12,6 +12,7 @@ use borough_proto::{NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
 use super::housekeeping::check_disk;
+use super::strain::Meter;
 use super::ticker;
 use crate::control::reports::take_report;
 use crate::node::Node;
@@ -33,7 +34,7 @@ struct Counted {
 /// Reports to the meta leader.
 pub async fn run(node: Arc<Node>) {
     let mut counted = Counted::default();
-    let mut heard = Heard::default();
+    let (mut heard, mut meter) = (Heard::default(), Meter::default());
     let mut ticks = ticker(REPORT_EVERY);
     loop {
         tokio::select! {
@@ -48,7 +49,10 @@ pub async fn run(node: Arc<Node>) {
         if node.identity.get().is_none() {
             continue;
         }
-        let report = make_report(&node, &mut counted);
+        let mut report = make_report(&node, &mut counted);
+        if node.map.get().wire().started_small() {
+            meter.add_to(&node, &mut report);
+        }
         send_report(&node, report, &mut heard).await;
     }
 }
@@ -172,6 +176,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .filter(|_| view.is_leader)
                 .map(|machine| index_progress(node, &group, machine))
                 .unwrap_or_default(),
+            ..Default::default()
         }
     });
     let own = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
@@ -202,6 +207,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         diagnostics: serde_json::to_string(&diagnostics(node)).unwrap_or_default(),
         leaving: node.leaving.load(Ordering::Relaxed),
         silences: node.observed.lock().told(),
+        ..Default::default()
     }
 }
 

@@ -62,7 +62,7 @@ async fn propose(
     deadline: Instant,
 ) -> Result<(), Fault> {
     let task = wire::ChangeTask {
-        limits: Some(node.config.limits.changes()),
+        limits: leader.shard.change_limits(&leader.map(), &node.config.limits),
         hold: Some(hold),
         ..Default::default()
     };

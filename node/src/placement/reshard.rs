@@ -2,6 +2,7 @@
 //! progress.
 
 pub(crate) mod journal;
+mod saturation;
 
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::catalog::reshard::{is_reshard, obstacle};
 use super::conversion::stored_bytes;
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
+use crate::shard::limits::width_factor;
 
 /// The disk space that each engine needs per byte.
 const SLED_PER_BYTE: u64 = 4;
@@ -24,6 +26,9 @@ const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
 /// With one shard per node, a node that leads two would have twice the load of the others.
 const SHARDS_PER_NODE_MIN: usize = 2;
+/// The only shard of a cluster that started small splits at the size limit divided by this, because its split and each
+/// repair copy all of the cluster's data.
+const FIRST_SPLIT_DIVISOR: u64 = 4;
 /// No shard splits automatically for this long after its split has failed or was cancelled.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
@@ -136,7 +141,7 @@ pub enum Cause {
     Size,
     /// The cluster has too few shards to spread the leaders evenly over its nodes.
     IdleNodes,
-    /// The shard is hot. It is split only if the load persists.
+    /// The shard is hot, or its leader saturated. It is split only if the load persists.
     Load,
 }
 
@@ -169,12 +174,17 @@ pub fn due<'a>(
     };
     let candidates = || map.shards.iter().filter(|info| !is_cooling_down(info) && !skipped(info.id));
     let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
+    let is_small = map.started_small();
+    let split_bytes =
+        if is_small && map.shards.len() == 1 { split_bytes / FIRST_SPLIT_DIVISOR } else { split_bytes };
     if let Some(largest) =
         candidates().max_by_key(|info| bytes(info)).filter(|info| bytes(info) > split_bytes)
     {
         return Some((largest, Cause::Size));
     }
-    if members.len() > 1 && map.shards.len() < SHARDS_PER_NODE_MIN * members.len() {
+    // While every node has a replica of every shard, more shards spread only the leaders' work.
+    let nodes_for_one_shard = if is_small { map.replication_factor as usize } else { 1 };
+    if members.len() > nodes_for_one_shard && map.shards.len() < SHARDS_PER_NODE_MIN * members.len() {
         return candidates()
             .max_by_key(|info| info.last - info.first)
             .map(|widest| (widest, Cause::IdleNodes));
@@ -184,7 +194,14 @@ pub fn due<'a>(
         leading.map_or(0.0, |(_, report)| report.reads_per_second + report.writes_per_second)
     };
     let hot = HOT_RATE_MIN.max(HOT_FACTOR * map.shards.iter().map(load).sum::<f64>() / members.len() as f64);
-    candidates().find(|info| load(info) > hot).map(|hot| (hot, Cause::Load))
+    // A wide shard has more than the average node's load just because it is wide.
+    let is_wide = |info: &wire::ShardInfo| width_factor(map, info) > 1;
+    let saturated =
+        candidates().filter(|info| is_wide(info) && saturation::is_saturated(map, observed, info));
+    saturated
+        .max_by_key(|info| info.last - info.first)
+        .or_else(|| candidates().find(|info| !is_wide(info) && load(info) > hot))
+        .map(|info| (info, Cause::Load))
 }
 
 /// Whether the shards that a finished split or merge has replaced may be deleted: each shard that serves their hashes

@@ -359,7 +359,7 @@ impl Groups {
                 group.state.release_all();
             }
             let flushing =
-                tokio::time::timeout(FLUSH_TIMEOUT, group.compact(self.purge_after_bytes / keep_divisor));
+                tokio::time::timeout(FLUSH_TIMEOUT, group.compact(self.log_bytes_max(&group) / keep_divisor));
             match flushing.await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log compaction failed"),
@@ -376,6 +376,10 @@ impl Groups {
         }
     }
 
+    fn log_bytes_max(&self, group: &Group) -> u64 {
+        self.purge_after_bytes.saturating_mul(group.state.limit_factor())
+    }
+
     /// If the replica's log is due for compaction, the divisor for how much of the limit to keep.
     fn compaction_due(&self, group: &Group, now: Instant, has_room: &impl Fn() -> bool) -> Option<u64> {
         let log = group.state.log();
@@ -389,7 +393,7 @@ impl Groups {
             (growth.seen, growth.grew) = (appended, now);
         }
         let grown = appended.saturating_sub(growth.compacted);
-        let bound = self.purge_after_bytes;
+        let bound = self.log_bytes_max(group);
         let kept = bound / KEEP_DIVISOR_IDLE;
         let keep_divisor = if live > bound && grown > bound / 2 {
             KEEP_DIVISOR

@@ -75,6 +75,11 @@ pub trait Machine: Send + Sync + 'static {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError>;
+
+    /// What the limits on the group's log are multiplied by.
+    fn limit_factor(&self) -> u64 {
+        1
+    }
 }
 
 /// The applied position, and the membership at that position.
@@ -233,6 +238,11 @@ impl ReplicaState {
     /// The current space. Installing a snapshot replaces it.
     pub fn space(&self) -> Arc<Generation> {
         self.space.load_full()
+    }
+
+    /// See [`Machine::limit_factor`].
+    pub(super) fn limit_factor(&self) -> u64 {
+        self.machine.limit_factor()
     }
 
     /// The replica's log.

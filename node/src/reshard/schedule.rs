@@ -128,7 +128,8 @@ pub async fn plan(
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
     borough_proto::format::check_nodes(map.wire())?;
     let start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
-    if !wanted.merge && !wanted.force {
+    // No large or hot id is a reason to leave nodes idle.
+    if !wanted.merge && !wanted.force && cause != Some(Cause::IdleNodes) {
         let found = call(node, request(id, Call::Inspect(true))).await.map_err(|fault| fault.detail)?;
         let useless =
             |reason| Err(format!("splitting shard {id} would not help: {reason}; --force splits it anyway"));

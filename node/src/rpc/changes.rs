@@ -127,7 +127,7 @@ impl ChangesService {
         if self.node.map.get().wire().format < format::V2 {
             raise_format(&self.node, format::V2, deadline).await?;
         }
-        let limits = Some(self.node.config.limits.changes());
+        let limits = shard.change_limits(&self.node.map.get(), &self.node.config.limits);
         let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };
         let mut command = wire::Command { change_task: Some(Box::new(task)), ..Default::default() };
         leader.propose(&mut command, deadline).await?;

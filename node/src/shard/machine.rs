@@ -15,6 +15,7 @@ use super::Clock;
 use super::locks::Locks;
 use super::row_cache::RowCache;
 use crate::cache::Cache;
+use crate::clock::thread_cpu_time;
 use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
@@ -60,6 +61,8 @@ pub struct ShardMachine {
     pub keys_evicted_ms: AtomicU64,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
+    /// The CPU time that applying has taken while the shard's factor was above 1.
+    pub(crate) apply_cpu_ns: AtomicU64,
     /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
     pub last_write: AtomicU64,
 }
@@ -87,6 +90,7 @@ impl ShardMachine {
             keys_evicted_ms: AtomicU64::new(0),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
+            apply_cpu_ns: AtomicU64::new(0),
             last_write: AtomicU64::new(0),
         })
     }
@@ -94,6 +98,11 @@ impl ShardMachine {
     /// Counters and time of the shard as applied here.
     pub fn header(&self) -> Header {
         *self.header.lock()
+    }
+
+    /// What the limits per shard are multiplied by; see [`super::limits`].
+    pub(crate) fn factor(&self) -> u64 {
+        self.rules.load().factor().into()
     }
 
     /// The bytes that a collection has here, as far as it is measured.
@@ -160,6 +169,10 @@ impl ShardMachine {
 }
 
 impl Machine for ShardMachine {
+    fn limit_factor(&self) -> u64 {
+        self.factor()
+    }
+
     fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {
         let header = state::load_header(space)?;
         let (indexes, table) =
@@ -184,7 +197,7 @@ impl Machine for ShardMachine {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
-        let before = self.header();
+        let (before, cpu_before) = (self.header(), (self.factor() > 1).then(thread_cpu_time));
         // Whatever fails from here on, nothing of it is taken for what the space holds.
         let memory = std::mem::take(&mut *self.memory.lock());
         let mut apply = state::resume(space, before, memory);
@@ -257,6 +270,10 @@ impl Machine for ShardMachine {
             if count > 0 {
                 metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(count);
             }
+        }
+        if let Some(cpu_before) = cpu_before {
+            let took = thread_cpu_time().saturating_sub(cpu_before);
+            self.apply_cpu_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
         }
         Ok(replies)
     }

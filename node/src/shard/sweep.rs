@@ -14,11 +14,11 @@ use borough_proto::{ClusterMap, GroupId, format, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::Shard;
+use super::{Shard, ShardMachine};
 use crate::clock::{self, now_ms};
 use crate::raft::proposal;
 use crate::state::dedup::retention::KeyLimits;
-use crate::state::{self, Header, SweepLimits};
+use crate::state::{self, SweepLimits};
 
 /// How long shards are swept again that have more to remove: the rest of a second is for callers alone.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ pub(crate) async fn sweep_each(
     shards: Vec<Shard>,
     map: &ClusterMap,
     limits: SweepLimits,
-    keys: impl Fn(&Header) -> KeyLimits,
+    keys: impl Fn(&ShardMachine) -> KeyLimits,
 ) {
     let deleted: Arc<[_]> = deleted_collections(map).into();
     // Semaphores serve in order of arrival.
@@ -63,7 +63,7 @@ pub(crate) async fn sweep_each(
                 if !is_first && !has_time {
                     return;
                 }
-                let keys = keys(&shard.machine.header());
+                let keys = keys(&shard.machine);
                 let limits =
                     SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
                 let has_more = shard.sweep(deleted, limits, keys.age_min, map).await;

@@ -39,7 +39,7 @@ impl Subscription<'_> {
         let action = Some(wire::op::Action::Delete(wire::Delete::default()));
         self.leader.admit_events(std::iter::once(&wire::Op { collection, action, ..Default::default() }))?;
         let queue = self.queue().unwrap_or_default();
-        let total_max = self.node.config.limits.changes_held_bytes_max;
+        let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
         let reader = Reader {
             info: info.clone(),

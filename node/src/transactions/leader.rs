@@ -78,7 +78,7 @@ impl Leader {
     /// `ChangesFull` if one of `ops` would add to a full subscription that refuses writes.
     pub fn admit_events<'a>(&self, ops: impl Iterator<Item = &'a wire::Op> + Clone) -> Result<(), Fault> {
         let queues = self.shard.machine.queues.borrow();
-        let Some(name) = queues.refusing(ops, self.node.config.limits.changes_held_bytes_max) else {
+        let Some(name) = queues.refusing(ops, self.shard.backlogs_bytes_max(&self.node.config.limits)) else {
             return Ok(());
         };
         let has_waiting = queues.all().any(|queue| queue.info.name == name && queue.waiting > 0);
@@ -252,7 +252,8 @@ impl Drop for ProposedBytes<'_> {
 /// Refuses a new session beyond the limit, because apply cannot refuse an entry (I8).
 fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     let Some(session) = &command.session else { return Ok(()) };
-    if shard.machine.header().sessions < state::SESSIONS_MAX {
+    let sessions_max = state::SESSIONS_MAX * shard.machine.factor();
+    if shard.machine.header().sessions < sessions_max {
         return Ok(());
     }
     match state::has_session(&shard.group.state.space().space, session.id) {
@@ -260,7 +261,7 @@ fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
         Ok(false) => {
             let mut fault = Fault::new(
                 FaultCode::Busy,
-                format!("the shard has reached its limit of {} sessions", state::SESSIONS_MAX),
+                format!("the shard has reached its limit of {sessions_max} sessions"),
             );
             fault.retry_after_ms = 1000;
             Err(fault)

@@ -14,8 +14,8 @@ use crate::state::txn::{self, LockSet, in_state, locks_of};
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Waiting ends this long before the deadline, so that the sender still hears that nothing was applied.
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
-/// Locked documents above which a shard refuses prepares (I8).
-const LOCKS_MAX: usize = 16_384;
+/// Locked documents above which a shard refuses prepares (I8), times its factor.
+const LOCKS_MAX: u64 = 16_384;
 
 pub(super) fn contended() -> Fault {
     Fault::new(FaultCode::Contended, "a document is locked by another transaction")
@@ -123,11 +123,11 @@ pub fn answer_for_gone(steps: &wire::Steps) -> wire::CommandReply {
 
 fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire::UnitReply>, Fault> {
     let locks = &host.machine().locks;
-    let table = locks.table();
+    let (table, locks_max) = (locks.table(), LOCKS_MAX * host.machine().factor());
     match unit.step.as_ref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
-        Some((_, Kind::Prepare(_))) if table.lock_count() >= LOCKS_MAX => Err(Fault::new(
+        Some((_, Kind::Prepare(_))) if table.lock_count() as u64 >= locks_max => Err(Fault::new(
             FaultCode::Busy,
-            format!("the shard has reached its limit of {LOCKS_MAX} locked documents"),
+            format!("the shard has reached its limit of {locks_max} locked documents"),
         )),
         // A duplicate would wait for its own locks.
         Some((txn, Kind::Prepare(_))) => Ok(table.prepared.contains_key(&txn).then(|| txn::blocked(unit))),

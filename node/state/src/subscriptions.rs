@@ -40,7 +40,8 @@ use super::apply::subtract;
 use super::{Apply, View, changes, damaged, keys};
 use crate::store::{KeyRange, StoreError};
 
-/// Only this many of a queue's oldest entries can be leased. It also bounds the work of one log entry.
+/// Only this many of a queue's oldest entries can be leased, times the shard's factor. It also bounds the work of one
+/// log entry.
 const WINDOW: usize = 1000;
 
 /// The second byte of a key.
@@ -119,6 +120,9 @@ pub struct Queue {
     unreadable_times: u64,
     #[prost(uint64, tag = "461")]
     unreadable_at_ms: u64,
+    /// How many times [`WINDOW`] can be leased beyond the first. It follows the shard's factor. Format 4.
+    #[prost(uint32, tag = "683")]
+    extra_windows: u32,
 }
 
 impl Queue {
@@ -129,6 +133,11 @@ impl Queue {
     /// Whether it refuses writes when full, instead of dropping events. Jobs can outlast the option that delayed them.
     pub fn refuses(&self) -> bool {
         self.info.refuse_when_full || self.waiting > 0
+    }
+
+    /// How many of its oldest entries can be leased.
+    fn window(&self) -> usize {
+        WINDOW.saturating_mul((self.extra_windows as usize).saturating_add(1))
     }
 
     fn range(&self) -> KeyRange {
@@ -429,6 +438,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn store_queue(&mut self, mut queue: Queue) {
         debug_assert!(queue.is_consistent(), "entry {} left wrong counters: {queue:?}", self.entry);
         queue.version = self.entry;
+        // A lease outside the window would not hold back the other events of its id.
+        let kept = if queue.delivered > 0 { queue.extra_windows } else { 0 };
+        queue.extra_windows = kept.max(self.rules.factor() - 1);
         self.header.has_tables = true;
         self.overlay.put(key(QUEUE, queue.info.id, 0, 0), queue.encode_to_vec().into());
         Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));

@@ -30,6 +30,9 @@ pub struct ClusterDetails {
     /// The storage engine of new nodes: `sled` or `fjall`. `None` below data format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<String>,
+    /// Whether the cluster was created with `--start-small`, however many shards it has now.
+    #[serde(default, rename = "startedSmall", skip_serializing_if = "std::ops::Not::not")]
+    pub started_small: bool,
 }
 
 impl ClusterDetails {

@@ -38,6 +38,7 @@ pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
         operations: Vec::new(),
     };
     view.standby = StandbyInfo::of(map.wire(), token::now_ms());
+    view.started_small = map.wire().started_small();
     view.conditions = Some(conditions::of_status(&view.base, map.meta(), token::now_ms()));
     Ok(view)
 }

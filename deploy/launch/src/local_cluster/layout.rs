@@ -125,10 +125,14 @@ pub fn read_identity(dir: &Path) -> Option<Identity> {
     read_json(&dir.join("identity.json"))
 }
 
+/// The last cluster map that the node has stored.
+pub fn read_map(dir: &Path) -> Option<wire::ClusterMap> {
+    wire::ClusterMap::decode(std::fs::read(dir.join("map.bin")).ok()?.as_slice()).ok()
+}
+
 /// Whether the node has heard that it was removed from its cluster, after which it starts no more.
 pub fn was_removed(dir: &Path) -> bool {
-    let map = || wire::ClusterMap::decode(std::fs::read(dir.join("map.bin")).ok()?.as_slice()).ok();
-    let Some((own, map)) = read_identity(dir).zip(map()) else { return false };
+    let Some((own, map)) = read_identity(dir).zip(read_map(dir)) else { return false };
     map.nodes.iter().any(|node| node.id == own.node && node.state() == wire::NodeState::Removed)
 }
 

@@ -115,7 +115,7 @@ fn commands() -> Vec<wire::Command> {
 fn recorded_commands() -> Vec<wire::Command> {
     let action = wire::hold_change::Action::Create.into();
     let task = wire::ChangeTask {
-        limits: Some(wire::ChangeLimits { bytes_max: 100, held_bytes_max: 200 }),
+        limits: Some(wire::ChangeLimits { bytes_max: 100, held_bytes_max: 200, factor: 0 }),
         settings: Some(wire::ChangeSettings {
             version: 1,
             collections: [(1, wire::Images::Both.into())].into(),

@@ -104,6 +104,7 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     let mut raised = Vec::new();
     if let Some(map) = &catalog.map {
         details.standby = StandbyInfo::of(map, now_ms);
+        details.started_small = map.started_small();
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());
         raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));

@@ -1,3 +1,5 @@
+mod small;
+
 use borough_proto::ClusterMap;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::reshard_change::Action;
@@ -15,19 +17,18 @@ struct Cluster(wire::Catalog);
 impl Cluster {
     /// All shards are on node 1.
     fn new(nodes: u64, shards: u32) -> Self {
+        Self::of(nodes, wire::InitCatalog { shards, ..Default::default() })
+    }
+
+    fn of(nodes: u64, init: wire::InitCatalog) -> Self {
         let join = |node| wire::JoinRequest {
             incarnation: format!("i{node}"),
-            version: "1+f2.a".to_owned(),
+            version: format!("1+f{}.a", init.format.max(format::V2)),
             ..Default::default()
         };
         let mut cluster = Self(wire::Catalog::default());
-        let init = wire::InitCatalog {
-            cluster_id: "c".to_owned(),
-            shards,
-            node: Some(join(1)),
-            ..Default::default()
-        };
-        cluster.apply(Change::Init(init));
+        let node = Some(join(1));
+        cluster.apply(Change::Init(wire::InitCatalog { cluster_id: "c".to_owned(), node, ..init.clone() }));
         (2..=nodes).for_each(|node| drop(cluster.apply(Change::Join(join(node)))));
         cluster
     }

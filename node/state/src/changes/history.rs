@@ -171,7 +171,8 @@ fn join(sources: &[Arc<Rules>]) -> Rules {
     let mut joined = Rules {
         version: sources.iter().map(|rules| rules.version).min().unwrap_or(0),
         all: sources.iter().filter_map(|rules| rules.all).reduce(Rule::join),
-        limits: sources.iter().find_map(|rules| rules.limits),
+        // The first of those with the largest factor.
+        limits: sources.iter().rev().filter_map(|rules| rules.limits).max_by_key(|limits| limits.factor),
         ..Rules::default()
     };
     for (&id, &rule) in sources.iter().flat_map(|rules| &rules.collections) {

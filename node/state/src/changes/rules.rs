@@ -59,6 +59,12 @@ impl Rules {
         self.collections.is_empty() && self.all.is_none()
     }
 
+    /// What the shard's limits are multiplied by. It is 1 unless the cluster started small.
+    #[doc(hidden)]
+    pub fn factor(&self) -> u32 {
+        self.limits.map_or(1, |limits| limits.factor.clamp(1, borough_proto::limits::LIMIT_FACTOR_MAX))
+    }
+
     /// The images in the records of a collection; `None` if it has no records.
     pub(super) fn images(&self, collection: u32) -> Option<Images> {
         self.collections.get(&collection).into_iter().chain(&self.all).map(Rule::images).max()

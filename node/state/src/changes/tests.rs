@@ -30,7 +30,10 @@ fn settings(version: u64, collections: &[u32], images: Images) -> wire::Command 
 fn limits(bytes_max: u64, held_bytes_max: u64) -> wire::Command {
     task(
         0,
-        ChangeTask { limits: Some(wire::ChangeLimits { bytes_max, held_bytes_max }), ..Default::default() },
+        ChangeTask {
+            limits: Some(wire::ChangeLimits { bytes_max, held_bytes_max, factor: 0 }),
+            ..Default::default()
+        },
     )
 }
 

@@ -60,7 +60,7 @@ fn source(first_entry: u64, bytes_max: u64) -> Shard {
     let collections = [1, 2].map(|id| (id, Images::After.into())).into();
     let change_task = wire::ChangeTask {
         settings: Some(wire::ChangeSettings { version: 1, collections }),
-        limits: Some(wire::ChangeLimits { bytes_max, held_bytes_max: u64::MAX }),
+        limits: Some(wire::ChangeLimits { bytes_max, held_bytes_max: u64::MAX, factor: 0 }),
         ..Default::default()
     };
     shard.apply(wire::Command { change_task: Some(Box::new(change_task)), ..Default::default() });

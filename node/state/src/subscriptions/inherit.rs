@@ -74,6 +74,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     queue.unreadable_at_ms = queue.unreadable_at_ms.max(from.unreadable_at_ms);
                 }
                 queue.used_ms = queue.used_ms.max(from.used_ms);
+                queue.extra_windows = queue.extra_windows.max(from.extra_windows);
                 queue.removed |= from.removed;
                 queue.installed |= from.installed;
                 if self.header.format >= format::V3 {

@@ -89,7 +89,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if failed.is_empty() {
             return Ok(());
         }
-        for entry in self.oldest_entries(queue, WINDOW)? {
+        for entry in self.oldest_entries(queue, queue.window())? {
             if entry.lease != 0 && entry.until_ms <= self.header.time_ms && failed.contains(&entry.hash) {
                 queue.delivered = queue.delivered.saturating_sub(1);
                 self.store_entry(queue, &Entry { retry_ms: entry.retry_ms, ..entry.undelivered() });

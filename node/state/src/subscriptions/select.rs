@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
-use super::{Entry, LockedJobs, Queue, WINDOW, oldest_listed_ms};
+use super::{Entry, LockedJobs, Queue, oldest_listed_ms};
 use crate::View;
 use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
@@ -68,14 +68,15 @@ pub(super) fn select(
     locked: &LockedJobs,
     oldest: impl Fn(usize) -> Result<Vec<Entry>, StoreError>,
 ) -> Result<Selection, StoreError> {
-    let limit = (queue.delivered as usize).saturating_add(pull.max as usize).clamp(1, WINDOW);
+    let window = queue.window();
+    let limit = (queue.delivered as usize).saturating_add(pull.max as usize).clamp(1, window);
     let entries = oldest(limit)?;
     let selection = select_among(&entries, queue, pull, now_ms, locked);
     let has_all_leases = entries.iter().filter(|entry| entry.lease != 0).count() as u64 >= queue.delivered;
-    if entries.len() < limit || limit == WINDOW || (has_all_leases && selection.fills(pull)) {
+    if entries.len() < limit || limit == window || (has_all_leases && selection.fills(pull)) {
         return Ok(selection);
     }
-    Ok(select_among(&oldest(WINDOW)?, queue, pull, now_ms, locked))
+    Ok(select_among(&oldest(window)?, queue, pull, now_ms, locked))
 }
 
 /// An id is delivered only while none of its events is leased. Only its oldest event can fail an attempt, because

@@ -50,7 +50,7 @@ impl World {
     fn new() -> Self {
         let mut world = Self { now_ms: 1, ..Self::default() };
         let settings = wire::ChangeSettings { version: 1, collections: [(1, 1), (DEAD, 1)].into() };
-        let limits = wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX };
+        let limits = wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX, factor: 0 };
         world.change(wire::ChangeTask {
             settings: Some(settings),
             limits: Some(limits),

@@ -267,7 +267,7 @@ fn pulls_skip_the_acknowledged_events_behind_a_stuck_one() {
     let mut replica = Replica::new();
     let recording = wire::ChangeTask {
         settings: Some(wire::ChangeSettings { version: 1, collections: [(1, 1)].into() }),
-        limits: Some(wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX }),
+        limits: Some(wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX, factor: 0 }),
         ..Default::default()
     };
     replica.apply(wire::Command { change_task: Some(Box::new(recording)), ..Default::default() });

@@ -45,7 +45,7 @@ fn recording() -> Shard {
     let collections = [1, 2].into_iter().map(|id| (id, wire::Images::Both.into())).collect();
     let task = wire::ChangeTask {
         settings: Some(wire::ChangeSettings { version: 1, collections }),
-        limits: Some(wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX }),
+        limits: Some(wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX, factor: 0 }),
         ..Default::default()
     };
     let mut shard = Shard::default();

@@ -112,3 +112,34 @@ fn delayed_jobs_can_be_cancelled_and_fall_due_after_merges_and_splits() {
         assert_eq!((queue(shard).events, queue(shard).waiting), expected);
     }
 }
+
+#[test]
+fn a_wide_shard_leases_more_events_and_its_halves_keep_those_leases() {
+    let with_factor = |shard: &mut Shard, factor| {
+        let limits = Some(wire::ChangeLimits { bytes_max: u64::MAX, held_bytes_max: u64::MAX, factor });
+        let task = wire::ChangeTask { limits, ..Default::default() };
+        shard.apply(wire::Command { change_task: Some(Box::new(task)), ..Default::default() });
+    };
+    let pull = wire::Pull { max: 1000, bytes_max: u64::MAX, lease_ms: 50 };
+    let lease = |shard: &mut Shard| {
+        shard.apply(queue_task(QueueTask::Pull(pull))).units.remove(0).leases.unwrap().leases.len()
+    };
+    let filled = |factor| {
+        let mut shard = at_format_3(source(0, u64::MAX));
+        with_factor(&mut shard, factor);
+        for id in (0_u32..).map(|n| n.to_string()).filter(|id| LOW.contains(hash_id(id))).take(2100) {
+            shard.op(1, put(&id, "{}"));
+        }
+        let leased = [(); 3].map(|()| lease(&mut shard));
+        (shard, leased)
+    };
+    assert_eq!(filled(0).1, [1000, 0, 0]);
+    let (wide, leased) = filled(2);
+    assert_eq!(leased, [1000, 1000, 0]);
+
+    let (_, low) = &mut reshard(vec![(HashRange::ALL, wide)], &[LOW, HIGH])[0];
+    assert_eq!(Rules::load(&low.view, &low.header()).unwrap().factor(), 2, "until its leader lowers it");
+    with_factor(low, 1);
+    low.op(1, put(&id_in(LOW), "{}"));
+    assert_eq!(peek(&low.view, &queue(low), &pull, 1).unwrap().leased, 2000);
+}

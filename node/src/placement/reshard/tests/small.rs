@@ -1,0 +1,139 @@
+//! When the shards of a cluster that started small are split.
+
+use super::*;
+
+/// What node 1, which leads all shards, and the other nodes report.
+#[derive(Clone, Copy, Default)]
+struct Strain {
+    leader: f64,
+    others: f64,
+    applying: f64,
+    /// A second, spread evenly over the hashes.
+    requests: f64,
+}
+
+const SATURATED: Strain = Strain { leader: 0.95, others: 0.3, applying: 0.2, requests: 50_000.0 };
+
+fn init(format: u32) -> wire::InitCatalog {
+    wire::InitCatalog { shards: 1, replicas: 3, format, start_small: true, ..Default::default() }
+}
+
+/// Its shard has a replica on each of the first three nodes.
+fn small(nodes: u64) -> Cluster {
+    let mut cluster = Cluster::of(nodes, init(format::V4));
+    let voter = |node| wire::ReplicaInfo { id: 1000 + node, node, role: ReplicaRole::Voter.into() };
+    cluster.0.map.as_mut().unwrap().shards[0].replicas = (1..=nodes.min(3)).map(voter).collect();
+    cluster
+}
+
+fn observe(cluster: &Cluster, strain: Strain) -> Observed {
+    let (map, mut observed) = (cluster.map(), cluster.observed(|_| (0, 0.0)));
+    for node in map.nodes() {
+        let mut report = observed.latest(NodeId(node.id)).unwrap().clone();
+        report.busy = if node.id == 1 { strain.leader } else { strain.others };
+        for (replica, info) in report.replicas.iter_mut().zip(map.shards()) {
+            let requests = strain.requests * (info.last - info.first) as f64 / u64::MAX as f64;
+            (replica.reads_per_second, replica.mean_requests_per_second) = (requests, requests);
+            replica.applying = strain.applying;
+        }
+        observed.report(report);
+    }
+    observed
+}
+
+fn next(cluster: &Cluster, observed: &Observed) -> Option<(u32, Cause)> {
+    due(&cluster.0, observed, SPLIT_BYTES, 2, |_| false).map(|(info, cause)| (info.id, cause))
+}
+
+fn split(cluster: &mut Cluster, shard: u32) {
+    let started = cluster.start(shard, false).unwrap();
+    cluster.change(started.id, Action::Commit(true));
+}
+
+/// The number of shards once nothing is due.
+fn settled(mut cluster: Cluster, strain: Strain) -> usize {
+    while let Some((shard, _)) = next(&cluster, &observe(&cluster, strain)) {
+        split(&mut cluster, shard);
+        assert!(cluster.ids().len() <= 16, "it splits without end");
+    }
+    assert!(cluster.map().wire().started_small());
+    cluster.ids().len()
+}
+
+#[test]
+fn the_choice_is_recorded_from_format_4() {
+    let recorded = |format| Cluster::of(1, init(format)).map().wire().resharding.clone();
+    let expected = wire::Resharding { automatic: true, started_small: true, ..Default::default() };
+    assert_eq!((recorded(format::V4), recorded(format::V3)), (Some(expected), None));
+}
+
+#[test]
+fn one_shard_is_enough_until_there_are_more_nodes_than_replicas() {
+    assert_eq!([1, 2, 3, 4, 5].map(|nodes| settled(small(nodes), Strain::default())), [1, 1, 1, 8, 10]);
+}
+
+#[test]
+fn the_only_shard_splits_at_a_quarter_of_the_size() {
+    let mut cluster = small(3);
+    assert_eq!(cluster.due(2, |_| (SPLIT_BYTES / 4, 0.0)), None);
+    assert_eq!(cluster.due(2, |_| (SPLIT_BYTES / 4 + 1, 0.0)), Some((0, Cause::Size)));
+    split(&mut cluster, 0);
+    assert_eq!(cluster.due(2, |_| (SPLIT_BYTES, 0.0)), None);
+    assert_eq!(Cluster::new(1, 1).due(2, |_| (SPLIT_BYTES, 0.0)), None, "it did not start small");
+}
+
+#[test]
+fn load_splits_a_shard_only_if_an_idle_cpu_can_take_some() {
+    let splits = |nodes, strain| {
+        let cluster = small(nodes);
+        next(&cluster, &observe(&cluster, strain)) == Some((0, Cause::Load))
+    };
+    assert!(splits(3, SATURATED));
+    assert!(!splits(3, Strain { leader: 0.7, ..SATURATED }), "many requests alone are no reason");
+    assert!(!splits(3, Strain { others: 0.8, ..SATURATED }), "all nodes are busy");
+    assert!(!splits(3, Strain { requests: 5.0, ..SATURATED }), "something else keeps the leader busy");
+    assert!(!splits(1, SATURATED), "no other node could lead");
+
+    let applying = Strain { leader: 0.2, applying: 0.9, ..SATURATED };
+    assert!(splits(1, applying));
+    assert!(!splits(1, Strain { leader: 0.9, ..applying }), "the node has no CPU left");
+}
+
+#[test]
+fn an_idle_node_outside_the_leaders_zone_is_no_help() {
+    let mut cluster = small(3);
+    let in_zone = |cluster: &Cluster| observe(cluster, SATURATED).with_leader_zones(vec!["a".to_owned()]);
+    cluster.0.map.as_mut().unwrap().nodes[0].zone = "a".to_owned();
+    assert_eq!(next(&cluster, &in_zone(&cluster)), None);
+    cluster.0.map.as_mut().unwrap().nodes[1].zone = "a".to_owned();
+    assert_eq!(next(&cluster, &in_zone(&cluster)), Some((0, Cause::Load)));
+}
+
+#[test]
+fn saturation_that_no_split_relieves_ends_at_eight_shards() {
+    assert_eq!(settled(small(3), Strain { leader: 0.2, applying: 0.9, ..SATURATED }), 8);
+    assert_eq!(settled(small(3), SATURATED), 4, "no shard has enough of its leader's requests");
+}
+
+#[test]
+fn a_narrow_shard_splits_when_it_is_hot() {
+    let mut cluster = small(3);
+    for _ in 0..3 {
+        let first = cluster.ids()[0];
+        split(&mut cluster, first);
+    }
+    let ids = cluster.ids();
+    let when_hot = |hot: u32| cluster.due(2, |shard| (0, if shard == hot { 5000.0 } else { 0.0 }));
+    assert_eq!((when_hot(ids[0]), when_hot(ids[3])), (Some((ids[0], Cause::Load)), None));
+}
+
+#[test]
+fn the_journal_of_a_wide_shard_is_larger_if_the_disks_have_room() {
+    let (cluster, limits) = (small(1), LimitsConfig::default());
+    let bytes_max = |disk_free_bytes| {
+        let (map, report) =
+            (cluster.map(), wire::NodeReport { node: 1, disk_free_bytes, ..Default::default() });
+        Journal::new(map.wire(), &observing(report), map.shards(), &limits).bytes_max
+    };
+    assert_eq!([1000 * GIB, GIB].map(bytes_max), [4 * GIB, GIB / 2]);
+}
