@@ -64,7 +64,7 @@ services:
     <<: *borough
     restart: "on-failure:5"
     healthcheck: {disable: true}
-    command: [cluster, init, --if-absent, "--node=node-1:7070,node-2:7070,node-3:7070", --wait=2m, --cert-dir=/run/secrets]
+    command: cluster init --if-absent --node=node-1:7070,node-2:7070,node-3:7070 --wait=2m --cert-dir=/run/secrets ${INIT_FLAGS:-}
     depends_on: [node-1, node-2, node-3]
     secrets: [ca.crt, admin.crt, admin.key]
     environment:

@@ -46,7 +46,7 @@ services:
     <<: *node
     restart: "on-failure:5"
     healthcheck: {disable: true}
-    command: [cluster, init, --if-absent, --node, "node-1:7070,node-2:7070,node-3:7070", --wait, 2m]
+    command: cluster init --if-absent --node node-1:7070,node-2:7070,node-3:7070 --wait 2m ${INIT_FLAGS:-}
     environment:
       BOROUGH_ENGINE: fjall
     depends_on: [node-1, node-2, node-3]

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_launch::local_cluster::{Port, start_servers};
+use borough_launch::local_cluster::{Port, start_servers_with};
 use borough_proto::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
@@ -88,7 +88,7 @@ impl Cluster {
         let node_servers = nodes.iter_mut().map(|node| &mut node.server).collect();
         let routers = std::iter::once(&mut router).chain(&mut more_routers);
         let router_servers = routers.map(|router| &mut router.server).collect();
-        start_servers(node_servers, router_servers, options.shards, options.replicas).boxed().await?;
+        start_servers_with(node_servers, router_servers, options.init_request()).boxed().await?;
         let mut callers = options.callers.map(Callers::new);
         if let Some(callers) = &mut callers {
             for router in std::iter::once(&router).chain(&more_routers) {
@@ -110,7 +110,23 @@ impl Cluster {
         cluster.nodes.iter().try_for_each(|node| node.ensure_preloaded())?;
         cluster.routers().try_for_each(|router| router.ensure_preloaded())?;
         cluster.wait_whole(HEAL_LIMIT).await?;
+        if cluster.options.start_small && cluster.options.nodes > usize::try_from(cluster.options.replicas)? {
+            Box::pin(cluster.wait_split()).await?;
+        }
         Ok(cluster)
+    }
+
+    /// Waits until a cluster that started small has two shards for each node, evenly placed.
+    async fn wait_split(&self) -> anyhow::Result<()> {
+        for shards in 2..=2 * self.options.nodes {
+            until(HEAL_LIMIT, "an automatic split", || async {
+                let found = self.status().await?.shards.len();
+                ensure!(found >= shards, "{found} shards");
+                Ok(())
+            })
+            .await?;
+        }
+        self.wait_placed(&self.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
     }
 
     pub fn http(&self) -> Http {
@@ -319,18 +335,22 @@ impl Cluster {
         prefix: &str,
         count: usize,
     ) -> anyhow::Result<BTreeMap<u32, Vec<String>>> {
-        ids_by_shard(&self.router.http, self.options.shards, prefix, count).await
+        ids_by_shard(&self.router.http, &self.options, prefix, count).await
     }
 }
 
 /// [`Cluster::ids_by_shard`] without borrowing the cluster.
 pub(crate) async fn ids_by_shard(
     http: &Http,
-    shards: u32,
+    options: &Options,
     prefix: &str,
     count: usize,
 ) -> anyhow::Result<BTreeMap<u32, Vec<String>>> {
-    let shards = usize::try_from(shards)?;
+    let shards = if options.start_small {
+        Box::pin(until(HEAL_LIMIT, "the status document", || status(http))).await?.shards.len()
+    } else {
+        usize::try_from(options.shards)?
+    };
     let mut ids: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for number in 0..10_000 {
         let id = format!("{prefix}-{number}");

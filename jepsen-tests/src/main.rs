@@ -58,6 +58,9 @@ struct Common {
     /// Storage engine of the nodes, `sled` or `fjall`
     #[arg(long, value_parser = engine)]
     engine: Option<Engine>,
+    /// Create the cluster with --start-small: one shard, which splits when nodes outnumber the replicas
+    #[arg(long)]
+    start_small: bool,
     /// Call through the client crate instead of REST
     #[arg(long)]
     client: bool,
@@ -84,7 +87,7 @@ struct RunArgs {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=15))]
     nodes: Option<u8>,
     /// Number of shards
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
+    #[arg(long, default_value_t = 8, conflicts_with = "start_small", value_parser = clap::value_parser!(u32).range(1..=64))]
     shards: u32,
     /// Number of concurrent clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=500))]
@@ -158,6 +161,7 @@ impl Common {
 
     /// The plan with what is asked of every run.
     fn asked_of(&self, plan: Plan) -> Plan {
+        let plan = if self.start_small { plan.starting_small() } else { plan };
         Plan {
             artefacts: self.artefacts.clone(),
             engine: self.engine,

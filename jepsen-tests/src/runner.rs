@@ -220,7 +220,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     }
     env.extend(plan.defect.iter().map(|defect| ("JEPSEN_DEFECT".to_owned(), defect.clone())));
     let reshapes = plan.workload == Workload::Combined;
-    if reshapes || plan.nemeses.iter().any(|nemesis| nemesis.changes_members()) {
+    if reshapes || plan.start_small || plan.nemeses.iter().any(|nemesis| nemesis.changes_members()) {
         env.push(("BOROUGH_PLACEMENT__SETTLE".to_owned(), "1s".to_owned()));
         // What a run writes is little: newcomers would be sent the log alone, never a snapshot.
         env.push(("BOROUGH_LOG__PURGE_AFTER_BYTES".to_owned(), PURGE_AFTER_BYTES.to_string()));
@@ -259,6 +259,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     Options {
         nodes: plan.nodes,
         shards: plan.shards,
+        start_small: plan.start_small,
         // Two nodes can hold a quorum only of three replicas.
         replicas: if plan.nodes >= 5 && !plan.nemeses.contains(&Nemesis::PartitionDefinitions) {
             5

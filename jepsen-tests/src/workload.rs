@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use borough_client::Session;
 use borough_proto::error::Outcome;
+use borough_proto::limits::LIMIT_FACTOR_MAX;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -102,6 +103,8 @@ pub struct Site {
     combined: combined::Shared,
     /// Of `queue`: whether it has delayed jobs too. They need data format 3 as well.
     has_timers: bool,
+    /// Of `feed`: the most that a shard's limits are multiplied by.
+    limit_factor: u32,
     callers: u64,
     seed: u64,
     /// Of `append`: the keys that are in use now. Of `indexed`: queries that temporary indexes have served.
@@ -232,6 +235,7 @@ impl Site {
             watchers,
             combined,
             has_timers,
+            limit_factor: if cluster.options().start_small { LIMIT_FACTOR_MAX } else { 1 },
             callers,
             seed,
             generation,
@@ -303,7 +307,11 @@ fn of_age(key: &str, age: u64) -> String {
 }
 
 async fn keys(cluster: &Cluster, workload: Workload, per_shard: usize) -> anyhow::Result<Vec<String>> {
-    let by_shard = cluster.ids_by_shard(workload.name(), per_shard).await?;
+    let mut by_shard = cluster.ids_by_shard(workload.name(), per_shard).await?;
+    if cluster.options().start_small && by_shard.len() == 1 {
+        // As many as eight shards would have.
+        by_shard = cluster.ids_by_shard(workload.name(), per_shard * LIMIT_FACTOR_MAX as usize).await?;
+    }
     Ok(by_shard.into_values().flatten().collect())
 }
 

@@ -19,6 +19,15 @@ class Manifests(unittest.TestCase):
             services = json.loads(run(*command, env={**os.environ, "BOROUGH_TOKEN": "token"}))["services"]
             self.assertEqual(sum("build" in service for service in services.values()), 1)
 
+    def test_each_stack_can_start_small(self) -> None:
+        for name in ("compose.yaml", "compose.secure.yaml"):
+            command = ["docker-compose", "--file", f"{REPOSITORY}/deploy/docker/{name}", "config", "--format=json"]
+            env = {**os.environ, "BOROUGH_TOKEN": "token", "INIT_FLAGS": "--start-small"}
+            self.assertIn("--start-small", json.loads(run(*command, env=env))["services"]["init"]["command"])
+        objects = yaml.safe_load_all(run("kubectl", "kustomize", K8S / "overlays/start-small"))
+        (job,) = (item for item in objects if item["kind"] == "Job")
+        self.assertIn("--start-small", job["spec"]["template"]["spec"]["containers"][0]["args"])
+
     def test_overlays_match_the_api_schemas(self) -> None:
         for folder in (K8S / "base", *(K8S / "overlays").iterdir()):
             objects = yaml.safe_load_all(run("kubectl", "kustomize", folder))

@@ -3,11 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use borough_launch::init::start_small;
+use borough_proto::wire::InitRequest;
+
 /// What to start.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub nodes: usize,
     pub shards: u32,
+    /// Whether the cluster is created with `--start-small`. `shards` must then be 1.
+    pub start_small: bool,
     pub replicas: u32,
     /// Environment of all nodes.
     pub env: Vec<(String, String)>,
@@ -38,6 +43,11 @@ pub struct Preload {
 }
 
 impl Options {
+    pub(super) fn init_request(&self) -> InitRequest {
+        let request = InitRequest { shards: self.shards, replicas: self.replicas, ..Default::default() };
+        if self.start_small { start_small(request) } else { request }
+    }
+
     /// The environment of the node that is started as the `number`th, from 1.
     pub(super) fn env_of(&self, number: usize) -> Vec<(String, String)> {
         self.env.iter().cloned().chain(self.zone_of(number)).collect()
@@ -55,6 +65,7 @@ impl Default for Options {
         Self {
             nodes: 3,
             shards: 8,
+            start_small: false,
             replicas: 3,
             env: Vec::new(),
             zones: Vec::new(),

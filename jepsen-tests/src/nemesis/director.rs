@@ -321,6 +321,7 @@ impl Director {
         self.supervised(&field, resharding::finish(&field)).await.context("finish splits and merges")?;
         self.supervised(&field, membership::finish(&field)).await.context("finish drains")?;
         self.supervised(&field, conversion::finish(&field)).await.context("finish the conversion")?;
+        self.supervised(&field, Box::pin(resharding::finish_automatic(&field))).await?;
         self.wait_whole(cluster).await?;
         self.record("heal", json!({"phase": "end"}), None);
         Ok(())
@@ -333,6 +334,7 @@ impl Director {
     pub async fn reshape(&self, cluster: &mut Cluster, seed: u64) -> anyhow::Result<()> {
         let field = Field::new(cluster);
         self.supervised(&field, Box::pin(reshape::run(&field, &self.recorder, seed))).await?;
+        self.supervised(&field, Box::pin(resharding::finish_automatic(&field))).await?;
         self.wait_whole(cluster).await
     }
 

@@ -27,10 +27,10 @@ pub struct WriteCheck {
 impl WriteCheck {
     /// Call this before the fault. With several nemeses it checks nothing: another fault may rightly block writes.
     pub async fn prepare(field: &Field<'_>, fault: usize) -> anyhow::Result<Self> {
-        let (http, shards) = field.with(|cluster| (cluster.http(), cluster.options().shards));
+        let (http, options) = field.with(|cluster| (cluster.http(), cluster.options().clone()));
         let mut paths = Vec::new();
         if !field.faults_overlap {
-            for (shard, ids) in ids_by_shard(&http, shards, &format!("recovery-{fault}"), 1).await? {
+            for (shard, ids) in ids_by_shard(&http, &options, &format!("recovery-{fault}"), 1).await? {
                 paths.extend(ids.iter().map(|id| (shard, format!("/v1/users/{id}"))));
             }
         }

@@ -21,6 +21,10 @@ const ATTEMPTS: usize = 3;
 pub async fn run(field: &Field<'_>, recorder: &Recorder, seed: u64) -> Result<()> {
     let (mut rng, mut steps, process) = (StdRng::seed_from_u64(seed), RESHAPES, recorder.process());
     steps.shuffle(&mut rng);
+    if field.with(|cluster| cluster.options().shards == 1) {
+        // The only shard has no neighbour to merge with.
+        steps.sort_by_key(|&step| step == "merge");
+    }
     for f in steps {
         for attempt in 1..=ATTEMPTS {
             recorder.invoke(process, f, "cluster", Value::Null);

@@ -24,6 +24,8 @@ const GROWTH_MAX: usize = 24;
 /// Longer than other faults keep a node down.
 const START_LIMIT: Duration = Duration::from_secs(15);
 const END_LIMIT: Duration = Duration::from_secs(30);
+/// Longer than the meta leader takes to start an automatic split that is due.
+const QUIET: Duration = Duration::from_secs(5);
 /// Before and after a pause or a cancel, and between operations.
 const DELAY_MS: Range<u64> = 0..500;
 
@@ -99,6 +101,28 @@ pub async fn finish(field: &Field<'_>) -> Result<()> {
                 reshard::poll_end(&router(field)?, &operation.id).await?;
             }
         }
+        Ok(())
+    })
+    .await
+}
+
+/// In a cluster that started small, waits until no split has started for a while. One that a fault has made fail is not
+/// repeated for an hour, so the number of shards cannot tell.
+pub async fn finish_automatic(field: &Field<'_>) -> Result<()> {
+    if !field.with(|cluster| cluster.options().start_small) {
+        return Ok(());
+    }
+    let newest = || async {
+        let operations = field.status().await?.operations;
+        let is_open = |it: &&OperationStatus| it.ended_ms.is_none() && it.kind != "index";
+        let open = operations.iter().find(is_open);
+        ensure!(open.is_none(), "{open:?}");
+        anyhow::Ok(operations.first().map(|it| it.id.clone()))
+    };
+    until(HEAL_LIMIT, "automatic splits to end", || async {
+        let before = newest().await?;
+        tokio::time::sleep(QUIET).await;
+        ensure!(newest().await? == before, "another operation has run");
         Ok(())
     })
     .await

@@ -47,6 +47,8 @@ pub struct Plan {
     pub seed: u64,
     pub nodes: usize,
     pub shards: u32,
+    /// See [`Self::starting_small`].
+    pub start_small: bool,
     /// Sequential callers.
     pub callers: u64,
     /// Calls a second that all callers together aim at.
@@ -73,6 +75,7 @@ impl Plan {
             seed,
             nodes,
             shards: 8,
+            start_small: false,
             callers: 12,
             rate: 300.0,
             routers,
@@ -82,6 +85,11 @@ impl Plan {
             other_binary: None,
             defect: None,
         }
+    }
+
+    /// The same run on a cluster that is created with `--start-small`.
+    pub fn starting_small(self) -> Self {
+        Self { shards: 1, start_small: true, ..self }
     }
 
     /// Names of the nemeses.
@@ -127,12 +135,13 @@ impl Plan {
     }
 
     /// Whether leaders are killed or paused at a crash point of a transaction. A power loss could rearm the point,
-    /// and releases have no crash points.
+    /// releases have no crash points, and a single shard reaches none.
     pub(super) fn interrupts_transactions(&self) -> bool {
         let hits_leaders =
             self.nemeses.iter().any(|it| matches!(it, Nemesis::KillLeader | Nemesis::PauseLeader));
         hits_leaders
             && self.workload.spans_shards()
+            && !self.start_small
             && !self.needs_journal()
             && !self.nemeses.contains(&Nemesis::Upgrade)
     }
@@ -208,6 +217,9 @@ impl Plan {
         if self.nodes < least {
             return Some(format!("{} needs at least {least} nodes", self.nemesis_names()));
         }
+        if self.start_small && self.nemeses.contains(&Nemesis::Upgrade) {
+            return Some("upgrade: a release cannot create a cluster that starts small".to_owned());
+        }
         if self.workload.spans_shards() && self.through != Through::Rest {
             return Some(format!("{} runs only over REST", self.workload.name()));
         }
@@ -258,15 +270,16 @@ impl Plan {
             Some(format!("{name}={} ", quoted(&value)))
         });
         let mut command: String = variables.collect();
+        let shards =
+            if self.start_small { "--start-small".to_owned() } else { format!("--shards {}", self.shards) };
         command.push_str(&format!(
             "cargo run --release -p jepsen-tests -- --workload {} --nemesis {} --seconds {} --seed {} --nodes {} \
-             --shards {} --concurrency {} --rate {} --routers {}",
+             {shards} --concurrency {} --rate {} --routers {}",
             self.workload.name(),
             self.nemesis_names(),
             self.length.as_secs(),
             self.seed,
             self.nodes,
-            self.shards,
             self.callers,
             self.rate,
             self.routers

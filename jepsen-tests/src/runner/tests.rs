@@ -103,6 +103,8 @@ fn the_command_repeats_the_run() {
     ] {
         assert!(command.contains(part), "{part} in {command}");
     }
+    let small = plan.starting_small().command();
+    assert!(small.contains(" --start-small ") && !small.contains("--shards"), "{small}");
 }
 
 /// A history that a set passes, then what `more` takes down.

@@ -135,7 +135,7 @@ async fn read(caller: &mut Caller, id: &str) -> bool {
 /// Makes the shard of `id` trim everything that the stalled watcher has yet to read.
 async fn overflow(caller: &mut Caller, id: &str) -> bool {
     let (path, document) = (format!("/v1/{FILLER}/{id}"), json!({"text": "x".repeat(CHANGES_BYTES_MAX / 8)}));
-    for _ in 0..6 {
+    for _ in 0..6 * caller.site.limit_factor {
         if caller.send(None, &[200, 201], |http| http.put(&path, &document)).await.is_err() {
             return false;
         }

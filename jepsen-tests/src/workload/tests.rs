@@ -30,6 +30,7 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
         watchers: Vec::new(),
         combined: combined::Shared::default(),
         has_timers: false,
+        limit_factor: 1,
         keys: vec!["k".to_owned()],
         callers: 1,
         seed: 1,

@@ -5,6 +5,7 @@
 mod forwarding;
 mod growing;
 mod long;
+mod small;
 mod tokens;
 mod transactions;
 mod unfilled;
