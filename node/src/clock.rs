@@ -48,6 +48,13 @@ pub(crate) fn thread_cpu_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
 }
 
+/// The time since the machine started, including suspends. macOS counts those in `CLOCK_MONOTONIC`.
+pub(crate) fn boot() -> Duration {
+    #[expect(clippy::expect_used, reason = "as in `Instant::now`: every supported kernel has this clock")]
+    let boot = BOOT_CLOCK.now().expect("read the boot clock");
+    boot.into()
+}
+
 /// Extends a retention period by the time recently skipped in steps and suspends. A write from just before one can still be
 /// retried just after it, so its deduplication record must not look old. Call this after [`now_ms`].
 pub fn extend_retention(retention: Duration) -> Duration {
@@ -82,9 +89,7 @@ struct Reading {
 
 impl Reading {
     fn now() -> Self {
-        #[expect(clippy::expect_used, reason = "as in `Instant::now`: every supported kernel has this clock")]
-        let boot = BOOT_CLOCK.now().expect("read the boot clock").into();
-        Self { boot, wall: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() }
+        Self { boot: boot(), wall: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() }
     }
 }
 
@@ -109,7 +114,8 @@ impl Clock {
 
     fn advance(&mut self, now: Reading) -> Duration {
         let elapsed = now.boot.saturating_sub(self.boot);
-        self.boot = now.boot;
+        // Simulated nodes share this state, but their boot clocks drift apart.
+        self.boot = self.boot.max(now.boot);
         if elapsed > GAP_MAX {
             self.skip(elapsed);
         }

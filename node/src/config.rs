@@ -144,6 +144,9 @@ pub struct RaftConfig {
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<100>))]
     pub down_after: Duration,
+    /// Whether this node serves reads under a lease, and promises leases to other nodes. Both rely on its clock's rate.
+    #[garde(skip)]
+    pub lease_reads: bool,
 }
 
 /// Bounds on what a node holds at once (I8).
@@ -234,6 +237,7 @@ impl Default for RaftConfig {
             election_timeout_max: Duration::from_millis(1000),
             suspect_after: Duration::from_secs(3),
             down_after: Duration::from_secs(60),
+            lease_reads: false,
         }
     }
 }

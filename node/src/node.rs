@@ -286,6 +286,10 @@ impl Node {
         {
             failures.push(error.to_string());
         }
+        // Only now: after a rollback, an older version would forget a promise.
+        if self.config.raft.lease_reads && self.registry.format() >= borough_proto::format::V4 {
+            self.groups.allow_leases();
+        }
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
     }
 

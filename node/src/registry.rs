@@ -122,6 +122,11 @@ impl Registry {
         })
     }
 
+    /// The format that a version must support to open the directory.
+    pub(crate) fn format(&self) -> u32 {
+        self.held.lock().values().filter_map(|held| held.needs_version_with_data_format).max().unwrap_or(1)
+    }
+
     pub fn standing(&self, replica: ReplicaId) -> Standing {
         match self.held.lock().get(&replica.get()) {
             None => Standing::New,

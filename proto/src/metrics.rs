@@ -95,6 +95,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_peer_silence_seconds" [peer] "Time for which a peer has not answered probes";
     Node Counter "borough_requests_total" [kind result] "Data requests answered";
     Node Histogram "borough_request_duration_seconds" [kind] "Time that a data request took on this node";
+    Node Counter "borough_linearizable_reads_total" [proof] "Linearizable reads of a shard, by how its leader knew that it leads: confirmation, vouch or lease";
     Node Counter "borough_data_faults_total" [] "Requests answered with a fault, including those that routers retry";
     Node Histogram "borough_reshard_switch_duration_seconds" [] "Time from sealing the shards of a split or merge until the new ones were complete";
     Node Counter "borough_data_forwarded_total" [] "Requests for a shard that was split or merged, answered by its successors";

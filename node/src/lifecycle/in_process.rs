@@ -32,7 +32,7 @@ use crate::node::Node;
 use crate::opening::Progress;
 use crate::rpc::admin;
 use crate::rpc::authorize::{Peer, Trust};
-use crate::rpc::data::DataService;
+use crate::rpc::data::{DataService, vouch};
 
 /// Connections that wait to be accepted (I8).
 const BACKLOG: usize = 4096;
@@ -150,6 +150,12 @@ impl LocalNode for InProcess {
 
     fn read(&self, request: wire::DataRequest) -> BoxFuture<'_, Result<wire::DataReply, CallError>> {
         Box::pin(self.serve_read(request))
+    }
+
+    fn vouch(&self, request: &mut wire::DataRequest) {
+        if let Some(open) = self.running() {
+            vouch::attach(&open.node, request);
+        }
     }
 
     fn shed_percent(&self) -> u32 {

@@ -4,7 +4,8 @@
 //! read arrived. Each voter reports whether its vote is still for this leader (`Group::holds`). If a quorum
 //! says so after the read arrived, no later leader can have been elected by then, because it would need the
 //! vote of one of them. This is Raft's read index (Ongaro's dissertation, 6.4) without heartbeats. Votes are
-//! read directly from the log, so the Raft task is not involved on either node. No clock is trusted.
+//! read directly from the log, so the Raft task is not involved on either node. No clock is trusted, unless a
+//! round also asks for the promises that make a lease.
 //!
 //! Messages are the main cost. Reads of one group therefore share a *round*, and rounds share a message. At
 //! most one message is in flight to each node, unless its link is slow. The nearest node is asked for as long as
@@ -12,22 +13,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use borough_proto::exchange::turn::others_first;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
+use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use wire::raft_frame::Body;
 
+use super::lease::PROMISE_MS;
 use super::peers::Peers;
 
 /// The timeout for a reply, plus two round trips on a slow link. A live node replies sooner even when busy. After it, other voters are asked.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a node that did not reply is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(1);
+
+/// How a leader knew that it could serve a linearizable read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    Confirmation,
+    Vouch,
+    Lease,
+}
 
 /// A replica's claim to lead a group in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +81,8 @@ pub struct Round {
     electorate: Electorate,
     /// Checks that the leader's own vote and the set of voters are unchanged.
     leader_unchanged: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Called when a quorum has promised. `None` if the round asks for no promises.
+    on_promised: Option<Box<dyn Fn() + Send + Sync>>,
     state: Mutex<State>,
 }
 
@@ -78,6 +92,7 @@ struct State {
     /// Whether the round has been sent. Reads that arrive later need the next round.
     sent: bool,
     confirmed_by: Vec<ReplicaId>,
+    promised_by: Vec<ReplicaId>,
     /// How many voters from the start of `others` have been asked.
     asked: usize,
     /// How many of those have not replied yet.
@@ -93,7 +108,33 @@ impl Round {
         electorate: Electorate,
         leader_unchanged: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        Self { leadership, electorate, leader_unchanged: Box::new(leader_unchanged), state: Mutex::default() }
+        let leader_unchanged = Box::new(leader_unchanged);
+        Self { leadership, electorate, leader_unchanged, on_promised: None, state: Mutex::default() }
+    }
+
+    /// Also asks the voters for promises, and calls `on_promised` if a quorum makes them.
+    pub(super) fn asking_for_promises(self, on_promised: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { on_promised: Some(Box::new(on_promised)), ..self }
+    }
+
+    /// Records a voter's promise.
+    fn promised(&self, voter: ReplicaId) {
+        let Some(on_promised) = &self.on_promised else { return };
+        let mut state = self.state.lock();
+        state.promised_by.push(voter);
+        if self.is_quorum(&state.promised_by) {
+            on_promised();
+        }
+    }
+
+    fn claim(&self, voter: ReplicaId) -> wire::Leadership {
+        wire::Leadership {
+            group: self.leadership.group.get(),
+            leader: self.leadership.replica.get(),
+            term: self.leadership.term,
+            voter: voter.get(),
+            promise_ms: if self.on_promised.is_some() { PROMISE_MS } else { 0 },
+        }
     }
 
     /// Returns a receiver for this round's outcome, or `None` if the round has already been sent.
@@ -138,7 +179,7 @@ impl Round {
             if holds {
                 state.confirmed_by.push(voter);
             }
-            if !self.has_quorum(&state) {
+            if !self.is_quorum(&state.confirmed_by) {
                 let next = if holds { None } else { self.ask_another(&mut state) };
                 if next.is_some() || state.pending > 0 {
                     return next;
@@ -150,14 +191,15 @@ impl Round {
         None
     }
 
-    fn has_quorum(&self, state: &State) -> bool {
+    /// Whether `others` and the leader are a quorum.
+    fn is_quorum(&self, others: &[ReplicaId]) -> bool {
         let own = self.leadership.replica;
-        self.electorate.is_quorum(|voter| voter == own || state.confirmed_by.contains(&voter))
+        self.electorate.is_quorum(|voter| voter == own || others.contains(&voter))
     }
 
     fn end(&self, state: &mut State) -> (bool, Vec<oneshot::Sender<bool>>) {
         (state.ended, state.sent) = (true, true);
-        (self.has_quorum(state), std::mem::take(&mut state.waiting))
+        (self.is_quorum(&state.confirmed_by), std::mem::take(&mut state.waiting))
     }
 
     fn notify(&self, quorum: bool, waiting: Vec<oneshot::Sender<bool>>) {
@@ -176,6 +218,9 @@ pub struct Confirmer {
     /// Ordered by node id, for determinism.
     queues: Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>,
     tasks: TaskTracker,
+    leases: AtomicBool,
+    /// Reads served, in the order of [`Proof`].
+    reads: [Counter; 3],
 }
 
 /// The confirmation requests for one node.
@@ -196,7 +241,23 @@ struct Queue {
 impl Confirmer {
     /// Creates a confirmer that spawns its tasks on `tasks`.
     pub fn new(peers: Arc<Peers>, tasks: TaskTracker) -> Arc<Self> {
-        Arc::new(Self { peers, queues: Mutex::default(), tasks })
+        let reads = ["confirmation", "vouch", "lease"]
+            .map(|proof| metrics::counter!("borough_linearizable_reads_total", "proof" => proof));
+        Arc::new(Self { peers, queues: Mutex::default(), tasks, leases: AtomicBool::new(false), reads })
+    }
+
+    pub(super) fn allow_leases(&self) {
+        self.leases.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn allows_leases(&self) -> bool {
+        self.leases.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count(&self, proof: Proof, reads: usize) {
+        if let Some(counter) = self.reads.get(proof as usize) {
+            counter.increment(reads as u64);
+        }
     }
 
     fn queue(&self, node: NodeId) -> Arc<PeerQueue> {
@@ -275,19 +336,25 @@ impl Confirmer {
 
     /// Sends one message, and records its reply in each round.
     async fn send(self: &Arc<Self>, peer: &PeerQueue, batch: Vec<(Arc<Round>, ReplicaId)>) {
-        let leaderships = batch.iter().map(|(round, voter)| claim(round.leadership, *voter)).collect();
+        let leaderships = batch.iter().map(|(round, voter)| round.claim(*voter)).collect();
         let confirm = Body::Confirm(wire::ConfirmRequest { leaderships });
         let frame = wire::RaftFrame { body: Some(confirm), ..Default::default() };
         let timeout = REPLY_TIMEOUT + self.peers.round_trips.to(peer.node) * 2;
         let answer = self.peers.call(peer.node, frame, Instant::now() + timeout).await;
-        let holds = match answer.map(|frame| frame.body) {
-            Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply.holds),
+        let reply = match answer.map(|frame| frame.body) {
+            Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply),
             // An older node refuses the request.
             Ok(_) | Err(_) => None,
         };
-        match holds {
-            Some(holds) => {
+        match reply {
+            Some(wire::ConfirmReply { holds, promised }) => {
                 peer.state.lock().avoided_until = None;
+                // First, so that the reads which follow the waiting ones find the lease.
+                for ((round, voter), promised) in batch.iter().zip(promised) {
+                    if promised {
+                        round.promised(*voter);
+                    }
+                }
                 for ((round, voter), holds) in batch.into_iter().zip(holds) {
                     self.record_reply(round, voter, holds);
                 }
@@ -310,15 +377,6 @@ impl Confirmer {
         if let Some((node, next)) = round.answered(voter, holds) {
             self.ask(node, round, next);
         }
-    }
-}
-
-fn claim(leadership: Leadership, voter: ReplicaId) -> wire::Leadership {
-    wire::Leadership {
-        group: leadership.group.get(),
-        leader: leadership.replica.get(),
-        term: leadership.term,
-        voter: voter.get(),
     }
 }
 

@@ -25,11 +25,13 @@ mod health;
 mod members;
 mod messages;
 mod reads;
+mod shortcuts;
 
 pub(crate) use members::Wait;
 pub use members::{CATCHING_UP, CAUGHT_UP_LAG_MAX};
 #[cfg(test)]
 pub(super) use reads::holds;
+pub(crate) use shortcuts::Shortcuts;
 
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 

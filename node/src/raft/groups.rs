@@ -298,12 +298,22 @@ impl Groups {
         Ok(Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer))))
     }
 
-    /// For each claim, whether the named voter runs here and its current vote is for that leader.
+    /// For each claim, whether the named voter runs here and its current vote is for that leader, and whether it
+    /// promises to keep that vote for a while.
     pub fn confirm(&self, request: &wire::ConfirmRequest) -> wire::ConfirmReply {
-        let asked = request.leaderships.iter().map(|leadership| {
-            self.voter(ReplicaId(leadership.voter)).is_some_and(|group| group.holds(leadership))
-        });
-        wire::ConfirmReply { holds: asked.collect() }
+        let ask = |question: fn(&Group, &wire::Leadership) -> bool| -> Vec<bool> {
+            let answer = |claim: &wire::Leadership| {
+                self.voter(ReplicaId(claim.voter)).is_some_and(|group| question(&group, claim))
+            };
+            request.leaderships.iter().map(answer).collect()
+        };
+        let promised = if self.confirmer.allows_leases() { ask(Group::promise) } else { Vec::new() };
+        wire::ConfirmReply { holds: ask(Group::holds), promised }
+    }
+
+    /// From now on the replicas ask for leases as leaders, and promise them as voters.
+    pub(crate) fn allow_leases(&self) {
+        self.confirmer.allow_leases();
     }
 
     fn change(&self, change: impl FnOnce(&mut Running)) {

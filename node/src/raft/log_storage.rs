@@ -184,8 +184,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             voted_for: vote.leader_id.voted_for,
             committed: vote.committed,
         };
+        // Raft neither grants a vote nor counts its own before this returns (I19).
+        self.state.promise.before_vote(record).await;
         self.log.save_vote(record, done);
-        outcome.await
+        outcome.await?;
+        self.state.promise.after_vote(record);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

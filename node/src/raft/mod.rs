@@ -6,7 +6,7 @@
 //! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones. `notices` saves some.
 //! - `round_trips` measures the links, and `pipeline` overlaps appends on slow ones.
 //! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
-//!   for reads.
+//!   for reads. `lease` lets one such proof last for a while.
 
 pub mod barrier;
 mod check_quorum;
@@ -17,6 +17,7 @@ mod drains;
 pub mod group;
 pub mod groups;
 mod invariants;
+mod lease;
 pub mod log_storage;
 pub mod network;
 mod notices;
@@ -36,8 +37,8 @@ mod validate;
 
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::{Hashing, Scrub};
-pub(crate) use group::Wait;
 pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, ReadError};
+pub(crate) use group::{Shortcuts, Wait};
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};
 pub use reserve::has_reserve;

@@ -37,6 +37,7 @@ use super::types::{
     vote_to_wire,
 };
 use super::validate;
+use crate::fault::defect::{self, Defect};
 
 /// The delay between attempts to send a snapshot.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
@@ -439,6 +440,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // This message releases the voters from their promises (I19). The lease ends here and not in
+        // `Group::transfer_leader`, because Raft transfers by itself when a leader is removed.
+        if !defect::has(Defect::TransferWithLease) {
+            self.state.lease.give_up(req.from_leader().leader_id.term);
+        }
         let request = wire::TransferRequest {
             from: Some(vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),

@@ -27,6 +27,7 @@ use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
 use super::invariants::Invariants;
+use super::lease::{Lease, Promise};
 use super::notices::Notices;
 use super::timeline::{Stage, Timeline};
 use super::types::{
@@ -149,6 +150,8 @@ pub struct ReplicaState {
     /// leader.
     pub deaf: watch::Sender<bool>,
     pub(super) notices: Notices,
+    pub(super) promise: Promise,
+    pub(super) lease: Lease,
     /// Notified when the log gets new entries.
     pub(super) appended: tokio::sync::Notify,
     pub timeline: Timeline,
@@ -201,6 +204,7 @@ impl ReplicaState {
             let detail = format!("engine is at index {applied}, but the log was purged through {purged}");
             return Err(StoreError::Damaged { space: id.to_string(), detail });
         }
+        let promise = Promise::new(id, log.vote());
         Ok(Arc::new(Self {
             id,
             group,
@@ -225,6 +229,8 @@ impl ReplicaState {
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
             notices: Notices::default(),
+            promise,
+            lease: Lease::default(),
             appended: tokio::sync::Notify::new(),
             timeline: Timeline::default(),
             damage,

@@ -142,7 +142,7 @@ impl<'a> Forward<'a> {
             })
             .await);
         }
-        let request = |keys| Op::Read(wire::Read { keys, freshness: None, for_claim: false });
+        let request = |keys| Op::Read(wire::Read { keys, freshness: None, for_claim: read.for_claim });
         let items = |answer| if let Answer::Read(reply) = answer { Ok(reply.items) } else { Err(mismatch()) };
         Ok(wire::ReadReply { items: self.scatter(&read.keys, |key| hash_id(&key.id), request, items).await? })
     }

@@ -41,6 +41,11 @@ impl Peer {
         }
     }
 
+    /// A vouch is a reply to a confirmation that nobody asked for, so it takes the right to send Raft's messages.
+    pub(super) fn may_vouch(&self) -> bool {
+        self.check("/borough.v1.Raft/Exchange").is_ok()
+    }
+
     fn check(&self, path: &str) -> Result<(), Status> {
         match &self.trust {
             Trust::Plain => Ok(()),
@@ -123,5 +128,19 @@ where
                 Err(status) => Ok(status.into_http()),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_nodes_certificate_may_vouch() {
+        let may_vouch = |trust| Peer { addr: SocketAddr::from(([127, 0, 0, 1], 1)), trust }.may_vouch();
+        let certified = |roles: &[Role]| Trust::Certified { subject: String::new(), roles: roles.to_vec() };
+        assert!(may_vouch(certified(&[Role::Router, Role::Node])));
+        assert!(!may_vouch(certified(&[Role::Router, Role::Client, Role::Admin])));
+        assert!(!may_vouch(Trust::Refused(String::new())));
     }
 }

@@ -16,7 +16,7 @@ use borough_proto::exchange::turn::others_first;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt as _};
 use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::Instant;
@@ -25,11 +25,12 @@ use wire::data_reply::Result as Answer;
 use wire::data_request::Op;
 use wire::{Fault, FaultCode};
 
+use super::authorize::Peer;
 use crate::clock::now_ms;
 use crate::fault::defect::{self, Defect};
 use crate::fault::reorder;
 use crate::node::Node;
-use crate::raft::ReadError;
+use crate::raft::{ReadError, Shortcuts};
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
 use crate::state::index::Selector;
 use crate::transactions::unreadable;
@@ -41,6 +42,7 @@ mod reshard;
 #[cfg(test)]
 mod tests;
 mod track;
+pub(crate) mod vouch;
 mod write;
 
 use read_batch::{Detached, ReadBatch};
@@ -118,7 +120,10 @@ impl wire::data_server::Data for DataService {
         &self,
         request: Request<Streaming<wire::DataRequests>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        Ok(Response::new(self.answer_stream(request.into_inner().boxed())))
+        let may_vouch = request.extensions().get::<Arc<Peer>>().is_none_or(|peer| peer.may_vouch());
+        let requests = request.into_inner();
+        let requests = if may_vouch { requests.boxed() } else { requests.map_ok(vouch::discard).boxed() };
+        Ok(Response::new(self.answer_stream(requests)))
     }
 }
 
@@ -436,17 +441,18 @@ async fn serve_here(
         Err(refused) => return *refused,
     };
     let known = |collection: u32| knows(map, collection);
+    let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
-                serve_read(map, &shard, read, deadline).await
+                serve_read(map, &shard, read, shortcuts, deadline).await
             } else {
                 Err(unknown_collection())
             }
         }
         Some(Op::Scan(scan)) => {
             if known(scan.collection) {
-                Box::pin(serve_scan(map, &shard, scan, deadline)).await
+                Box::pin(serve_scan(map, &shard, scan, shortcuts, deadline)).await
             } else {
                 Err(unknown_collection())
             }
@@ -464,7 +470,7 @@ async fn serve_here(
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
         }
         Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
-            Box::pin(serve_index_scan(node, map, &shard, scan, deadline)).await
+            Box::pin(serve_index_scan(node, map, &shard, scan, shortcuts, deadline)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
         Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, call, deadline)).await,
@@ -510,19 +516,38 @@ fn read_fault(error: ReadError) -> Fault {
     }
 }
 
+fn is_linearizable(freshness: Option<wire::Freshness>) -> bool {
+    freshness.is_none_or(|wanted| wanted.max_stale_ms.is_none() && wanted.min_index.is_none())
+}
+
+/// Whether a wrong clock could do no more harm than one stale reply. A stale claim could duplicate a unique value for
+/// good (I19).
+fn allows_lease(op: Option<&Op>) -> bool {
+    match op {
+        Some(Op::Read(read)) => !read.for_claim || defect::has(Defect::LeaseForClaims),
+        Some(Op::Scan(scan)) => !scan.no_lease,
+        Some(Op::IndexScan(_)) => true,
+        Some(Op::Write(_) | Op::Steps(_) | Op::Subscription(_)) | None => false,
+    }
+}
+
 /// Waits until this replica may serve a read with that freshness. Returns what the read itself waits for.
 async fn barrier(
     map: &ClusterMap,
     shard: &Shard,
     freshness: Option<wire::Freshness>,
+    shortcuts: Shortcuts<'_>,
     deadline: Instant,
 ) -> Result<Wait, Fault> {
     let not_fresh = |detail: String| Fault::new(FaultCode::NotFresh, detail);
-    let freshness = freshness.unwrap_or_default();
-    if freshness.max_stale_ms.is_none() && freshness.min_index.is_none() {
-        with_deadline(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
+    if is_linearizable(freshness) {
+        if !shard.group.leads_by(shortcuts) {
+            with_deadline(deadline, shard.group.read_index()).await?.map_err(read_fault)?;
+            shard.group.count_confirmed(1);
+        }
         return Ok(Wait::ForOutcomes(Clock::Leader));
     }
+    let freshness = freshness.unwrap_or_default();
     shard.group.expect_reads(Duration::ZERO);
     // Any age needs no freshness bound, which a restart loses. A new replica would answer as if its shard were empty.
     let state = &shard.group.state;
@@ -577,9 +602,10 @@ async fn serve_read(
     map: &ClusterMap,
     shard: &Shard,
     read: wire::Read,
+    shortcuts: Shortcuts<'_>,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(map, shard, read.freshness, deadline).await?;
+    let wait = barrier(map, shard, read.freshness, shortcuts, deadline).await?;
     let reading = shard.read_with(&read.keys, read_time(shard), wait);
     let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
     Ok((Answer::Read(wire::ReadReply { items }), index))
@@ -589,9 +615,10 @@ async fn serve_scan(
     map: &ClusterMap,
     shard: &Shard,
     scan: wire::Scan,
+    shortcuts: Shortcuts<'_>,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(map, shard, scan.freshness, deadline).await?;
+    let wait = barrier(map, shard, scan.freshness, shortcuts, deadline).await?;
     let scanning = shard.scan_with(scan, read_time(shard), wait);
     let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
     Ok((Answer::Scan(wire::ScanReply { items, more }), index))
@@ -602,6 +629,7 @@ async fn serve_index_scan(
     map: &ClusterMap,
     shard: &Shard,
     mut scan: wire::IndexScan,
+    shortcuts: Shortcuts<'_>,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     // The caller does not see these options in its map, and has planned the wrong range.
@@ -621,7 +649,7 @@ async fn serve_index_scan(
             .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
         None if scan.index != 0 && !scan.count => Selector::of_range(scan),
         None => {
-            let wait = barrier(map, shard, freshness, deadline).await?;
+            let wait = barrier(map, shard, freshness, shortcuts, deadline).await?;
             let counting = shard.index_scan_with(&scan, read_time(shard), wait);
             let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
             return Ok((Answer::IndexScan(reply), index));
@@ -629,9 +657,9 @@ async fn serve_index_scan(
     };
     let selector = Arc::new(selector);
     // Together, so that their confirmations share a message.
-    let members = async { Ok(merge::members(node, map, &selector, others, deadline).await) };
+    let members = async { Ok(merge::members(node, map, &selector, others, shortcuts, deadline).await) };
     let (wait, members) =
-        futures::future::try_join(barrier(map, shard, freshness, deadline), members).await?;
+        futures::future::try_join(barrier(map, shard, freshness, shortcuts, deadline), members).await?;
     let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
     let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
     Ok((Answer::IndexScan(reply), index))

@@ -47,6 +47,10 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Serves a read, a scan or an index scan in the task that polls the result. Dropping that gives the request up.
     fn read(&self, request: wire::DataRequest) -> BoxFuture<'_, Result<wire::DataReply, CallError>>;
 
+    /// If `request` is a linearizable read for another node, adds what this node's replicas have voted for. That counts
+    /// as their confirmation of the leader, so it must be looked up anew for each attempt.
+    fn vouch(&self, request: &mut wire::DataRequest);
+
     /// The percentage of new requests that it wants refused.
     fn shed_percent(&self) -> u32;
 }

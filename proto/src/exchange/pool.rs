@@ -333,7 +333,10 @@ impl Pool {
         let (reads, writes) =
             (matches!(request.op, Some(Op::Read(_))), matches!(request.op, Some(Op::Write(_))));
         let result = match way {
-            Way::Stream(mux) => mux.call(request, deadline).await,
+            Way::Stream(mux) => {
+                self.vouch(&mut request);
+                mux.call(request, deadline).await
+            }
             Way::Local(local) => tokio::time::timeout_at(deadline, local.read(request))
                 .await
                 .unwrap_or(Err(CallError::TimedOut { sent: true })),
@@ -351,6 +354,13 @@ impl Pool {
             span.0.error = fault_of(&result).map(str::to_owned);
         }
         result
+    }
+
+    /// Lets the node in this process vouch for the leader that a read is about to be sent to.
+    fn vouch(&self, request: &mut wire::DataRequest) {
+        if let Some(local) = self.local() {
+            local.vouch(request);
+        }
     }
 
     /// How long to wait for `node`: `attempt`, or longer if it serves a queue slowly. Sending a queued call again
@@ -373,6 +383,7 @@ impl Pool {
                 local.push((name, reader.read(request)));
                 continue;
             }
+            self.vouch(&mut request);
             match by_node.iter_mut().find(|(known, _)| *known == node) {
                 Some((_, requests)) => requests.push((name, request)),
                 None => by_node.push((node, vec![(name, request)])),

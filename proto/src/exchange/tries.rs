@@ -146,6 +146,7 @@ impl<'a> Tries<'a> {
             op: Some(op()),
             unreachable,
             trace: bytes::Bytes::new(),
+            vouches: Vec::new(),
         };
         match self.attempts {
             0 => self.forwarder.retries.budget.deposit(),

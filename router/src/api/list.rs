@@ -104,6 +104,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
         limit_bytes: PAGE_BYTES_MAX,
         freshness: call.freshness(shard),
         hashes: None,
+        no_lease: false,
     };
     let gathered = call.gathered();
     let answer = scan_into(&gathered, call, shard, scan).await?;

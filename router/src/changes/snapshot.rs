@@ -63,6 +63,8 @@ impl Feed {
             hashes: Some(wire::HashRange { first: place.hash.max(range.first), ..range }),
             limit,
             limit_bytes,
+            // A change that a stale page missed would never follow.
+            no_lease: true,
             ..Default::default()
         };
         let page = nodes.scan(ShardId(shard.id), scan, deadline).await?.body;

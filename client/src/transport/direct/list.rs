@@ -107,6 +107,7 @@ impl Way<'_> {
             limit_bytes: limits::PAGE_BYTES_MAX,
             freshness: None,
             hashes: None,
+            no_lease: false,
         };
         let reply = self.scan(self.shard(id)?, scan).await?.body;
         let next = reply.items.last().filter(|_| reply.more).map(|last| last_seen(last).encode());

@@ -37,9 +37,9 @@ fn frames() -> wire::RaftFrames {
         Body::ReadIndexReply(wire::ReadIndexReply { index: Some(9), age_ms: 3 }),
         Body::Refused("no such replica".to_owned()),
         Body::Confirm(wire::ConfirmRequest {
-            leaderships: vec![wire::Leadership { group: 2, leader: 11, term: 5, voter: 12 }],
+            leaderships: vec![wire::Leadership { group: 2, leader: 11, term: 5, voter: 12, promise_ms: 0 }],
         }),
-        Body::ConfirmReply(wire::ConfirmReply { holds: vec![true, false] }),
+        Body::ConfirmReply(wire::ConfirmReply { holds: vec![true, false], promised: Vec::new() }),
     ];
     let frame = |(call, body)| wire::RaftFrame { call, group: 2, from: 11, to: 12, body: Some(body) };
     wire::RaftFrames { frames: (1..).zip(bodies).map(frame).collect() }

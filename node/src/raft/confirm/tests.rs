@@ -98,6 +98,23 @@ fn the_leaders_own_vote_counts_too() {
 }
 
 #[test]
+fn a_lease_needs_the_promises_of_a_quorum_of_each_set() {
+    assert_eq!(round(&[&[1, 2, 3]], true).claim(ReplicaId(2)).promise_ms, 0);
+    let leased = Arc::new(AtomicBool::new(false));
+    let on_promised = Arc::clone(&leased);
+    let changing = round(&[&[1, 2, 3], &[1, 4, 5]], true)
+        .asking_for_promises(move || on_promised.store(true, Ordering::Relaxed));
+    assert_eq!(changing.claim(ReplicaId(2)).promise_ms, PROMISE_MS);
+    begin(&changing);
+    // It confirms, but has leases turned off.
+    answer(&changing, 4, true);
+    for (voter, expected) in [(2, false), (3, false), (5, true)] {
+        changing.promised(ReplicaId(voter));
+        assert_eq!(leased.load(Ordering::Relaxed), expected, "after r{voter}");
+    }
+}
+
+#[test]
 fn a_read_cannot_join_a_round_that_was_sent() {
     let sent = round(&[&[1, 2, 3]], true);
     let mut before = sent.join().unwrap();

@@ -71,6 +71,9 @@ impl Group {
             // The follower will wait until it has applied the index.
             self.state.notices.release();
         }
+        if let Some(term) = transferred_term(&body) {
+            self.state.promise.release(term);
+        }
         match body {
             Body::Vote(request) => {
                 let voting = self.contact.asked();
@@ -179,6 +182,16 @@ impl Group {
             // Every node acts on the catalog.
             notice_may_wait: self.group.shard().is_some() && self.state.notices.may_wait(),
         })
+    }
+}
+
+/// The term whose leader is transferring its leadership, if the message proves that.
+fn transferred_term(body: &Body) -> Option<u64> {
+    match body {
+        Body::Transfer(request) => Some(request.from?.term),
+        // The successor campaigns in the next term.
+        Body::Vote(request) if request.transfer => request.vote?.term.checked_sub(1),
+        _ => None,
     }
 }
 

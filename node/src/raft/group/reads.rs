@@ -6,24 +6,26 @@ use std::time::Duration;
 use borough_proto::{GroupId, ReplicaId, wire};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Instant as _, ReadPolicy, ServerState};
+use openraft::{Instant as _, RaftMetrics, ReadPolicy, ServerState};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::raft_frame::Body;
 
 use super::{Group, ReadError};
+use crate::clock;
 use crate::fault::defect::{self, Defect};
 use crate::raft::confirm::{Electorate, Leadership, Round};
+use crate::raft::lease::Grant;
 use crate::raft::peers::STALL;
 use crate::raft::state_machine::ReplicaState;
-use crate::raft::types::{is_blank, parts};
+use crate::raft::types::{TypeConfig, is_blank, parts};
 
 /// How much of its unapplied log a new leader inspects for writes of earlier terms. Blank entries are tiny.
 const INSPECTED_BYTES_MAX: u64 = 4096;
 
 impl Group {
     /// Returns a locally applied index that includes every write acknowledged before the call. Concurrent
-    /// reads share one quorum confirmation. Works only on the leader.
+    /// reads share one quorum confirmation. Works only on the leader, and never relies on a lease.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -94,10 +96,8 @@ impl Group {
             })
     }
 
-    /// A new round of leadership confirmation; `None` unless this replica leads and has applied all earlier terms.
-    pub(super) fn new_round(&self) -> Option<Round> {
-        let watched = self.raft.metrics();
-        let metrics = watched.borrow_watched();
+    /// The claim to prove for a read; `None` unless this replica leads and has applied all earlier terms.
+    pub(super) fn leadership(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<Leadership> {
         let leads =
             metrics.state == ServerState::Leader && metrics.current_leader == Some(self.replica.get());
         if !leads
@@ -105,7 +105,14 @@ impl Group {
         {
             return None;
         }
-        let leadership = Leadership { group: self.group, replica: self.replica, term: metrics.current_term };
+        Some(Leadership { group: self.group, replica: self.replica, term: metrics.current_term })
+    }
+
+    /// A new round of leadership confirmation, if there is a [`Self::leadership`] to confirm.
+    pub(super) fn new_round(&self) -> Option<Round> {
+        let watched = self.raft.metrics();
+        let metrics = watched.borrow_watched();
+        let leadership = self.leadership(&metrics)?;
         let asked = *metrics.membership_config.log_id();
         let membership = metrics.membership_config.membership();
         let configs = membership.get_joint_config().iter();
@@ -123,7 +130,14 @@ impl Group {
         let own = move || {
             holds(&state, leadership) && *watched.borrow_watched().membership_config.log_id() == asked
         };
-        Some(Round::new(leadership, Electorate { configs, others }, own))
+        let round = Round::new(leadership, Electorate { configs, others }, own);
+        // No caller reads from the meta group.
+        if !self.confirmer.allows_leases() || self.group.shard().is_none() {
+            return Some(round);
+        }
+        let (state, now) = (Arc::clone(&self.state), clock::boot());
+        let grant = Grant { term: leadership.term, membership: asked };
+        Some(round.asking_for_promises(move || state.lease.grant(grant, now)))
     }
 
     /// Whether this replica's current vote is for this leader and term. It promises nothing about later

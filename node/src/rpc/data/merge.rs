@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{admit, barrier, read_time, reshard};
 use crate::node::Node;
+use crate::raft::Shortcuts;
 use crate::shard::{Member, Shard};
 use crate::state::index::Selector;
 
@@ -26,13 +27,14 @@ pub(super) async fn members(
     map: &ClusterMap,
     selector: &Selector,
     others: Vec<wire::OtherShard>,
+    shortcuts: Shortcuts<'_>,
     deadline: Instant,
 ) -> Vec<Member> {
     let joining = FuturesUnordered::new();
     for other in others.into_iter().take(OTHERS_MAX) {
         if let Some(shard) = admitted(node, map, &other) {
             joining.push(async move {
-                let wait = barrier(map, &shard, other.freshness, deadline).await.ok()?;
+                let wait = barrier(map, &shard, other.freshness, shortcuts, deadline).await.ok()?;
                 let now_ms = read_time(&shard);
                 shard.into_member(selector, now_ms, wait).await
             });

@@ -3,7 +3,8 @@
 //! The reads share one map lookup, one timer for the nearest deadline, and one leadership confirmation per group,
 //! which starts after all of them have arrived. Once a group is confirmed, its reads are served from the cache or
 //! the engine without waiting for other groups. That confirmation is the read barrier for hits and misses alike
-//! (I7). A read that has to wait for anything else is detached from the batch, and continues on its own.
+//! (I7). A read with a vouch or a lease needs no confirmation. One that has to wait for anything else is detached
+//! from the batch, and continues on its own.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,11 +17,12 @@ use tokio::time::{Instant, Sleep};
 use wire::data_request::Op;
 
 use super::{
-    Completed, READY_MAX, Served, admit, deadline, knows, read_failed, read_fault, read_time, read_timed_out,
-    with_deadline,
+    Completed, READY_MAX, Served, admit, allows_lease, deadline, is_linearizable, knows, read_failed,
+    read_fault, read_time, read_timed_out, with_deadline,
 };
 use crate::fault::defect::{self, Defect};
 use crate::node::Node;
+use crate::raft::Shortcuts;
 use crate::shard::{Clock, ReadNow, Shard};
 
 /// The reads of a message that wait for their groups.
@@ -38,10 +40,13 @@ struct PendingGroup<'a> {
     shard: Shard,
     id: u32,
     epoch: u64,
-    leads: oneshot::Receiver<bool>,
-    /// The result of the confirmation, once it has arrived.
-    confirmed: Option<bool>,
+    leads: Leads,
     reads: Vec<PendingRead<'a>>,
+}
+
+enum Leads {
+    Asked(oneshot::Receiver<bool>),
+    Known(bool),
 }
 
 struct PendingRead<'a> {
@@ -84,9 +89,7 @@ impl<'a> ReadBatch<'a> {
     /// Adds a request to the batch. Returns it instead if it is not a linearizable read, or would be refused.
     pub(super) fn take(&mut self, request: wire::DataRequest) -> Option<wire::DataRequest> {
         let Some(Op::Read(read)) = &request.op else { return Some(request) };
-        let allows_stale =
-            read.freshness.is_some_and(|wanted| wanted.max_stale_ms.is_some() || wanted.min_index.is_some());
-        if allows_stale
+        if !is_linearizable(read.freshness)
             || defect::has(Defect::ReadWithoutQuorum)
             || super::reshard::involves(&self.map, request.shard)
             || !read.keys.iter().all(|key| knows(&self.map, key.collection))
@@ -95,13 +98,25 @@ impl<'a> ReadBatch<'a> {
         }
         let Ok((shard, epoch)) = admit(self.node, &self.map, &request) else { return Some(request) };
         let Ok(permit) = self.node.requests.try_acquire() else { return Some(request) };
-        let pending = match self.groups.iter().position(|pending| pending.id == request.shard) {
+        let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
+        let (id, is_proven) = (request.shard, shard.group.leads_by(shortcuts));
+        // A shortcut proves nothing for the other reads, which may have begun later or allow no lease (I19).
+        let is_alike = |pending: &PendingGroup<'_>| {
+            pending.id == id
+                && (matches!(pending.leads, Leads::Known(_)) == is_proven || defect::has(Defect::ShareVouch))
+        };
+        let pending = match self.groups.iter().position(is_alike) {
             Some(index) => self.groups.get_mut(index),
-            None => shard.group.ask_whether_it_leads().map(|leads| {
-                let id = request.shard;
-                let pending = PendingGroup { shard, id, epoch, leads, confirmed: None, reads: Vec::new() };
-                self.groups.push_mut(pending)
-            }),
+            None => {
+                let leads = if is_proven {
+                    Some(Leads::Known(true))
+                } else {
+                    shard.group.ask_whether_it_leads().map(Leads::Asked)
+                };
+                leads.map(|leads| {
+                    self.groups.push_mut(PendingGroup { shard, id, epoch, leads, reads: Vec::new() })
+                })
+            }
         };
         let Some(pending) = pending else { return Some(request) };
         let deadline = deadline(&request, self.arrived);
@@ -122,12 +137,16 @@ impl<'a> ReadBatch<'a> {
         while ready.len() + detached.len() < READY_MAX
             && let Some(pending) = self.groups.get_mut(index)
         {
-            if pending.confirmed.is_none()
-                && let Poll::Ready(leads) = Pin::new(&mut pending.leads).poll(cx)
+            if let Leads::Asked(outcome) = &mut pending.leads
+                && let Poll::Ready(leads) = Pin::new(outcome).poll(cx)
             {
-                pending.confirmed = Some(leads.unwrap_or(false));
+                let leads = leads.unwrap_or(false);
+                if leads {
+                    pending.shard.group.count_confirmed(pending.reads.len());
+                }
+                pending.leads = Leads::Known(leads);
             }
-            let Some(confirmed) = pending.confirmed else {
+            let Leads::Known(confirmed) = pending.leads else {
                 index += 1;
                 continue;
             };
@@ -208,6 +227,7 @@ impl<'a> Detached<'a> {
             if matches!(next, Next::Barrier) {
                 let asking = shard.group.read_index_by_heartbeat();
                 with_deadline(deadline, asking).await?.map_err(read_fault)?;
+                shard.group.count_confirmed(1);
             }
             let read = async {
                 match next {

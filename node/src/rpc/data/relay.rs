@@ -13,7 +13,7 @@ use borough_proto::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::deadline;
+use super::{deadline, vouch};
 use crate::node::Node;
 use crate::raft::Group;
 
@@ -76,6 +76,7 @@ impl Relay {
     ) -> Result<wire::DataReply, Fault> {
         self.update_addresses(node);
         request.unreachable.clear();
+        vouch::attach(node, &mut request);
         let (call, writes) = (request.call, matches!(request.op, Some(Op::Write(_) | Op::Subscription(_))));
         let deadline = deadline(&request, Instant::now());
         let result = tokio::select! {

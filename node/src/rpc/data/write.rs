@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::control::meta_leader;
 use crate::node::Node;
+use crate::raft::Shortcuts;
 use crate::shard::Shard;
 use crate::state;
 use crate::subscriptions::Subscription;
@@ -65,7 +66,7 @@ pub(super) async fn serve_subscription(
 ) -> Result<(Answer, u64), Fault> {
     // A leader without a quorum must not attract pulls, or report that no dead letters are left.
     if matches!(call.call, Some(Call::Peek(_) | Call::Redrive(_))) {
-        super::barrier(&node.map.get(), &shard, None, deadline).await?;
+        super::barrier(&node.map.get(), &shard, None, Shortcuts::NONE, deadline).await?;
     }
     let leader = &Leader::new(node, shard)?;
     let id = call.subscription;

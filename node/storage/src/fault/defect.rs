@@ -98,6 +98,22 @@ pub enum Defect {
     BuildSkipsGlobalRows,
     /// Cached global rows are not dropped when they change (I7).
     StaleGlobalRows,
+    /// A voter votes while its promise to the leader lasts (I19).
+    BreakPromise,
+    /// A lease lasts longer than the promises (I19).
+    LongLease,
+    /// A replica votes as soon as it has opened (I19).
+    ForgetPromise,
+    /// A leader keeps its lease while it transfers its leadership (I19).
+    TransferWithLease,
+    /// A lease serves the reads that decide who owns a unique value (I19).
+    LeaseForClaims,
+    /// A vouch counts although it names another leader or term (I19).
+    TrustAnyVouch,
+    /// One vouch is enough, however many voters there are (I19).
+    VouchIsQuorum,
+    /// A vouch also counts for the other reads of its message (I19).
+    ShareVouch,
 }
 
 #[cfg(feature = "defects")]
@@ -153,6 +169,14 @@ mod chosen {
         ("read-past-global-row", Defect::ReadPastGlobalRow),
         ("build-skips-global-rows", Defect::BuildSkipsGlobalRows),
         ("stale-global-rows", Defect::StaleGlobalRows),
+        ("break-promise", Defect::BreakPromise),
+        ("long-lease", Defect::LongLease),
+        ("forget-promise", Defect::ForgetPromise),
+        ("transfer-with-lease", Defect::TransferWithLease),
+        ("lease-for-claims", Defect::LeaseForClaims),
+        ("trust-any-vouch", Defect::TrustAnyVouch),
+        ("vouch-is-quorum", Defect::VouchIsQuorum),
+        ("share-vouch", Defect::ShareVouch),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {
