@@ -27,7 +27,7 @@ mod router;
 pub use borough_launch::local_cluster::Identity;
 pub use member::{Excuse, Member, REFUSED};
 pub use node::Node;
-pub use options::{Options, Preload};
+pub use options::{LEASE_READS, Options, Preload};
 pub use router::Router;
 
 /// From the start of a process to its ports being bound.

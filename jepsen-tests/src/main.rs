@@ -61,6 +61,9 @@ struct Common {
     /// Create the cluster with --start-small: one shard, which splits when nodes outnumber the replicas
     #[arg(long)]
     start_small: bool,
+    /// Turn `raft.lease-reads` on. `clock-drift` then stays within what leases allow
+    #[arg(long)]
+    lease_reads: bool,
     /// Call through the client crate instead of REST
     #[arg(long)]
     client: bool,
@@ -165,6 +168,7 @@ impl Common {
         Plan {
             artefacts: self.artefacts.clone(),
             engine: self.engine,
+            lease_reads: self.lease_reads,
             other_binary: self.other_binary.clone(),
             defect: self.defect.clone(),
             through: self.through(),

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::checker::{self, epoch};
-use crate::cluster::{Cluster, Options, Preload};
+use crate::cluster::{Cluster, LEASE_READS, Options, Preload};
 use crate::nemesis::{Director, Nemesis, zones};
 use crate::prober::Prober;
 use crate::record::{
@@ -217,6 +217,9 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     let mut env = Vec::new();
     if let Some(engine) = plan.engine {
         env.push(("BOROUGH_ENGINE".to_owned(), engine.name().to_owned()));
+    }
+    if plan.lease_reads {
+        env.push((LEASE_READS.to_owned(), "true".to_owned()));
     }
     env.extend(plan.defect.iter().map(|defect| ("JEPSEN_DEFECT".to_owned(), defect.clone())));
     let reshapes = plan.workload == Workload::Combined;

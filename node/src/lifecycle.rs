@@ -105,7 +105,21 @@ pub async fn run_in(
     environment: Environment,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    Box::pin(run_node(config, environment, &Progress::default(), None, shutdown)).await
+    run_in_beside(config, environment, None, shutdown).await
+}
+
+/// [`run_in`], beside a caller that may reach the node through `local`.
+///
+/// # Errors
+/// As [`run`].
+#[doc(hidden)]
+pub async fn run_in_beside(
+    config: Config,
+    environment: Environment,
+    local: Option<&InProcess>,
+    shutdown: CancellationToken,
+) -> Result<(), RunError> {
+    Box::pin(run_node(config, environment, &Progress::default(), local, shutdown)).await
 }
 
 async fn run_node(

@@ -16,6 +16,8 @@ use crate::network::{self, HostId, TICK_NS, Weather};
 use crate::schedule::{Fault, Schedule, calm};
 use crate::{disk, system, trace, verdict};
 
+mod scenes;
+
 /// After the faults, everything must be whole again within this.
 const WHOLE_MAX_NS: u64 = 120_000_000_000;
 /// With one host out, the others must serve the callers within this.
@@ -44,6 +46,8 @@ pub struct Outcome {
     pub faults: usize,
     /// How long the cluster took to serve the callers with one host out.
     pub outage_ms: u64,
+    /// Takes of a scene that came to the situation which it is about.
+    pub shown: usize,
     /// A key was too hard to decide.
     pub undecided: bool,
     pub violations: Vec<String>,
@@ -60,27 +64,28 @@ struct Cluster {
     violations: Vec<String>,
     faults: usize,
     outage_ns: u64,
+    shown: usize,
 }
 
-/// Runs the schedule of `seed` with its files in the current directory; with `lies`, disks acknowledge what they have not written.
+/// Runs `schedule` with its files in the current directory; with `lies`, disks acknowledge what they have not written.
 ///
 /// # Errors
 /// When the machine does not let it.
-pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
+pub fn run(schedule: Schedule, lies: bool) -> anyhow::Result<Outcome> {
     blocking::run_inline_on_this_thread();
-    let schedule = Schedule::of(seed);
+    let (seed, is_scene) = (schedule.load.seed, schedule.scene.is_some());
     network::begin(seed ^ 1, schedule.distances_ms.clone(), calm());
     disk::begin(seed ^ 2, lies)?;
     let mut cluster = Cluster::new(schedule)?;
     cluster.live()?;
-    let Cluster { shared, mut violations, faults, outage_ns, hosts, clients, .. } = cluster;
+    let Cluster { shared, mut violations, faults, outage_ns, shown, hosts, clients, .. } = cluster;
     let calls = std::mem::take(&mut *shared.calls.lock());
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
     let transfers = calls.iter().filter(|call| call.f == "transfer" && call.end == Kind::Ok).count();
     let map = shared.finished.lock().clone().unwrap_or_default();
     let new_shards = map.shards().iter().filter(|shard| map.was_target(ShardId(shard.id))).count();
-    let (broken, undecided) = verdict::of_history(calls);
+    let (broken, undecided) = if is_scene { (Vec::new(), false) } else { verdict::of_history(calls) };
     violations.extend(broken);
     drop((hosts, clients));
     Ok(Outcome {
@@ -94,6 +99,7 @@ pub fn run(seed: u64, lies: bool) -> anyhow::Result<Outcome> {
         new_shards,
         faults,
         outage_ms: outage_ns / 1_000_000,
+        shown,
         undecided,
         violations,
     })
@@ -105,6 +111,7 @@ impl Cluster {
         for id in 1..=schedule.load.hosts {
             let config = config(id, &schedule);
             let mut host = Host::new(id, config, schedule.load.seed ^ id as u64)?;
+            host.vouches = schedule.load.vouches || schedule.scene.is_some();
             if id <= schedule.first_hosts {
                 host.start()?;
             }
@@ -124,6 +131,7 @@ impl Cluster {
             violations: Vec::new(),
             faults: 0,
             outage_ns: 0,
+            shown: 0,
         })
     }
 
@@ -133,6 +141,9 @@ impl Cluster {
         if !self.tick_until(CREATE_MAX_NS, |_| ready.ready.load(Ordering::Relaxed))? {
             self.violations.push("the cluster could not be made".to_owned());
             return Ok(());
+        }
+        if let Some(scene) = self.schedule.scene {
+            return self.play(scene);
         }
         let mut faults: VecDeque<_> = std::mem::take(&mut self.schedule.faults).into();
         let (begin, end) = (system::now_ns(), self.schedule.end_ns);
@@ -217,7 +228,7 @@ impl Cluster {
     fn tick(&mut self) -> anyhow::Result<()> {
         network::deliver();
         let until = system::now_ns() + TICK_NS;
-        self.clients.step(0, until);
+        self.clients.step(0, until, 0);
         let mut ended = Vec::new();
         for (&id, host) in &mut self.hosts {
             if !self.paused.contains_key(&id)
@@ -278,7 +289,8 @@ impl Cluster {
             | Fault::CutPowerInSync(id)
             | Fault::Stop(id)
             | Fault::Start(id)
-            | Fault::Disk(id, _) => {
+            | Fault::Disk(id, _)
+            | Fault::Drift(id, _) => {
                 if let Some(host) = self.hosts.get_mut(&id) {
                     to_host(host, &fault)?;
                 }
@@ -339,6 +351,7 @@ fn to_host(host: &mut Host, fault: &Fault) -> anyhow::Result<()> {
         Fault::CutPowerInSync(_) => disk::cut_at_next_sync(&host.root(), true),
         Fault::Start(_) if !host.is_running() && !host.is_removed() => host.start()?,
         Fault::Disk(_, most) => host.disk_ms.store(most, Ordering::Relaxed),
+        Fault::Drift(_, drift) => host.drift = drift,
         Fault::Stop(_) => {
             if let Process::Running(running) = &host.process {
                 running.stop.cancel();
@@ -361,6 +374,12 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
     config.log.cache_bytes = 64 << 10;
     config.raft.down_after = Duration::from_millis(schedule.down_after_ms);
     config.raft.suspect_after = Duration::from_secs(2);
+    config.raft.lease_reads = schedule.lease_reads;
+    if schedule.scene.is_some() {
+        config.raft.heartbeat = Duration::from_millis(20);
+        config.raft.election_timeout_min = Duration::from_millis(90);
+        config.raft.election_timeout_max = Duration::from_millis(100);
+    }
     config.placement.settle = Duration::from_secs(2);
     config.placement.keep_replaced = Duration::from_millis(schedule.keep_replaced_ms);
     config.limits.disk_free_bytes_min = 0;

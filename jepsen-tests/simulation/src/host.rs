@@ -1,7 +1,7 @@
 //! A host: its files and engine, which last, and the process that runs on it, a whole node in a runtime of its own.
 //!
 //! A runtime for each process is what makes a kill a kill: it is dropped with all tasks as they stand. Its clock is
-//! tokio's paused one, which each step takes one tick further.
+//! tokio's paused one, which each step takes one tick further, unless it drifts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use borough_node::environment::{Accepted, Environment};
 use borough_node::store::{Engine, MemoryEngine};
 use borough_node::wal::Driver;
-use borough_node::{Config, run_in};
+use borough_node::{Config, run_in_beside};
 use borough_proto::exchange::channel::ByteStream;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -23,11 +23,14 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::network::{self, Arrived, HostId, SimulatedNetwork};
-use crate::{disk, system};
+use crate::network::{self, Arrived, HostId, SimulatedNetwork, TICK_NS};
+use crate::{disk, system, vouchers};
 
 /// A step that is longer is a process that stood still: its timers fall due all at once.
 const STOOD_STILL: Duration = Duration::from_millis(5);
+/// The drift of a clock that stands still, as in a frozen virtual machine. Its process does too.
+pub const FROZEN: i64 = -1000;
+const TICK: i64 = TICK_NS as i64;
 
 /// A runtime whose clock goes where it is told to.
 pub struct Steps {
@@ -47,9 +50,11 @@ impl Steps {
         self.runtime.spawn(work)
     }
 
-    /// Runs as `host` until the simulated time is `until_ns`.
-    pub fn step(&self, host: HostId, until_ns: u64) {
+    /// Runs as `host` until the simulated time is `until_ns`, with clocks that are `skew_ns` ahead.
+    pub fn step(&self, host: HostId, until_ns: u64, skew_ns: i64) {
         network::run_as(host);
+        system::set_skew_ns(skew_ns);
+        let until_ns = until_ns.saturating_add_signed(skew_ns);
         let due = self.base + Duration::from_nanos(until_ns.saturating_sub(self.begun_ns));
         self.runtime.block_on(async {
             let behind = due - Instant::now();
@@ -58,6 +63,7 @@ impl Steps {
             }
             tokio::time::sleep_until(due).await;
         });
+        system::set_skew_ns(0);
     }
 }
 
@@ -73,6 +79,8 @@ pub struct Running {
     /// Why its log failed.
     fatal: Arc<Mutex<Option<String>>>,
     pub stop: CancellationToken,
+    /// What its clocks have gained since it started.
+    drifted_ns: i64,
 }
 
 /// How a process came to its end.
@@ -88,7 +96,7 @@ pub enum End {
 /// A machine with one node.
 pub struct Host {
     pub id: HostId,
-    config: Config,
+    pub config: Config,
     /// How often its files have been made anew.
     losses: u64,
     engine: Arc<MemoryEngine>,
@@ -97,6 +105,10 @@ pub struct Host {
     pub process: Process,
     /// Milliseconds that each `fsync` takes at most.
     pub disk_ms: Arc<AtomicU64>,
+    /// The thousandths that its monotonic clocks gain.
+    pub drift: i64,
+    /// Whether its node can be asked to vouch for a read.
+    pub vouches: bool,
     seed: u64,
     /// The node is no member any more, and has ended for that.
     removed: bool,
@@ -112,6 +124,8 @@ impl Host {
             held: Arc::default(),
             process: Process::None,
             disk_ms: Arc::new(AtomicU64::new(1)),
+            drift: 0,
+            vouches: false,
             seed,
             removed: false,
         };
@@ -150,9 +164,12 @@ impl Host {
         let config = Config { data_dir: self.root(), ..self.config.clone() };
         let steps = Steps::new()?;
         let stop = CancellationToken::new();
-        let running = Box::pin(run_in(config, environment, stop.clone()));
-        let done = steps.spawn(async move { running.await.map_err(|error| format!("{error:#}")) });
-        self.process = Process::Running(Running { steps, done, fatal, stop });
+        let (local, shutdown) = (self.vouches.then(|| vouchers::register(self.id)), stop.clone());
+        let done = steps.spawn(async move {
+            let running = Box::pin(run_in_beside(config, environment, local.as_deref(), shutdown));
+            running.await.map_err(|error| format!("{error:#}"))
+        });
+        self.process = Process::Running(Running { steps, done, fatal, stop, drifted_ns: 0 });
         Ok(())
     }
 
@@ -171,7 +188,13 @@ impl Host {
     /// Runs its process until `until_ns`; how it ended, if it did.
     pub fn step(&mut self, until_ns: u64) -> Option<End> {
         let Process::Running(running) = &mut self.process else { return None };
-        running.steps.step(self.id, until_ns);
+        // In whole ticks, as tokio's timers count. A slow clock leaves out a tick now and then.
+        let before = running.drifted_ns / TICK;
+        running.drifted_ns += TICK * self.drift / 1000;
+        let skew = running.drifted_ns / TICK;
+        if skew >= before {
+            running.steps.step(self.id, until_ns, skew * TICK);
+        }
         if let Some(why) = running.fatal.lock().take() {
             return Some(End::Aborted(why));
         }

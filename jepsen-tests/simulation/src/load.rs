@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use borough_client::Client;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::exchange::local;
 use borough_proto::http_api::ClusterStatus;
 use borough_proto::wire::operate_request::Call as Order;
 use borough_proto::{ClusterMap, wire};
@@ -18,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::caller::{Caller, transactions};
 use crate::network::{self, HostId, SimulatedNetwork};
+use crate::vouchers::AnyNode;
 
 pub const COLLECTION: &str = "users";
 /// Has a unique index on `email`.
@@ -70,6 +72,8 @@ pub struct Load {
     pub replicas: u32,
     pub callers: u64,
     pub hosts: usize,
+    /// Whether nodes vouch for the callers' reads.
+    pub vouches: bool,
 }
 
 /// Whether this caller gives up on its calls early.
@@ -77,19 +81,18 @@ pub fn is_impatient(caller: u64) -> bool {
     caller % 4 == 3
 }
 
-fn channel() -> ChannelSettings {
+pub fn channel() -> ChannelSettings {
     ChannelSettings { connector: Some(&SimulatedNetwork), ..ChannelSettings::default() }
 }
 
 /// A client that goes straight to the nodes.
 fn client(load: Load, deadline: Duration) -> anyhow::Result<Client> {
     let nodes = (1..=load.hosts).map(network::address);
-    Client::builder()
-        .direct(nodes)
-        .node_channel(channel())
-        .deadline(deadline)
-        .build()
-        .context("build a client")
+    let mut channel = channel();
+    if load.vouches {
+        local::enable(&mut channel, &AnyNode);
+    }
+    Client::builder().direct(nodes).node_channel(channel).deadline(deadline).build().context("build a client")
 }
 
 /// All of it.
@@ -222,6 +225,11 @@ async fn give(host: HostId, order: NodeOrder) -> Result<bool, String> {
     Ok(reply.result() == wire::operate_reply::Result::Ok)
 }
 
+/// Gives a shard's leader an order of the meta leader. Returns whether it is done.
+pub async fn reconfigure(host: HostId, request: wire::ReconfigureRequest) -> bool {
+    asked(host, async |mut client| client.reconfigure(request).await).await.is_ok_and(|reply| reply.done)
+}
+
 async fn map_from(host: HostId) -> Result<Arc<ClusterMap>, String> {
     let request = wire::WatchRequest::default();
     let mut updates = asked(host, async |mut client| client.watch(request).await).await?;
@@ -248,7 +256,7 @@ pub async fn replicated(load: Load) {
 }
 
 /// Waits until every shard is as it should be and nothing is under way.
-async fn whole(load: Load, shared: &Shared) -> Arc<ClusterMap> {
+pub async fn whole(load: Load, shared: &Shared) -> Arc<ClusterMap> {
     let mut host = 0;
     loop {
         host = host % load.hosts + 1;

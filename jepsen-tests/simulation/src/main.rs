@@ -3,6 +3,7 @@
 //! ```text
 //! cargo run --release -p borough-simulation -- --seeds 1..2000
 //! cargo run --release -p borough-simulation -- --seeds 17 --trace
+//! cargo run --release -p borough-simulation -- --seeds 1..20 --scene restart
 //! ```
 //!
 //! Each seed is a schedule in a process of its own; the same seed does the same each time, to the last event.
@@ -13,11 +14,13 @@ mod disk;
 mod host;
 mod load;
 mod network;
+mod probe;
 mod runner;
 mod schedule;
 mod system;
 mod trace;
 mod verdict;
+mod vouchers;
 
 use std::process::ExitCode;
 

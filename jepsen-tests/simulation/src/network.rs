@@ -59,6 +59,8 @@ struct Network {
     travelling: BTreeMap<(u64, u64), Parcel>,
     sent: u64,
     blocked: BTreeSet<(HostId, HostId)>,
+    /// The first host cannot have streams to the second.
+    refused: BTreeSet<(HostId, HostId)>,
     /// What waits on a blocked way.
     held: Vec<Parcel>,
     wakers: Vec<Waker>,
@@ -118,6 +120,7 @@ pub fn begin(seed: u64, distances_ms: Vec<u64>, weather: Weather) {
         travelling: BTreeMap::new(),
         sent: 0,
         blocked: BTreeSet::new(),
+        refused: BTreeSet::new(),
         held: Vec::new(),
         wakers: Vec::new(),
     });
@@ -197,6 +200,11 @@ pub fn block(from: HostId, to: HostId) {
     with(|network| network.blocked.insert((from, to)));
 }
 
+/// The streams that one host opens to the other, or has opened, break as soon as they are used.
+pub fn refuse(from: HostId, to: HostId) {
+    with(|network| network.refused.insert((from, to)));
+}
+
 /// All ways are free again.
 pub fn heal() {
     with(Network::heal);
@@ -238,6 +246,7 @@ impl Network {
     /// Sends what was held again, and behind it what has been sent on the same streams since.
     fn heal(&mut self) {
         self.blocked.clear();
+        self.refused.clear();
         let held = std::mem::take(&mut self.held);
         let ways: BTreeSet<(u64, usize)> = held.iter().map(|parcel| (parcel.stream, parcel.to)).collect();
         let travelling = std::mem::take(&mut self.travelling);
@@ -264,7 +273,12 @@ impl Network {
         let parcel = next.remove();
         let Some([first, second]) = self.streams.get(&parcel.stream) else { return Some(()) };
         let (from, to) = if parcel.to == 0 { (second.host, first.host) } else { (first.host, second.host) };
-        if self.blocked.contains(&(from, to)) {
+        if self.refused.contains(&(first.host, second.host)) {
+            for end in self.streams.get_mut(&parcel.stream).into_iter().flatten() {
+                end.broken = true;
+                self.wakers.append(&mut end.waiting);
+            }
+        } else if self.blocked.contains(&(from, to)) {
             self.held.push(parcel);
         } else {
             self.arrive(parcel, from, to);

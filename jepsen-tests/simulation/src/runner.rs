@@ -6,11 +6,12 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::Context as _;
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::cluster::{self, Outcome};
+use crate::schedule::{Scene, Schedule};
 use crate::{CHILD, system, trace};
 
 /// Where temporary files cost no disk.
@@ -31,9 +32,39 @@ pub struct Options {
     /// Disks acknowledge each flush of the log before they have written it: a simulation that finds nothing wrong with that is broken.
     #[arg(long)]
     lying_disks: bool,
+    /// Turns `raft.lease-reads` on, and lets the nodes' clocks drift as far as leases allow.
+    #[arg(long)]
+    lease_reads: bool,
+    /// Lets the nodes vouch for the clients' reads, as they do for an embedded router.
+    #[arg(long)]
+    vouch: bool,
+    /// Plays scripted faults that test a lease or a vouch, instead of random ones.
+    #[arg(long, value_enum, conflicts_with_all = ["lease_reads", "vouch"])]
+    scene: Option<Scene>,
     /// Tells the outcome of each seed as a line of JSON.
     #[arg(long)]
     json: bool,
+}
+
+impl Options {
+    /// The flags that change what a seed does.
+    fn flags(&self) -> Vec<String> {
+        let switches = [
+            (self.lying_disks, "--lying-disks"),
+            (self.lease_reads, "--lease-reads"),
+            (self.vouch, "--vouch"),
+        ];
+        let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+        let scene = self.scene.and_then(|scene| scene.to_possible_value());
+        switches.chain(scene.map(|scene| format!("--scene={}", scene.get_name()))).collect()
+    }
+
+    fn schedule(&self, seed: u64) -> Schedule {
+        match self.scene {
+            Some(scene) => Schedule::of_scene(seed, scene),
+            None => Schedule::of(seed).with_reads(self.lease_reads, self.vouch),
+        }
+    }
 }
 
 fn seeds(text: &str) -> Result<(u64, u64), String> {
@@ -73,7 +104,7 @@ pub fn run_child(options: &Options) -> anyhow::Result<Shown> {
     let simulation = std::thread::scope(|scope| {
         let run = || {
             system::seed(seed);
-            cluster::run(seed, options.lying_disks)
+            cluster::run(options.schedule(seed), options.lying_disks)
         };
         scope.spawn(run).join()
     });
@@ -183,8 +214,8 @@ fn tell(options: &Options, outcome: &Value) {
 }
 
 fn repeat(seed: u64, options: &Options) {
-    let lies = if options.lying_disks { " --lying-disks" } else { "" };
-    eprintln!("  repeat it: cargo run --release -p borough-simulation -- --seeds {seed}{lies} --trace");
+    let flags = [options.flags(), vec!["--trace".to_owned()]].concat().join(" ");
+    eprintln!("  repeat it: cargo run --release -p borough-simulation -- --seeds {seed} {flags}");
 }
 
 fn run_one(seed: u64, options: &Options) -> anyhow::Result<Outcome> {
@@ -193,7 +224,7 @@ fn run_one(seed: u64, options: &Options) -> anyhow::Result<Outcome> {
     let dir = tempfile::Builder::new().prefix("borough-simulation-").tempdir_in(parent.canonicalize()?)?;
     let mut child = Command::new(std::env::current_exe()?);
     child.args(["--seeds", &seed.to_string()]);
-    child.args(options.lying_disks.then_some("--lying-disks"));
+    child.args(options.flags());
     child.args(options.trace.then_some("--trace"));
     // Relative paths: no message may depend on where the files happen to be.
     child.env(CHILD, "1").current_dir(dir.path());

@@ -7,6 +7,33 @@ use crate::load::{Load, NodeOrder};
 use crate::network::{HostId, TICK_NS, Weather};
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// In thousandths. The slowest and the fastest clock then differ by nearly the 10 % that leases allow.
+pub const DRIFT_MAX: i64 = 45;
+
+/// A script that takes one rule of leases or vouching to its limit. Random faults seldom do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scene {
+    /// A leader with a lease is cut off.
+    Isolation,
+    /// The voter that has promised restarts.
+    Restart,
+    /// A leader with a lease transfers its leadership, and hears nothing more.
+    Transfer,
+    /// A leader's clock stands still, which leases do not allow for.
+    Freeze,
+    /// The voters that have promised are removed.
+    Members,
+    /// A deposed leader gets early and late vouches.
+    Vouch,
+    /// One of five voters vouches for a deposed leader.
+    Minority,
+}
+
+impl Scene {
+    pub fn hosts(self) -> usize {
+        if matches!(self, Self::Members | Self::Minority) { 5 } else { 3 }
+    }
+}
 
 /// Something done to the cluster.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +60,8 @@ pub enum Fault {
     /// Each `fsync` takes up to so many milliseconds.
     Disk(HostId, u64),
     Weather(u64, u64),
+    /// The host's monotonic clocks gain so many thousandths, or lose them.
+    Drift(HostId, i64),
     Order(NodeOrder),
 }
 
@@ -58,6 +87,9 @@ pub struct Schedule {
     pub end_ns: u64,
     /// The host that the cluster must do without after `end_ns`, and how it fails.
     pub outage: (HostId, Fault),
+    pub lease_reads: bool,
+    /// Played instead of the faults.
+    pub scene: Option<Scene>,
 }
 
 /// Chunks arrive soon, some a little later.
@@ -91,6 +123,7 @@ impl Schedule {
             replicas: 3,
             callers: rng.random_range(4..=8),
             hosts,
+            vouches: false,
         };
         let end_ns = rng.random_range(12..=25) * SECOND_NS;
         let mut schedule = Self {
@@ -105,6 +138,8 @@ impl Schedule {
             faults: Vec::new(),
             end_ns,
             outage: outage(seed, hosts),
+            lease_reads: false,
+            scene: None,
         };
         schedule.membership(&mut rng);
         let mut at = SECOND_NS / 2;
@@ -120,6 +155,36 @@ impl Schedule {
             std::iter::once(0).chain((0..hosts).map(|_| rng.random_range(0..=far_ms))).collect();
         schedule.faults.sort_by_key(|(at, _)| *at);
         schedule
+    }
+
+    /// The same faults, with leases and drifting clocks or with vouches.
+    pub fn with_reads(mut self, lease_reads: bool, vouches: bool) -> Self {
+        (self.lease_reads, self.load.vouches) = (lease_reads, vouches);
+        if lease_reads {
+            let mut rng = StdRng::seed_from_u64(self.load.seed ^ 3);
+            for at in (0..self.end_ns / SECOND_NS).step_by(4).map(|second| second * SECOND_NS) {
+                for host in 1..=self.load.hosts {
+                    self.faults.push((at, Fault::Drift(host, rng.random_range(-DRIFT_MAX..=DRIFT_MAX))));
+                }
+            }
+            self.faults.sort_by_key(|(at, _)| *at);
+        }
+        self
+    }
+
+    /// One shard with a voter on every host, near links and no callers. The seed only varies the delays.
+    pub fn of_scene(seed: u64, scene: Scene) -> Self {
+        let hosts = scene.hosts();
+        Self {
+            load: Load { seed, shards: 1, replicas: hosts as u32, callers: 0, hosts, vouches: false },
+            first_hosts: hosts,
+            down_after_ms: 60_000,
+            distances_ms: vec![0; hosts + 1],
+            faults: Vec::new(),
+            lease_reads: !matches!(scene, Scene::Vouch | Scene::Minority),
+            scene: Some(scene),
+            ..Self::of(seed)
+        }
     }
 
     /// Splits and merges, some of which are cancelled.

@@ -8,7 +8,7 @@
 //! All of a simulation runs on one thread; the atomics are for the type system.
 
 use std::ffi::c_void;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use libc::{c_int, c_uint, clockid_t, size_t, ssize_t, timespec};
 
@@ -25,6 +25,7 @@ const BLOCK_BYTES: u64 = 4096;
 static SIMULATED: AtomicBool = AtomicBool::new(false);
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 static NOW_NS: AtomicU64 = AtomicU64::new(0);
+static SKEW_NS: AtomicI64 = AtomicI64::new(0);
 
 /// From now on nothing real is seen.
 pub fn simulate() {
@@ -44,6 +45,11 @@ pub fn now_ns() -> u64 {
 /// Sets the simulated time.
 pub fn set_now_ns(now: u64) {
     NOW_NS.store(now, Ordering::Relaxed);
+}
+
+/// Sets how far the monotonic clocks are ahead of the simulated time, for the host whose code runs.
+pub fn set_skew_ns(skew: i64) {
+    SKEW_NS.store(skew, Ordering::Relaxed);
 }
 
 /// SplitMix64 (Steele, Lea, Flood 2014).
@@ -89,7 +95,8 @@ mod stand_ins {
         }
         let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
         let base = if is_wall { WALL_SECONDS } else { MONOTONIC_SECONDS };
-        let now = now_ns();
+        let skew = if is_wall { 0 } else { SKEW_NS.load(Ordering::Relaxed) };
+        let now = now_ns().saturating_add_signed(skew);
         let shown = timespec {
             tv_sec: (base + now / 1_000_000_000) as libc::time_t,
             tv_nsec: (now % 1_000_000_000) as libc::c_long,

@@ -1,15 +1,20 @@
-//! The simulation itself: seeds repeat, promises hold, and a disk that lies is found out.
+//! The simulation itself: seeds repeat, promises hold, and planted defects and a disk that lies are found out.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may panic where it does not hold")]
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The outcome of each seed.
 fn run(seeds: &str, more: &[&str]) -> BTreeMap<u64, Value> {
+    run_with(None, seeds, more)
+}
+
+fn run_with(defect: Option<&str>, seeds: &str, more: &[&str]) -> BTreeMap<u64, Value> {
     let mut simulation = Command::new(env!("CARGO_BIN_EXE_borough-simulation"));
+    simulation.envs(defect.map(|name| ("JEPSEN_DEFECT", name)));
     let output = simulation.args(["--json", "--seeds", seeds]).args(more).output().unwrap();
     let lines = String::from_utf8(output.stdout).unwrap();
     let outcomes = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -37,6 +42,50 @@ fn schedules_keep_every_promise() {
     let sum = |name: &str| outcomes.values().map(|outcome| outcome[name].as_u64().unwrap()).sum::<u64>();
     assert!(sum("calls_ok") > 13_000 && sum("transfers") > 1200 && sum("faults") > 200, "{outcomes:#?}");
     assert!(sum("new_shards") > 10, "{outcomes:#?}");
+}
+
+#[test]
+fn schedules_keep_every_promise_with_leases_and_vouches() {
+    let outcomes = run("1..3", &["--lease-reads", "--vouch"]);
+    assert_eq!(outcomes.len(), 3);
+    for outcome in outcomes.values() {
+        assert_eq!(outcome["violations"], json!([]), "{outcome}");
+    }
+}
+
+#[test]
+fn a_deposed_leader_serves_no_stale_read() {
+    for scene in ["isolation", "restart", "transfer", "freeze", "members", "vouch", "minority"] {
+        let outcome = &run("1", &["--scene", scene])[&1];
+        assert_eq!(outcome["violations"], json!([]), "{scene}: {outcome}");
+        assert!(outcome["shown"].as_u64().unwrap() > 0, "{scene} has tested nothing: {outcome}");
+    }
+}
+
+/// A scene almost always catches its defect. The seed can delay a pre-vote, so up to three are tried.
+#[cfg(feature = "defects")]
+#[test]
+fn the_defects_of_leases_and_vouches_are_found_out() {
+    for (defect, scene) in [
+        ("break-promise", "isolation"),
+        ("long-lease", "isolation"),
+        ("lease-across-members", "members"),
+        ("forget-promise", "restart"),
+        ("transfer-with-lease", "transfer"),
+        ("lease-for-claims", "freeze"),
+        ("reuse-vouch", "vouch"),
+        ("share-vouch", "vouch"),
+        ("trust-any-vouch", "vouch"),
+        ("vouch-is-quorum", "minority"),
+    ] {
+        let mut told = Vec::new();
+        let is_found = ["1", "2", "3"].into_iter().any(|seed| {
+            told.extend(run_with(Some(defect), seed, &["--scene", scene]).into_values());
+            told.iter()
+                .any(|outcome| outcome["violations"][0].as_str().is_some_and(|it| it.starts_with("stale")))
+        });
+        assert!(is_found, "{defect}: {told:#?}");
+    }
 }
 
 #[test]

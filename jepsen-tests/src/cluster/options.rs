@@ -6,6 +6,9 @@ use std::time::Duration;
 use borough_launch::init::start_small;
 use borough_proto::wire::InitRequest;
 
+/// The variable that turns leases on.
+pub const LEASE_READS: &str = "BOROUGH_RAFT__LEASE_READS";
+
 /// What to start.
 #[derive(Debug, Clone)]
 pub struct Options {

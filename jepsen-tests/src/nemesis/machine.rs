@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::processes::{choose, launch};
 use super::{Nemesis, damage};
-use crate::cluster::{Cluster, Excuse};
+use crate::cluster::{Cluster, Excuse, LEASE_READS};
 use crate::preload::Shim;
 use crate::preload::layout::Word;
 
@@ -19,6 +19,8 @@ use crate::preload::layout::Word;
 const SYNC_DELAY_MS: std::ops::Range<u64> = 20..1500;
 /// A clock is a tenth too slow or too fast at most: as much as a node's own clock may slew to follow the wall clock.
 const RATE_PPM: std::ops::RangeInclusive<u64> = 900_000..=1_100_000;
+/// Leases assume that no clock is over a tenth faster than another. Beyond that, a stale read would be no violation.
+const LEASE_RATE_PPM: std::ops::RangeInclusive<u64> = 955_000..=1_045_000;
 const NORMAL_PPM: u64 = 1_000_000;
 /// Jumps of the wall clock: of seconds, or of hours.
 const JUMPS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(3 * 3600)];
@@ -87,9 +89,10 @@ pub fn order(
     if nemesis.needs_clocks() {
         met.extend(routers(cluster, rng)?.into_iter().map(Member::Router));
     }
+    let has_leases = cluster.options().env.iter().any(|(name, _)| name == LEASE_READS);
     let (mut members, mut told) = (Vec::new(), Vec::new());
     for member in met {
-        let value = value(nemesis, rng);
+        let value = value(nemesis, has_leases, rng);
         let (name, shim) = member.name_and_shim(cluster)?;
         members.push((member, shim.get(effect)?));
         shim.set(word, u64::from_ne_bytes(value.to_ne_bytes()))?;
@@ -111,13 +114,13 @@ fn routers(cluster: &Cluster, rng: &mut StdRng) -> anyhow::Result<Vec<usize>> {
     }
 }
 
-fn value(nemesis: Nemesis, rng: &mut StdRng) -> i64 {
+fn value(nemesis: Nemesis, has_leases: bool, rng: &mut StdRng) -> i64 {
     let unsigned = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     match nemesis {
         Nemesis::SlowFsync => unsigned(rng.random_range(SYNC_DELAY_MS)),
         // Once, or for as long as it lasts.
         Nemesis::FailingFsync => unsigned(if rng.random_bool(0.5) { 1 } else { 1_000_000 }),
-        Nemesis::ClockDrift => unsigned(rng.random_range(RATE_PPM)),
+        Nemesis::ClockDrift => unsigned(rng.random_range(if has_leases { LEASE_RATE_PPM } else { RATE_PPM })),
         Nemesis::ClockJump => {
             let longest = *JUMPS.get(rng.random_range(0..JUMPS.len())).unwrap_or(&Duration::ZERO);
             let ns = unsigned(rng.random_range(0..unsigned_ns(longest)));

@@ -57,6 +57,8 @@ pub struct Plan {
     /// Under which the run gets a directory of its own.
     pub artefacts: Option<PathBuf>,
     pub engine: Option<Engine>,
+    /// Whether the nodes have `raft.lease-reads` on.
+    pub lease_reads: bool,
     pub through: Through,
     /// Another build of the binary, for `upgrade`; else `JEPSEN_OTHER_BIN`.
     pub other_binary: Option<PathBuf>,
@@ -81,6 +83,7 @@ impl Plan {
             routers,
             artefacts: None,
             engine: None,
+            lease_reads: false,
             through: Through::Rest,
             other_binary: None,
             defect: None,
@@ -242,6 +245,9 @@ impl Plan {
         if let Some(nemesis) = of_routers.filter(|_| self.through == Through::Direct) {
             return Some(format!("{}: {PAST_ROUTERS}", nemesis.name()));
         }
+        if self.lease_reads && self.nemeses.contains(&Nemesis::Upgrade) {
+            return Some("leases need a data format that an upgrade could not roll back from".to_owned());
+        }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()) && self.other_binary().is_none() {
             return Some(format!("no other build: pass --other-binary or set {OTHER_BINARY}"));
         }
@@ -299,6 +305,9 @@ impl Plan {
         }
         if let Some(engine) = self.engine {
             command.push_str(&format!(" --engine {}", engine.name()));
+        }
+        if self.lease_reads {
+            command.push_str(" --lease-reads");
         }
         if let Some(path) = &self.artefacts {
             command.push_str(&format!(" --artefacts {}", quoted(path)));

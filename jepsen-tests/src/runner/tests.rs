@@ -91,7 +91,7 @@ fn what_a_mix_went_without_is_told() {
 
 #[test]
 fn the_command_repeats_the_run() {
-    let plan = Plan { engine: Some(Engine::Fjall), shards: 3, ..plan() };
+    let plan = Plan { engine: Some(Engine::Fjall), shards: 3, lease_reads: true, ..plan() };
     let command = plan.command();
     for part in [
         "--workload set",
@@ -100,6 +100,7 @@ fn the_command_repeats_the_run() {
         "--seed 9",
         "--shards 3",
         "--engine fjall",
+        "--lease-reads",
     ] {
         assert!(command.contains(part), "{part} in {command}");
     }

@@ -16,6 +16,12 @@ pub fn late_batch(shard: u32, command: wire::Command) -> Option<wire::Command> {
     if has(Defect::InstallOldPage) { PREVIOUS.lock().insert(shard, command) } else { None }
 }
 
+/// The voter's first vouch, in place of its current one.
+pub fn old_vouch(vouch: wire::Leadership) -> wire::Leadership {
+    static FIRST: Mutex<BTreeMap<u64, wire::Leadership>> = Mutex::new(BTreeMap::new());
+    if has(Defect::ReuseVouch) { *FIRST.lock().entry(vouch.voter).or_insert(vouch) } else { vouch }
+}
+
 /// Waits for later pages of the split or merge `id`, and returns a request that repeats `page`.
 pub async fn late_page(id: u64, shard: u32, page: wire::CopyPage) -> wire::ReshardRequest {
     sleep(Duration::from_millis(20)).await;

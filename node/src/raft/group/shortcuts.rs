@@ -87,7 +87,8 @@ impl Group {
         // The leader is part of the quorum and has promised nothing. Other voters have not promised either.
         let leadership = Leadership { group: self.group, replica: self.replica, term: grant.term };
         let membership = *self.raft.metrics().borrow_watched().membership_config.log_id();
-        let lasts = membership == grant.membership && holds(&self.state, leadership);
+        let has_same_voters = membership == grant.membership || defect::has(Defect::LeaseAcrossMembers);
+        let lasts = has_same_voters && holds(&self.state, leadership);
         if lasts && renew {
             drop(self.ask_whether_it_leads());
         }

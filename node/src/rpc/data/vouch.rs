@@ -6,6 +6,7 @@ use borough_proto::wire::{self, data_request::Op};
 use borough_proto::{GroupId, ShardId};
 
 use super::is_linearizable;
+use crate::fault::planted;
 use crate::node::Node;
 
 /// Replaces the vouches of a request that is about to be sent. Call it for each attempt.
@@ -21,7 +22,7 @@ pub(crate) fn attach(node: &Node, request: &mut wire::DataRequest) {
         .chain(others.iter().map(|other| (other.shard, other.freshness)))
         .filter(|&(_, freshness)| is_linearizable(freshness))
         .filter_map(|(shard, _)| node.groups.group(GroupId::from(ShardId(shard)))?.vouch());
-    request.vouches.extend(vouches);
+    request.vouches.extend(vouches.map(planted::old_vouch));
     // Until then this process may run from an old copy of the directory, whose votes are outdated (I11).
     if !request.vouches.is_empty() && !node.is_admitted() {
         request.vouches.clear();

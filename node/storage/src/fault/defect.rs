@@ -102,6 +102,8 @@ pub enum Defect {
     BreakPromise,
     /// A lease lasts longer than the promises (I19).
     LongLease,
+    /// A lease outlasts the membership whose voters have promised it (I19).
+    LeaseAcrossMembers,
     /// A replica votes as soon as it has opened (I19).
     ForgetPromise,
     /// A leader keeps its lease while it transfers its leadership (I19).
@@ -112,6 +114,8 @@ pub enum Defect {
     TrustAnyVouch,
     /// One vouch is enough, however many voters there are (I19).
     VouchIsQuorum,
+    /// A replica repeats its first vouch for all later reads (I19).
+    ReuseVouch,
     /// A vouch also counts for the other reads of its message (I19).
     ShareVouch,
 }
@@ -171,11 +175,13 @@ mod chosen {
         ("stale-global-rows", Defect::StaleGlobalRows),
         ("break-promise", Defect::BreakPromise),
         ("long-lease", Defect::LongLease),
+        ("lease-across-members", Defect::LeaseAcrossMembers),
         ("forget-promise", Defect::ForgetPromise),
         ("transfer-with-lease", Defect::TransferWithLease),
         ("lease-for-claims", Defect::LeaseForClaims),
         ("trust-any-vouch", Defect::TrustAnyVouch),
         ("vouch-is-quorum", Defect::VouchIsQuorum),
+        ("reuse-vouch", Defect::ReuseVouch),
         ("share-vouch", Defect::ShareVouch),
     ];
 
