@@ -70,6 +70,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
             "exact comparison of numbers with more than 40 digits in `if`, `addToSet` and `remove`",
             "separate files for each replica on fjall, so that freeing space holds up no writes",
             "comparing the replicas of large shards under constant writes",
+            "`raft.lease-reads`",
         ],
     ),
 ];
