@@ -55,6 +55,13 @@ impl Running {
         Self { data, stop, done }
     }
 
+    /// A node that is also called through `local`, as by an embedded router.
+    pub fn beside(tasks: &TaskTracker, config: Config, local: &'static lifecycle::InProcess) -> Self {
+        let (data, stop) = (config.data_dir.clone(), CancellationToken::new());
+        let done = tasks.spawn(Box::pin(lifecycle::run_beside(config, local, stop.clone())));
+        Self { data, stop, done }
+    }
+
     pub async fn address(&self) -> String {
         let mut address = None;
         until("the node listens", async || {

@@ -5,7 +5,8 @@ use std::slice;
 use std::time::Duration;
 
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, data_client};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::exchange::{ForwardSettings, Forwarder, local};
+use borough_proto::metrics::recorder;
 use borough_proto::{ClusterMap, GroupId, ReplicaId, ShardId, wire};
 use futures::stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,6 +23,8 @@ use wire::{FaultCode, OpStatus, Outcome};
 
 use super::{read_failed, serve_write};
 use crate::config::{Config, EngineKind};
+use crate::lifecycle::InProcess;
+use crate::opening::Progress;
 use crate::raft::proposal;
 use crate::raft::tests::growth::{Running, boxed, config, until};
 use crate::raft::tests::runtime;
@@ -323,6 +326,66 @@ fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
         })
         .await;
         two.end().await;
+    }));
+}
+
+/// The reads that `proof` has served in this process. No other test has leases or vouches.
+fn served_by(proof: &str) -> u64 {
+    let series = format!("borough_linearizable_reads_total{{proof=\"{proof}\"}} ");
+    let page = recorder::render(&ClusterMap::default());
+    page.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
+}
+
+#[test]
+fn an_embedded_router_reads_by_a_vouch_at_the_follower_and_by_a_lease_at_the_leader() {
+    runtime().block_on(boxed(async {
+        let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
+        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let (mut running, mut routers, mut seeds) = (Vec::new(), Vec::new(), Vec::new());
+        for dir in &dirs {
+            let mut config = config(dir.path(), EngineKind::Sled, &seeds);
+            config.raft.lease_reads = true;
+            let local: &'static InProcess = Box::leak(Box::new(InProcess::new(Progress::default())));
+            let node = Running::beside(&tasks, config, local);
+            let address = node.address().await;
+            if seeds.is_empty() {
+                let mut cluster = cluster_client(ChannelSettings::default().lazy(&address).unwrap());
+                cluster
+                    .init(wire::InitRequest { shards: 1, replicas: 2, ..Default::default() })
+                    .await
+                    .unwrap();
+                let collection = wire::CollectionInfo { name: "users".to_owned(), ..Default::default() };
+                let request = wire::PutCollectionRequest { collection: Some(collection), kept: None };
+                cluster.put_collection(request).await.unwrap();
+                seeds.push(address);
+            }
+            let mut settings = ForwardSettings::default();
+            local::enable(&mut settings.pool.channel, local);
+            routers.push(Forwarder::start(seeds.clone(), settings, &tasks, &stop));
+            running.push(node);
+        }
+        let keys = || vec![wire::DocumentKey { collection: COLLECTION, id: "a".to_owned(), sort: None }];
+        // Single reads and batches leave the pool in different ways.
+        for is_batch in [false, true] {
+            let (vouched, leased) = (served_by("vouch"), served_by("lease"));
+            until("a vouch and a lease have served reads", async || {
+                for router in &routers {
+                    let deadline = Instant::now() + Duration::from_secs(10);
+                    if is_batch {
+                        router.read_many(&[(ShardId(0), None)], |_| keys(), deadline).await;
+                    } else {
+                        let read = wire::Read { keys: keys(), freshness: None, for_claim: false };
+                        let _ = router.read(ShardId(0), read, deadline).await;
+                    }
+                }
+                served_by("vouch") > vouched && served_by("lease") > leased
+            })
+            .await;
+        }
+        stop.cancel();
+        for node in running {
+            node.stop().await;
+        }
     }));
 }
 
