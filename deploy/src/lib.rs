@@ -122,10 +122,12 @@ impl Plan {
 fn plan(command: Command) -> Result<Plan, Failure> {
     match command {
         Command::Node(args) => {
-            let config = service::node_config(&args)?;
+            let (settings, source) = reload::node_settings(args)?;
+            let config = &settings.node;
             let (threads, batch) = (config.threads, config.batch_scheduling);
             let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
-            let work = telemetry::run("borough-node", Box::pin(service::node(config))).boxed_local();
+            let work =
+                telemetry::run("borough-node", Box::pin(service::node(settings, source))).boxed_local();
             Ok(Plan { threads, batch, processors, work })
         }
         Command::Router(args) => {

@@ -7,53 +7,78 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use borough_node::RunError;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{NodeArgs, RouterArgs};
 use crate::exit::{Failure, print};
 use crate::process::die_with_parent;
-use crate::settings::{self, Flag, Settings, Sources};
+use crate::settings::{self, Flag, NodeSettings, Sources};
 use crate::shutdown;
 
+mod embedded;
 pub mod open_files;
 pub mod reload;
 mod systemd;
 pub mod telemetry;
 
-/// What a node is told by its flags, its environment and its file.
+/// What a node and its embedded router are told by their flags, their environment and their file.
 ///
 /// # Errors
 /// Bad configuration, all faults at once.
-pub fn node_config(args: &NodeArgs) -> Result<borough_node::Config, Failure> {
+pub fn node_config(args: &NodeArgs) -> Result<NodeSettings, Failure> {
     follow(args.common.die_with_parent)?;
-    let others = vec![settings::defaults::<borough_router::Config>()];
-    let config = load(args.common.config.clone(), args.flags(), others)?;
-    Ok(borough_node::Config { take_identity: args.take_identity, ..config })
+    load_node(args)
 }
 
-/// Runs a node until it is told to end.
+/// [`node_config`] without side effects, for reloads.
+pub fn load_node(args: &NodeArgs) -> Result<NodeSettings, Failure> {
+    let other = settings::defaults::<borough_router::Config>();
+    let mut settings = settings::load_node(&sources(args.common.config.clone(), args.flags(), other))?;
+    settings.node.take_identity = args.take_identity;
+    Ok(settings)
+}
+
+/// Runs a node, and its router if it has one, until it is told to end. `source` has the router's later settings.
 ///
 /// # Errors
 /// A data directory that cannot be used, or whatever ended the node.
-pub async fn node(config: borough_node::Config) -> Result<(), Failure> {
+pub async fn node(
+    settings: NodeSettings,
+    source: Option<borough_router::SettingsSource>,
+) -> Result<(), Failure> {
+    let NodeSettings { node: config, router, advertise } = settings;
+    if let Some(router) = router {
+        return Box::pin(embedded::run(config, router, advertise, source)).await;
+    }
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     borough_node::exit_on_panic();
     open_files::check_node_limit();
     let data_dir = config.data_dir.clone();
     let progress = borough_node::Progress::default();
     let ready = async || systemd::node_ready(&data_dir, &progress).await;
-    let mut running = Box::pin(borough_node::run_with_progress(config, progress.clone(), shutdown.clone()));
-    let node = async {
-        if let Some(result) = shutdown.run_until_cancelled(&mut running).await {
-            return result;
+    let running = Box::pin(borough_node::run_with_progress(config, progress.clone(), shutdown.clone()));
+    systemd::notifying(until_stopped(running, &progress, &shutdown), ready, &shutdown).await
+}
+
+/// Awaits a `running` node, but not if it is told to `stop` while it opens its data.
+async fn until_stopped(
+    mut running: impl Future<Output = Result<(), RunError>> + Unpin,
+    progress: &borough_node::Progress,
+    stop: &CancellationToken,
+) -> Result<(), Failure> {
+    let ended = stop.run_until_cancelled(&mut running).await;
+    let result = match (ended, progress.get()) {
+        (Some(result), _) => result,
+        (None, None) => running.await,
+        (None, Some(interrupted)) => {
+            tracing::info!("stopping during the start: {interrupted}");
+            // An engine cannot be interrupted while it opens, so the directory must stay locked until the process ends.
+            std::mem::forget(running);
+            Ok(())
         }
-        let Some(interrupted) = progress.get() else { return running.await };
-        tracing::info!("stopping during the start: {interrupted}");
-        // An engine cannot be interrupted while it opens, so the directory must stay locked until the process ends.
-        std::mem::forget(running);
-        Ok(())
     };
-    systemd::notifying(node, ready, &shutdown).await.map_err(|error| match error {
+    result.map_err(|error| match error {
         RunError::DataDir(_) | RunError::Refused(_) => Failure::DataDir(error.to_string()),
         RunError::Security(reason) => Failure::Security(reason),
         RunError::Config(_) | RunError::Listen { .. } | RunError::Failed(_) => Failure::Failed(error.into()),
@@ -71,8 +96,7 @@ pub fn router_config(args: &RouterArgs) -> Result<borough_router::Config, Failur
 
 /// [`router_config`] without side effects, for reloads.
 pub fn load_router(args: &RouterArgs) -> Result<borough_router::Config, Failure> {
-    let others = vec![settings::defaults::<borough_node::Config>()];
-    load(args.common.config.clone(), args.flags(), others)
+    Ok(settings::load(&sources(args.common.config.clone(), args.flags(), settings::node_defaults()))?)
 }
 
 /// Runs a router until it is told to end.
@@ -108,11 +132,7 @@ fn follow(parent: Option<u32>) -> Result<(), Failure> {
     }
 }
 
-fn load<T: Settings>(
-    file: Option<PathBuf>,
-    flags: Vec<Flag>,
-    others: Vec<figment::value::Dict>,
-) -> Result<T, Failure> {
-    let environment = std::env::vars_os().collect();
-    Ok(settings::load(&Sources { file, environment, others, flags })?)
+/// `other` has the defaults of the other service.
+fn sources(file: Option<PathBuf>, flags: Vec<Flag>, other: figment::value::Dict) -> Sources {
+    Sources { file, environment: std::env::vars_os().collect(), others: vec![other], flags }
 }

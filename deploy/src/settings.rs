@@ -18,12 +18,16 @@ use serde::de::DeserializeOwned;
 
 use crate::{scheduling, text};
 
+mod embedded;
 mod environment;
 pub mod reference;
 mod requirements;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use embedded::{Advertise, node_defaults};
+#[doc(hidden)]
+pub use embedded::{NodeSettings, load_node};
 pub use environment::unread_variables;
 
 /// Prefix of the environment variables that are settings; `__` separates the levels.
@@ -164,15 +168,28 @@ pub fn defaults<T: Settings>() -> Dict {
 /// # Errors
 /// [`ConfigError`] with every fault of every source.
 pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
-    let defaults = defaults::<T>();
+    let (leaves, mut faults) = read(sources, &defaults::<T>());
+    let settings = combine(leaves, "", &mut faults).filter(|_| faults.is_empty());
+    settings.ok_or(ConfigError { service: T::SERVICE, faults })
+}
+
+/// The values of all sources. A later one overrides an earlier one, and those of the flags come last.
+fn read(sources: &Sources, defaults: &Dict) -> (Vec<Leaf>, Vec<Fault>) {
     let mut faults = Vec::new();
     let mut leaves = Vec::new();
     if let Some(path) = &sources.file {
-        read_file(path, &defaults, &mut leaves, &mut faults);
+        read_file(path, defaults, &mut leaves, &mut faults);
     }
-    environment::read(sources, &defaults, &mut leaves, &mut faults);
-    leaves.extend(sources.flags.iter().map(|flag| from_flag(flag, &defaults)));
+    environment::read(sources, defaults, &mut leaves, &mut faults);
+    leaves.extend(sources.flags.iter().map(|flag| from_flag(flag, defaults)));
+    (leaves, faults)
+}
 
+/// Puts `leaves` over the defaults and checks the result. The keys of its `faults` start with `prefix`.
+fn combine<T: Settings>(leaves: Vec<Leaf>, prefix: &str, faults: &mut Vec<Fault>) -> Option<T> {
+    let defaults = defaults::<T>();
+    let mut refuse =
+        |key: &str, what, origin| faults.push(Fault { key: format!("{prefix}{key}"), what, origin });
     let mut tree = defaults.clone();
     let mut origins = BTreeMap::new();
     let mut refused = BTreeSet::new();
@@ -183,31 +200,26 @@ pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
                 origins.insert(leaf.key, leaf.origin);
             }
             Err(what) => {
-                refused.insert(leaf.key.clone());
-                faults.push(Fault { key: leaf.key, what, origin: leaf.origin });
+                refuse(&leaf.key, what, leaf.origin);
+                refused.insert(leaf.key);
             }
         }
     }
     let mut settings: T = match Value::Dict(Tag::Default, tree).deserialize() {
         Ok(settings) => settings,
         Err(error) => {
-            faults.push(Fault {
-                key: error.path.join("."),
-                what: error.kind.to_string(),
-                origin: "the combined settings".to_owned(),
-            });
-            return Err(ConfigError { service: T::SERVICE, faults });
+            refuse(&error.path.join("."), error.kind.to_string(), "the combined settings".to_owned());
+            return None;
         }
     };
     origins.keys().for_each(|key| settings.note_given(key));
     for (key, what) in value_faults(&settings) {
         // What was refused has its default in `settings`: judging that would only confuse.
         if !refused.contains(&key) {
-            let origin = origin(&origins, &key);
-            faults.push(Fault { key, what, origin });
+            refuse(&key, what, origin(&origins, prefix, &key));
         }
     }
-    if faults.is_empty() { Ok(settings) } else { Err(ConfigError { service: T::SERVICE, faults }) }
+    Some(settings)
 }
 
 fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
@@ -225,9 +237,10 @@ fn value_faults<T: Settings>(settings: &T) -> Vec<(String, String)> {
 }
 
 /// Where a key's value came from; elements of a list (`join[0]`) come from where the list came from.
-fn origin(origins: &BTreeMap<String, String>, key: &str) -> String {
+fn origin(origins: &BTreeMap<String, String>, prefix: &str, key: &str) -> String {
     let key = key.split_once('[').map_or(key, |(list, _)| list);
-    let default = || format!("the default; set it with --set {key}=…, {} or in the file", env_name(key));
+    let whole = format!("{prefix}{key}");
+    let default = || format!("the default; set it with --set {whole}=…, {} or in the file", env_name(&whole));
     origins.get(key).cloned().unwrap_or_else(default)
 }
 

@@ -45,7 +45,7 @@ pub use borough_storage::{disk, identity, store, wal};
 pub use config::Config;
 pub use environment::Environment;
 #[doc(hidden)]
-pub use lifecycle::{InProcess, run_beside, run_in_beside, run_with_progress};
+pub use lifecycle::{InProcess, exit_on_panic_outside, run_beside, run_in_beside, run_with_progress};
 pub use lifecycle::{RunError, exit_on_panic, run, run_in};
 #[doc(hidden)]
 pub use opening::Progress;

@@ -36,6 +36,8 @@ pub(crate) use open::open_stored;
 use server::{Serving, grpc, listen};
 use shutdown::{DRAIN_MAX, hand_over, stop};
 pub use supervise::exit_on_panic;
+#[doc(hidden)]
+pub use supervise::exit_on_panic_outside;
 
 /// Time limit for the shutdown after a failure.
 const STOP_AFTER_FAILURE_MAX: Duration = Duration::from_secs(20);

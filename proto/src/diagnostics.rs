@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::http_api::EmbeddedRouter;
+
 /// The most keys that a node or router reports as hot.
 pub const HOT_KEYS_MAX: usize = 64;
 
@@ -96,6 +98,10 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     pub scrub_overdue_seconds: Option<u64>,
+    /// Present if it has an embedded router.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = EmbeddedRouter, required = false))]
+    pub router: Option<EmbeddedRouter>,
 }
 
 impl NodeDiagnostics {

@@ -127,6 +127,7 @@ impl Report {
                 report.check_conditions(&mut raised, NODE_CHECKS);
                 processes::clocks(&mut report, &found.nodes);
             }
+            processes::routers(&mut report, &found.nodes);
             processes::tls(&mut report, found, now_ms);
         }
         if let Some((tokens, required)) = &evidence.tokens {

@@ -59,6 +59,8 @@ pub mod headers {
     pub const REFRESH: &str = "borough-refresh";
     pub const SHARD: &str = "borough-shard";
     pub const NODE: &str = "borough-node";
+    /// The base URL of the router that is embedded in the shard's leader, if that is another node.
+    pub const LEADER: &str = "borough-leader";
     pub const REQUEST_ID: &str = "x-request-id";
     pub const CACHE_STATUS: &str = "cache-status";
     /// A caller's own deadline in milliseconds, at most [`crate::limits::DEADLINE_MAX`].

@@ -5,12 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::{Admission, Delayed};
+use borough_proto::exchange::local::LocalNode;
 use borough_proto::exchange::{Answer, Forwarder};
-use borough_proto::metrics::recorder;
+use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::ReadReply;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use tokio::sync::Semaphore;
 
 use crate::auth::Reason;
@@ -21,7 +23,7 @@ use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
 use crate::fair::window::Window;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
-use crate::http::answer::SHARD;
+use crate::http::answer::{LEADER, NODE, SHARD};
 use crate::http::refusal::Refusal;
 use crate::http::room::Room;
 use crate::metrics::Metrics;
@@ -42,6 +44,8 @@ pub struct App {
     pub config: Config,
     pub capacity: Capacity,
     pub forwarder: Arc<Forwarder>,
+    /// The node in this process, if the router is embedded.
+    pub local: Option<&'static dyn LocalNode>,
     pub cluster: Arc<ClusterCalls>,
     pub catalog: Catalog,
     pub metrics: Metrics,
@@ -72,9 +76,10 @@ impl App {
         let cluster =
             Arc::new(ClusterCalls::new(Arc::clone(&forwarder), config.nodes.clone(), security.channel));
         let limit = ArcSwapOption::from_pointee(ClientLimit::new(&config.rate_limit));
+        let local = forwarder.pool().local();
         let bodies = Room::new(config.limits.body_bytes_max, 0);
         let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
-        let capacity = Capacity::of_process(config.limits.connections_max);
+        let capacity = Capacity::of_process(config.limits.connections_max, local.is_some());
         // Each parked request holds a connection, and light clients must still find one.
         let parked_max = config.limits.requests_max.min(capacity.connections) / 2;
         Self {
@@ -90,6 +95,7 @@ impl App {
             watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
             capacity,
+            local,
             catalog: Catalog::new(Arc::clone(&cluster), Arc::clone(&forwarder)),
             config,
             forwarder,
@@ -138,10 +144,12 @@ impl App {
     /// # Errors
     /// 503 with the reason.
     pub fn ready(&self) -> Result<(), Refusal> {
-        let refuse =
-            |why: &str| Err(Refusal::new(ProblemType::Unavailable, why).retry_after(Duration::from_secs(1)));
         if self.draining.load(Ordering::Relaxed) {
-            return refuse("the router is stopping");
+            return Err(unavailable("the router is stopping"));
+        }
+        // A process has one readiness, and a rolling restart must wait for its replicas.
+        if let Some(why) = self.local.and_then(|node| node.obstacle()) {
+            return Err(unavailable(&why));
         }
         if self.forwarder.watch().map().shards().is_empty() {
             return Err(self.no_cluster());
@@ -151,12 +159,25 @@ impl App {
 
     /// The refusal of a router that has no map yet.
     pub fn no_cluster(&self) -> Refusal {
+        if let Some(why) = self.local.and_then(|node| node.obstacle()) {
+            return unavailable(&why);
+        }
         let reason = self.forwarder.watch().why_no_map().map(|why| format!(": {why}")).unwrap_or_default();
-        Refusal::new(
-            ProblemType::Unavailable,
-            format!("no cluster was found among the configured nodes{reason}"),
-        )
-        .retry_after(Duration::from_secs(1))
+        unavailable(&format!("no cluster was found among the configured nodes{reason}"))
+    }
+
+    /// Names the router of the node that leads the shard in `headers`. Only an embedded router does: the clients
+    /// of a separate one may not be meant to reach the nodes.
+    pub fn name_leader(&self, headers: &mut HeaderMap) {
+        if self.local.is_none() || !headers.contains_key(NODE) {
+            return;
+        }
+        let shard = headers.get(SHARD).and_then(|shard| shard.to_str().ok()?.parse().ok()).map(ShardId);
+        let leader = shard.and_then(|shard| self.forwarder.watch().topology().leader(shard));
+        let url = leader.and_then(|leader| self.forwarder.pool().router_url(leader));
+        if let Some(url) = url.and_then(|url| HeaderValue::from_str(&url).ok()) {
+            headers.insert(LEADER, url);
+        }
     }
 
     pub fn metrics_page(&self) -> String {
@@ -180,10 +201,13 @@ impl App {
         ] {
             metrics::gauge!("borough_router_limit_used_ratio", "limit" => limit).set(ratio);
         }
-        self.admission.publish();
         self.forwarder.pool().publish();
-        recorder::render(&self.forwarder.watch().map())
+        recorder::page(Process::Router, &self.forwarder.watch().map(), || self.admission.publish())
     }
+}
+
+fn unavailable(why: &str) -> Refusal {
+    Refusal::new(ProblemType::Unavailable, why).retry_after(Duration::from_secs(1))
 }
 
 /// See [`App::waiting`].

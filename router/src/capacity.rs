@@ -19,14 +19,17 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// The capacity of this process. Warns if it is below `connections_max`.
-    pub fn of_process(connections_max: usize) -> Self {
-        let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| soft.try_into().ok());
-        let capacity = Self::new(connections_max, limit.unwrap_or(usize::MAX));
+    /// The capacity of this process. Warns if it is below `connections_max`. A router that is `embedded` leaves half of
+    /// the files to its node, which would stop without them.
+    pub fn of_process(connections_max: usize, embedded: bool) -> Self {
+        let limit: Option<usize> =
+            getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| soft.try_into().ok());
+        let shares = if embedded { 2 } else { 1 };
+        let capacity = Self::new(connections_max, limit.unwrap_or(usize::MAX) / shares);
         if capacity.connections < connections_max {
             warn!(
                 limit,
-                needed = connections_max.saturating_add(OVERFLOW_MAX + RESERVED_MAX),
+                needed = connections_max.saturating_add(OVERFLOW_MAX + RESERVED_MAX).saturating_mul(shares),
                 "open-file limit allows only {} connections, but limits.connections-max is {connections_max}; \
                  raise the hard limit (ulimit -Hn, LimitNOFILE)",
                 capacity.connections

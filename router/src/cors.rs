@@ -13,7 +13,7 @@ use crate::http::refusal::Refusal;
 const ALLOWED: &str =
     "Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, Last-Event-ID, *";
 const EXPOSED: &str = "ETag, Location, Retry-After, RateLimit, X-Request-Id, Borough-Session, Borough-Expires, \
-                       Borough-Shard, Borough-Node, Borough-Refresh, Borough-Body, *";
+                       Borough-Shard, Borough-Node, Borough-Leader, Borough-Refresh, Borough-Body, *";
 
 /// The decision for one request.
 pub struct Cors {

@@ -44,4 +44,6 @@ pub use config::{
     TlsConfig, TokenConfig,
 };
 pub use reload::SettingsSource;
+#[doc(hidden)]
+pub use serve::run_embedded;
 pub use serve::{Handle, RunError, run, run_with, run_with_handle};

@@ -295,7 +295,7 @@ mod tests {
     async fn pair() -> (Connection, TcpStream) {
         let tcp = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addr = tcp.local_addr();
-        let mut listener = BoundedListener::new(tcp, Capacity::of_process(1), Duration::from_secs(60));
+        let mut listener = BoundedListener::new(tcp, Capacity::of_process(1, false), Duration::from_secs(60));
         let (peer, (connection, _)) = tokio::join!(TcpStream::connect(addr), listener.accept());
         (connection, peer.unwrap())
     }

@@ -101,7 +101,7 @@ fn description() -> serde_json::Value {
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
-    components(schemas(borough_proto::conditions::Condition, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
+    components(schemas(borough_proto::conditions::Condition, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::EmbeddedRouter, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
 )]
 struct Description;
 
@@ -130,6 +130,8 @@ impl Modify for AddedMembers {
             status.properties.insert("standby".to_owned(), Ref::from_schema_name("StandbyInfo").into());
             let starting = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("StartProgress"));
             status.properties.insert("starting".to_owned(), starting.into());
+            let routers = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("EmbeddedRouter"));
+            status.properties.insert("routers".to_owned(), routers.into());
             status.properties.insert("engine".to_owned(), String::schema());
             status.properties.insert("startedSmall".to_owned(), bool::schema());
         }

@@ -69,6 +69,7 @@ pub async fn handle(app: &Arc<App>, request: Request<Body>, overflow: bool) -> R
     if let Some(id) = spec.and_then(|spec| spec.id).filter(|_| route != Route::Watch) {
         name_shard(app, id, response.headers_mut());
     }
+    app.name_leader(response.headers_mut());
     response.headers_mut().extend(extra);
     if !body.is_end_stream() {
         Box::pin(body::discard_small(&head.headers, &mut body)).await;
@@ -102,6 +103,10 @@ async fn answer(
         refused("connections");
         let detail = app.capacity.exceeded();
         return Err(Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1)));
+    }
+    // Opening the data can take minutes, and the client may have other routers.
+    if app.local.is_some_and(|node| !node.is_open()) {
+        return Err(app.no_cluster());
     }
     let principal = app.authorize(head, routed.as_ref().ok().map(|(_, spec)| spec)).await?;
     let caller = Caller(principal.as_deref());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::exchange::local::{self, LocalNode};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 
 use crate::audit;
@@ -26,8 +27,24 @@ impl Security {
     /// # Errors
     /// The setting and what is wrong with its file.
     pub fn load(config: &Config) -> Result<Self, String> {
+        Self::load_as(config, Role::Router)
+    }
+
+    /// [`Self::load`] for a router inside `node`. It calls other nodes with the node's certificate.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_beside(config: &Config, node: &'static dyn LocalNode) -> Result<Self, String> {
+        let mut security = Self::load_as(config, Role::Node)?;
+        local::enable(&mut security.channel, node);
+        // The node reloads it for both.
+        security.cluster_tls = None;
+        Ok(security)
+    }
+
+    fn load_as(config: &Config, role: Role) -> Result<Self, String> {
         let mut channel = config.channel();
-        let cluster_tls = ClusterTls::enable(&mut channel, &config.cluster_tls, Role::Router);
+        let cluster_tls = ClusterTls::enable(&mut channel, &config.cluster_tls, role);
         let rest_tls = config.tls.is_on().then(|| Credentials::rest(&config.tls.cert, &config.tls.key));
         Ok(Self {
             auth: ArcSwap::from_pointee(Auth::new(&config.auth, None)?),

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::exchange::local::LocalNode;
 use borough_proto::exchange::mux::Limits;
 use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::listen::Listener;
 use borough_proto::metrics::recorder;
 use borough_proto::wire::NodeState;
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
@@ -90,6 +92,35 @@ pub async fn run_with_handle(
 ) -> Result<(), RunError> {
     recorder::install();
     let security = Security::load(&config).map_err(RunError::Security)?;
+    run_secured(config, security, source, shutdown, on_bound).await
+}
+
+/// [`run_with_handle`] in the process of `node`. `config.cluster_tls` is the node's.
+///
+/// # Errors
+/// [`RunError`].
+#[doc(hidden)]
+pub fn run_embedded(
+    config: Config,
+    node: &'static dyn LocalNode,
+    source: Option<SettingsSource>,
+    shutdown: CancellationToken,
+    on_bound: impl FnOnce(SocketAddr, Handle) + Send + 'static,
+) -> BoxFuture<'static, Result<(), RunError>> {
+    Box::pin(async move {
+        recorder::install();
+        let security = Security::load_beside(&config, node).map_err(RunError::Security)?;
+        run_secured(config, security, source, shutdown, on_bound).await
+    })
+}
+
+async fn run_secured(
+    config: Config,
+    security: Security,
+    source: Option<SettingsSource>,
+    shutdown: CancellationToken,
+    on_bound: impl FnOnce(SocketAddr, Handle),
+) -> Result<(), RunError> {
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
     let bound = tcp.local_addr();

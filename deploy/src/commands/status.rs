@@ -96,6 +96,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
         + &compact::render(&status.base, args.shards, size.columns)
         + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
         + if status.started_small { "started small: shards split when they must\n" } else { "" }
+        + &routers(&status, size.columns)
         + &last_backup(&status);
     let conditions = conditions(&status);
     if conditions.is_empty() {
@@ -116,6 +117,15 @@ fn conditions(status: &ClusterDetails) -> String {
         .into_iter()
         .map(|found| format!("{}: {}\n  fix: {}\n", found.severity.name(), found.message, found.remedy));
     lines.collect()
+}
+
+fn routers(status: &ClusterDetails, columns: u16) -> String {
+    let routers: Vec<String> = status.routers.iter().map(ToString::to_string).collect();
+    if routers.is_empty() {
+        String::new()
+    } else {
+        terminal::wrap(&format!("routers: {}", routers.join(", ")), columns)
+    }
 }
 
 fn last_backup(status: &ClusterDetails) -> String {

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 
 use figment::value::Dict;
 
+use super::embedded::{self, node_defaults};
 use super::{ENV_PREFIX, ENV_RESERVED, Fault, Leaf, Sources, defaults, env_name, find, flatten, readings};
 
 /// Names within this edit distance of a known name are taken for typos.
@@ -51,7 +52,7 @@ pub(super) fn read(sources: &Sources, own: &Dict, leaves: &mut Vec<Leaf>, faults
 
 /// The `BOROUGH_*` variables that neither nodes, routers nor the command line read. Service links are left out.
 pub fn unread_variables(sources: &Sources) -> Vec<String> {
-    let (node, router) = (defaults::<borough_node::Config>(), [defaults::<borough_router::Config>()]);
+    let (node, router) = (node_defaults(), [defaults::<borough_router::Config>()]);
     let unread =
         sorted(sources).into_iter().filter(|(name, value)| match classify(name, value, &node, &router) {
             Variable::Setting(key) => find(&node, &key).is_none(),
@@ -103,6 +104,8 @@ fn closest<'a>(name: &str, services: impl Iterator<Item = &'a Dict>) -> Option<S
     for service in services {
         flatten("", service.clone(), service, "", &mut leaves);
     }
+    // A name such as `BOROUGH_ROUTER_LISTEN` may be a deployment's own, which must not stop a service.
+    leaves.retain(|leaf| !leaf.key.starts_with(embedded::PREFIX));
     let known =
         leaves.iter().map(|leaf| env_name(&leaf.key)).chain(ENV_RESERVED.iter().map(ToString::to_string));
     let (distance, known) = known.map(|known| (strsim::osa_distance(name, &known), known)).min()?;

@@ -296,6 +296,63 @@ fn explicit_cache_sizes_have_a_minimum() {
 }
 
 #[test]
+fn the_section_router_configures_an_embedded_router() {
+    let (_dir, path) = file(
+        "data-dir = '/d'\nzone = 'a'\nthreads = 2\n[router]\nconsole = false\nrequest-timeout = '3s'\n\
+         [router.limits]\nbody-bytes-max = '100MiB'\n",
+    );
+    let with = |flags| Sources {
+        file: Some(path.clone()),
+        environment: environment(&[
+            ("BOROUGH_LIMITS__REQUESTS_MAX", "100"),
+            ("BOROUGH_REQUEST_TIMEOUT", "4s"),
+            ("BOROUGH_CORS__ORIGINS", "https://a.example"),
+            ("BOROUGH_DRAIN_TIMEOUT", "5s"),
+            ("BOROUGH_ROUTER__DRAIN_TIMEOUT", "6s"),
+            ("BOROUGH_ROUTER_LISTEN", "no typo"),
+        ]),
+        others: vec![defaults::<borough_router::Config>()],
+        flags,
+    };
+    assert!(load_node(&with(Vec::new())).unwrap().router.is_none());
+    let flags = vec![
+        flag("router.listen", "localhost:9"),
+        flag("router.advertise", "https://db1.example:8443/"),
+        flag("router.cors.origins", "*"),
+    ];
+    let settings = embedded::load_with_memory(&with(flags), Some(2 << 30)).unwrap();
+    let (node, router) = (settings.node, settings.router.unwrap());
+    assert_eq!(settings.advertise, Advertise::Url("https://db1.example:8443".to_owned()));
+    assert_eq!((router.listen.port(), node.listen.port()), (9, 7070));
+    assert_eq!((&*router.zone, router.threads, router.console), ("a", 2, false));
+    assert_eq!((node.limits.requests_max, router.limits.requests_max), (100, 16_384));
+    assert_eq!([router.request_timeout, router.drain_timeout].map(|time| time.as_secs()), [4, 6]);
+    assert_eq!(router.cors.origins, ["*"]);
+    assert_eq!((router.limits.connections_max, router.limits.body_bytes_max), (8192, 100 << 20));
+}
+
+#[test]
+fn faults_of_a_node_and_its_router_are_reported_together() {
+    let sources = Sources {
+        environment: environment(&[("BOROUGH_ROUTER__LISTN", "a:1")]),
+        flags: vec![
+            flag("router.zone", "a"),
+            flag("router.cluster-tls.ca", "ca.crt"),
+            flag("router.advertise", "http://a/path"),
+            flag("router.tls.cert", "router.crt"),
+        ],
+        ..Sources::default()
+    };
+    let error = load_node(&sources).unwrap_err();
+    let mut keys: Vec<&str> = error.faults.iter().map(|fault| &*fault.key).collect();
+    keys.sort_unstable();
+    let router =
+        ["advertise", "cluster-tls.ca", "listn", "tls.key", "zone"].map(|key| format!("router.{key}"));
+    assert!(keys[0] == "data-dir" && keys[1..] == router, "{error}");
+    assert!(error.to_string().contains("--set router.tls.key=…, BOROUGH_ROUTER__TLS__KEY"), "{error}");
+}
+
+#[test]
 fn the_example_files_show_every_setting_with_its_default() {
     example_shows_the_defaults::<Config>(include_str!("../../config/node.toml"), "data-dir");
     example_shows_the_defaults::<borough_router::Config>(include_str!("../../config/router.toml"), "nodes");

@@ -226,6 +226,10 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.open_files.clone_from(&node.map.reports.open_files.lock());
     report.scrub_overdue_seconds = *node.map.reports.scrub_overdue_seconds.lock();
     report.round_trips = slowest_links(node);
+    report.router = node.map.reports.router.get().cloned();
+    if let Some(router) = &mut report.router {
+        router.node = report.id;
+    }
     report
 }
 

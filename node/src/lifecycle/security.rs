@@ -47,7 +47,7 @@ pub(super) fn check_guarded(config: &Config, map: &ClusterMap) -> Result<(), Run
 /// Reports exposure and reloads certificates. Returns only when the node must stop.
 pub(super) async fn watch(node: &Node) -> RunError {
     let exposed = node.config.is_exposed();
-    metrics::gauge!("borough_exposed").set(u8::from(exposed));
+    borough_proto::metrics::recorder::note_exposure(exposed);
     if exposed {
         tracing::warn!(
             listen = %node.config.listen,

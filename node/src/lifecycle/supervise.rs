@@ -18,11 +18,20 @@ use crate::{health, readiness};
 /// Makes a panic in any task, Raft's included, or in a thread of the log end the process with exit code 1.
 /// Panics that a storage engine raises on damaged files are excluded: those are caught and handled.
 pub fn exit_on_panic() {
+    exit_on_panic_outside(None);
+}
+
+/// [`exit_on_panic`], except in the runtime `spared`, which runs something other than the node.
+#[doc(hidden)]
+pub fn exit_on_panic_outside(spared: Option<tokio::runtime::Id>) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
         let in_log = std::thread::current().name().is_some_and(|name| name.starts_with("wal-"));
-        if (in_log || tokio::task::try_id().is_some()) && !crate::store::is_panic_contained() {
+        let is_spared =
+            tokio::runtime::Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) == spared);
+        if (in_log || (tokio::task::try_id().is_some() && !is_spared)) && !crate::store::is_panic_contained()
+        {
             tracing::error!(%panic, "a task panicked; exiting so that other nodes take over");
             std::process::exit(1);
         }

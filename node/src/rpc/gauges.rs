@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use borough_proto::ClusterMap;
 use borough_proto::conditions::Kind;
 use borough_proto::http_api::{OperationStatus, StartProgress};
-use borough_proto::metrics::recorder;
+use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::MoveStep;
 use metrics::{counter, gauge};
 
@@ -24,14 +24,13 @@ pub fn page(node: &Node) -> String {
     storage(node);
     subscriptions(node);
     limits(node);
-    node.traffic.admission.publish();
-    recorder::render(&node.map.get())
+    recorder::page(Process::Node, &node.map.get(), || node.traffic.admission.publish())
 }
 
 /// The page of a node that is opening its data directory.
 pub(super) fn start_page(progress: Option<&StartProgress>) -> String {
     start(progress);
-    recorder::render(&ClusterMap::default())
+    recorder::page(Process::Node, &ClusterMap::default(), || ())
 }
 
 fn start(progress: Option<&StartProgress>) {

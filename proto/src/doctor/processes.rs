@@ -126,6 +126,28 @@ pub(super) fn round_trips(found: &[NodeDiagnostics], nodes: &[NodeStatus]) -> St
         .map_or_else(String::new, |all| format!("round trips take {all}"))
 }
 
+/// Lists the embedded routers. A cluster without any has no such check.
+pub(super) fn routers(report: &mut Report, nodes: &[NodeDiagnostics]) {
+    let routers: Vec<_> = nodes.iter().filter_map(|node| node.router.as_ref()).collect();
+    if routers.is_empty() {
+        return;
+    }
+    report.check("embedded routers");
+    let mut urls = BTreeMap::new();
+    for router in &routers {
+        if let Some(url) = &router.url
+            && let Some(first) = urls.insert(url, router.node)
+        {
+            let problem =
+                format!("nodes {first} and {} both advertise {url}, so clients miss the leader", router.node);
+            report.add(Warning, problem, "give each node its own router.advertise, or set it to none");
+        }
+    }
+    if let Some(last) = report.findings.last_mut() {
+        last.detail = routers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    }
+}
+
 pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
     let nodes = found.nodes.iter().map(|node| (format!("node {}", node.id), &node.tls));
     let processes: Vec<_> = nodes.chain([("the router".to_owned(), &found.router_tls)]).collect();
@@ -149,7 +171,8 @@ pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
                 "the {} certificate of {name} {when}; connections need a valid one",
                 certificate.purpose
             );
-            report.add(level, problem, renew(if name.starts_with("node") { "node" } else { "router" }));
+            let of_node = name.starts_with("node") && certificate.purpose != "rest";
+            report.add(level, problem, renew(if of_node { "node" } else { "router" }));
         }
     }
 }

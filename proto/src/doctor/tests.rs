@@ -59,6 +59,24 @@ fn the_checks_of_an_older_cluster_keep_their_names_and_order() {
 }
 
 #[test]
+fn embedded_routers_are_listed_and_need_urls_of_their_own() {
+    let check = |second_url: Value| {
+        let mut cluster = healthy();
+        let node = |id: u64, url: Value| {
+            let mut node = healthy()["found"]["nodes"][0].clone();
+            node["router"] = json!({"node": id, "listen": "0.0.0.0:80", "url": url});
+            node
+        };
+        cluster["found"]["nodes"] = json!([node(1, json!("http://a")), node(2, second_url)]);
+        let mut findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings.into_iter();
+        findings.find(|found| found.check == "embedded routers").unwrap()
+    };
+    let apart = check(Value::Null);
+    assert_eq!((apart.level, &*apart.detail), (Level::Ok, "http://a in node 1, 0.0.0.0:80 in node 2"));
+    assert_eq!(check(json!("http://a")).level, Warning);
+}
+
+#[test]
 fn a_large_sled_node_is_told_to_convert() {
     let fixes = |engine: &str, gib: u64| -> Vec<String> {
         let mut cluster = healthy();

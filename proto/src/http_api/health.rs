@@ -33,6 +33,9 @@ pub struct ClusterDetails {
     /// Whether the cluster was created with `--start-small`, however many shards it has now.
     #[serde(default, rename = "startedSmall", skip_serializing_if = "std::ops::Not::not")]
     pub started_small: bool,
+    /// The routers inside the nodes that are up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routers: Vec<EmbeddedRouter>,
 }
 
 impl ClusterDetails {
@@ -54,6 +57,12 @@ pub struct EmbeddedRouter {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub url: Option<String>,
+}
+
+impl std::fmt::Display for EmbeddedRouter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} in node {}", self.url.as_ref().unwrap_or(&self.listen), self.node)
+    }
 }
 
 /// The newest backup that was stored completely, in any location.

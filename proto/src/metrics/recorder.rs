@@ -9,7 +9,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
 
-use super::{ALL, Kind};
+use super::{ALL, Kind, Process};
 use crate::diagnostics::{Certificate, Exposure};
 use crate::{ClusterMap, NodeId, wire};
 
@@ -73,6 +73,32 @@ pub fn render(map: &ClusterMap) -> String {
         let _ = writeln!(page, "# HELP {CPU} {}\n# TYPE {CPU} counter\n{CPU} {seconds}", metric.help);
     }
     page
+}
+
+/// [`render`] for a node or a router that may share its process with the other, whose metrics it leaves out.
+/// `publish` sets the gauges that both have.
+#[doc(hidden)]
+pub fn page(of: Process, map: &ClusterMap, publish: impl FnOnce()) -> String {
+    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let all = {
+        let _rendering = ONE_AT_A_TIME.lock();
+        publish();
+        render(map)
+    };
+    let others = ALL.iter().filter(|metric| ![of, Process::Both].contains(&metric.process));
+    let others: Vec<&str> = others.map(|metric| metric.name).collect();
+    let is_own = |line: &&str| {
+        let series = line.strip_prefix("# HELP ").or_else(|| line.strip_prefix("# TYPE ")).unwrap_or(line);
+        !others.iter().any(|&name| series.starts_with(name))
+    };
+    all.split_inclusive('\n').filter(is_own).collect()
+}
+
+/// Records whether other machines can reach a port without TLS. One such port exposes the process.
+#[doc(hidden)]
+pub fn note_exposure(exposed: bool) {
+    let gauge = gauge!("borough_exposed");
+    if exposed { gauge.set(1) } else { gauge.increment(0) }
 }
 
 fn label<'a>(line: &'a str, opening: &str) -> Option<&'a str> {

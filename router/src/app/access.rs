@@ -100,7 +100,7 @@ impl App {
     /// Warns if the REST port is unprotected. Returns only if the first map forbids that, with the reason.
     pub async fn check_exposure(&self) -> String {
         let (listen, exposed) = (self.config.listen, self.config.is_exposed());
-        metrics::gauge!("borough_exposed").set(u8::from(exposed));
+        borough_proto::metrics::recorder::note_exposure(exposed);
         let watch = self.forwarder.watch();
         let mut epochs = watch.epochs();
         drop(epochs.wait_for(|&epoch| epoch > 0).await);

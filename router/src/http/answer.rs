@@ -22,6 +22,7 @@ use crate::fair::Client;
 
 pub const SHARD: HeaderName = HeaderName::from_static(names::SHARD);
 pub const NODE: HeaderName = HeaderName::from_static(names::NODE);
+pub const LEADER: HeaderName = HeaderName::from_static(names::LEADER);
 const SESSION: HeaderName = HeaderName::from_static(names::SESSION);
 const EXPIRES: HeaderName = HeaderName::from_static(names::EXPIRES);
 const CACHE_STATUS: HeaderName = HeaderName::from_static(names::CACHE_STATUS);

@@ -15,6 +15,11 @@ const ALL: &[(&str, &str)] = &[
     ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
     ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
     (
+        "Borough-Leader",
+        "From an embedded router: the base URL of the router in the shard's leader, if that is another node. \
+         Requests sent there save a hop.",
+    ),
+    (
         "Cache-Control",
         "`private, no-cache`: revalidate before reusing a response. Change feeds are `no-store`.",
     ),
@@ -50,7 +55,7 @@ impl Modify for Headers {
                 ["ETag", "Borough-Session", "Borough-Shard", "Borough-Node", "Cache-Status", "Allow"];
             add(problem, &of_answers);
             add(problem, &["WWW-Authenticate", "Cache-Control", "Accept", "Accept-Patch", "Accept-Encoding"]);
-            add(problem, &["X-Request-Id", "Retry-After", "RateLimit", "RateLimit-Policy"]);
+            add(problem, &["Borough-Leader", "X-Request-Id", "Retry-After", "RateLimit", "RateLimit-Policy"]);
         }
     }
 }
@@ -84,7 +89,7 @@ fn describe(operation: &mut Operation) {
         if admin {
             continue;
         }
-        add(response, &["Borough-Session"]);
+        add(response, &["Borough-Session", "Borough-Leader"]);
         if documents && status != "204" {
             add(response, &["ETag", "Borough-Expires"]);
         }

@@ -9,7 +9,7 @@ use borough_node::Config;
 use borough_node::fencing::runs;
 use borough_node::identity;
 use borough_proto::http_api::ClusterStatus;
-use borough_proto::tls::{ClusterTls, Role};
+use borough_proto::tls::{ClusterTls, Credentials, Role};
 use indicatif::HumanBytes;
 use nix::sys::resource::{Resource, getrlimit};
 
@@ -17,7 +17,7 @@ use super::Level::{Error, Warning};
 use super::Report;
 use crate::cli::DoctorArgs;
 use crate::service::open_files::NODE_FILES_MIN;
-use crate::settings::{self, Flag, FlagValue, Sources};
+use crate::settings::{self, Flag, FlagValue, NodeSettings, Sources};
 
 const FSYNCS: u32 = 100;
 const FSYNC_SLOW: Duration = Duration::from_millis(10);
@@ -52,11 +52,16 @@ fn load(report: &mut Report, args: &DoctorArgs) -> Option<Config> {
             "unset it; `borough settings node` lists the settings",
         );
     }
-    let loaded = settings::load::<Config>(&sources);
+    let loaded = settings::load_node(&sources);
     for fault in loaded.as_ref().err().iter().flat_map(|error| &error.faults) {
         report.add(Error, format!("a node would not start: {fault}"), "correct the setting");
     }
-    let config = loaded.ok()?;
+    let NodeSettings { node: config, router, .. } = loaded.ok()?;
+    let rest = router.map(|router| router.tls).filter(|tls| tls.is_on());
+    if let Some(Err(error)) = rest.map(|tls| Credentials::rest(&tls.cert, &tls.key)) {
+        let fix = "correct the file, or run this as the node's user";
+        report.add(Error, format!("a node would not start: router.{error}"), fix);
+    }
     if let Err(error) = ClusterTls::enable(&mut config.channel(), &config.cluster_tls, Role::Node) {
         let fix = "correct the file, or run this as the node's user";
         report.add(Error, format!("a node would not start: {error}"), fix);

@@ -52,7 +52,7 @@ fn configuration_examples_load() -> Result<()> {
         for block in &page.toml_blocks {
             fs::write(&file, block)?;
             let loaded = match block.lines().next() {
-                Some("# node.toml") => settings::load::<borough_node::Config>(&sources).map(drop),
+                Some("# node.toml") => settings::load_node(&sources).map(drop),
                 Some("# router.toml") => settings::load::<borough_router::Config>(&sources).map(drop),
                 Some("# sinks.toml") => Ok(borough_sink::Config::load(file.path()).map(drop)?),
                 // The TypeScript client's tests apply the schema.

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use borough_proto::conditions::{self, Condition};
+use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus, StandbyInfo};
 use borough_proto::{NodeId, wire};
 
@@ -107,6 +108,9 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
         details.started_small = map.started_small();
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());
+        let reported =
+            facts.reports().map(|report| serde_json::from_str::<NodeDiagnostics>(&report.diagnostics));
+        details.routers = reported.filter_map(|node| node.ok()?.router).collect();
         raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));
     }
     raised.sort_by_key(|found| Reverse(found.severity));
