@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use borough_proto::error::{Problem, ProblemType};
+use borough_proto::http_api::headers;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
@@ -84,6 +86,19 @@ impl Callers {
     /// # Errors
     /// When no port can be bound.
     pub fn attach(&mut self, base: &str) -> anyhow::Result<()> {
+        self.listen(base, false)
+    }
+
+    /// [`Self::attach`] for the router inside a node. While that is down the proxy answers 503, as a load balancer
+    /// does. A reset would leave hundreds of writes in doubt whenever all nodes are killed.
+    ///
+    /// # Errors
+    /// When no port can be bound.
+    pub fn attach_embedded(&mut self, base: &str) -> anyhow::Result<()> {
+        self.listen(base, true)
+    }
+
+    fn listen(&mut self, base: &str, refuses: bool) -> anyhow::Result<()> {
         let listener = listener()?;
         self.bases.push(format!("http://{}", listener.local_addr()?));
         let target = base.trim_start_matches("http://").trim_end_matches('/').to_owned();
@@ -96,7 +111,7 @@ impl Callers {
                 };
                 // What cannot be accepted was given up by its caller.
                 let Ok((client, _)) = accepted else { continue };
-                let carried = carry(client, target.clone(), Arc::clone(&shared));
+                let carried = carry(client, target.clone(), refuses, Arc::clone(&shared));
                 tasks.spawn(stop.clone().run_until_cancelled_owned(carried));
             }
         });
@@ -153,11 +168,13 @@ impl Shared {
 }
 
 /// A caller's connection, until it ends.
-async fn carry(mut client: TcpStream, target: String, shared: Arc<Shared>) {
+async fn carry(mut client: TcpStream, target: String, refuses: bool, shared: Arc<Shared>) {
     let number = shared.connections.fetch_add(1, Ordering::Relaxed);
     let mut rng = StdRng::seed_from_u64(shared.seed ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let Ok(mut server) = TcpStream::connect(target).await else {
-        let _ = client.set_zero_linger();
+        if !refuses || refuse(&mut client).await.is_err() {
+            let _ = client.set_zero_linger();
+        }
         return;
     };
     // Both fail only when the connection is gone already.
@@ -166,6 +183,19 @@ async fn carry(mut client: TcpStream, target: String, shared: Arc<Shared>) {
     if !matches!(end, Ok(End::Closed | End::Broken { gently: true })) {
         let _ = (client.set_zero_linger(), server.set_zero_linger());
     }
+}
+
+/// Answers one request that cannot be passed on, as a router that finds no node would.
+async fn refuse(client: &mut TcpStream) -> std::io::Result<()> {
+    let _request = whole(Vec::new(), client).await?;
+    let body = serde_json::to_string(&Problem::new(ProblemType::Unavailable, "the router does not run"))?;
+    let answer = format!(
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n\
+         retry-after: 1\r\nx-request-id: proxy\r\nborough-shard: none\r\nborough-node: none\r\n\r\n{body}",
+        headers::PROBLEM,
+        body.len()
+    );
+    client.write_all(answer.as_bytes()).await
 }
 
 /// Requests and answers in turn, as HTTP/1.1 has them.

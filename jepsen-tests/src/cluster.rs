@@ -51,6 +51,8 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub links: Option<Links>,
     pub callers: Option<Callers>,
+    /// See [`Options::embedded_routers`].
+    embedded_ports: Vec<Port>,
     /// Ports that nodes moved away from. They stay reserved, because peers may still connect to them.
     old_ports: Vec<Port>,
     /// How many nodes had joined when the meta group was last seen at its full size.
@@ -81,6 +83,11 @@ impl Cluster {
             let seed = nodes.first().map(|first| first.addr.clone());
             nodes.push(prepare_node(&dir, number, seed.as_slice(), &options, links.as_ref())?);
         }
+        let embedded_ports = (0..options.embedded_routers).map(|_| Port::pick());
+        let embedded_ports = embedded_ports.collect::<anyhow::Result<Vec<_>>>()?;
+        for (node, port) in nodes.iter_mut().zip(&embedded_ports) {
+            node.embedded_router = Some(port.addr());
+        }
         let seeds: Vec<String> = nodes.iter().map(|node| node.addr.clone()).collect();
         let mut router = prepare_router(&dir, 1, &seeds, &options)?;
         let more_routers = (2..=options.routers).map(|number| prepare_router(&dir, number, &seeds, &options));
@@ -91,8 +98,12 @@ impl Cluster {
         start_servers_with(node_servers, router_servers, options.init_request()).boxed().await?;
         let mut callers = options.callers.map(Callers::new);
         if let Some(callers) = &mut callers {
-            for router in std::iter::once(&router).chain(&more_routers) {
+            for router in std::iter::once(&router).chain(&more_routers).filter(|_| embedded_ports.is_empty())
+            {
                 callers.attach(router.http.base())?;
+            }
+            for port in &embedded_ports {
+                callers.attach_embedded(&port.addr())?;
             }
         }
         let cluster = Self {
@@ -101,6 +112,7 @@ impl Cluster {
             nodes,
             links,
             callers,
+            embedded_ports,
             old_ports: Vec::new(),
             grown_for: AtomicUsize::new(0),
             options,
@@ -154,7 +166,12 @@ impl Cluster {
     /// # Errors
     /// As [`Node::prepare`].
     pub fn another_node(&self) -> anyhow::Result<Node> {
-        prepare_node(&self.dir, self.nodes.len() + 1, &self.seeds(), &self.options, self.links.as_ref())
+        let number = self.nodes.len() + 1;
+        let mut new = prepare_node(&self.dir, number, &self.seeds(), &self.options, self.links.as_ref())?;
+        let holders = || self.nodes.iter().filter(|node| !node.retired || node.running());
+        let is_free = |addr: &String| holders().all(|node| node.embedded_router.as_ref() != Some(addr));
+        new.embedded_router = self.embedded_ports.iter().map(Port::addr).find(is_free);
+        Ok(new)
     }
 
     /// Addresses of all nodes that have not been removed, running or not.
@@ -192,7 +209,10 @@ impl Cluster {
     pub fn bases(&self) -> Vec<String> {
         match &self.callers {
             Some(callers) => callers.bases().to_vec(),
-            None => self.routers().map(|router| router.http.base().to_owned()).collect(),
+            None if self.embedded_ports.is_empty() => {
+                self.routers().map(|router| router.http.base().to_owned()).collect()
+            }
+            None => self.embedded_ports.iter().map(|port| format!("http://{}", port.addr())).collect(),
         }
     }
 

@@ -64,6 +64,9 @@ struct Common {
     /// Turn `raft.lease-reads` on. `clock-drift` then stays within what leases allow
     #[arg(long)]
     lease_reads: bool,
+    /// Run a router inside each node, and call those
+    #[arg(long)]
+    embedded_router: bool,
     /// Call through the client crate instead of REST
     #[arg(long)]
     client: bool,
@@ -172,6 +175,7 @@ impl Common {
             other_binary: self.other_binary.clone(),
             defect: self.defect.clone(),
             through: self.through(),
+            embedded_router: self.embedded_router,
             ..plan
         }
     }

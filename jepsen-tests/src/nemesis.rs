@@ -293,6 +293,11 @@ impl Nemesis {
         matches!(self, Self::CutCallers | Self::KillRouter | Self::RouterLinks)
     }
 
+    /// Whether callers of embedded routers cannot meet it.
+    pub fn needs_separate_routers(self) -> bool {
+        matches!(self, Self::KillRouter | Self::RouterLinks)
+    }
+
     /// Whether it takes another build.
     pub fn needs_other_build(self) -> bool {
         matches!(self, Self::Upgrade)
@@ -424,10 +429,15 @@ pub struct Means {
     pub preload: bool,
     /// Whether callers go straight to nodes.
     pub past_routers: bool,
+    /// Whether callers use the routers inside the nodes.
+    pub embedded: bool,
 }
 
 /// Why callers that go straight to nodes meet no fault of routers.
 pub const PAST_ROUTERS: &str = "direct clients bypass the routers";
+
+/// Why callers of embedded routers meet no fault of separate ones.
+pub const EMBEDDED: &str = "an embedded router shares its process and its links with its node";
 
 /// All faults of a run of `length`, by time.
 pub fn schedule(nemeses: &[Nemesis], seed: u64, length: Duration, means: Means) -> Vec<Event> {
@@ -469,7 +479,8 @@ fn mixed(means: Means) -> impl Iterator<Item = (Nemesis, bool)> {
     mixes.map(move |nemesis| {
         let possible = nemesis.nodes_min() <= means.nodes
             && (means.preload || !nemesis.needs_preload())
-            && !(means.past_routers && nemesis.meets_routers_alone());
+            && !(means.past_routers && nemesis.meets_routers_alone())
+            && !(means.embedded && nemesis.needs_separate_routers());
         (nemesis, possible)
     })
 }
@@ -480,8 +491,10 @@ pub fn left_out(means: Means, no_preload: impl Fn() -> String) -> Vec<String> {
     let told = missing.map(|(nemesis, _)| {
         let why = if nemesis.nodes_min() > means.nodes {
             format!("needs at least {} nodes", nemesis.nodes_min())
-        } else if nemesis.meets_routers_alone() {
+        } else if means.past_routers && nemesis.meets_routers_alone() {
             PAST_ROUTERS.to_owned()
+        } else if nemesis.needs_separate_routers() {
+            EMBEDDED.to_owned()
         } else {
             no_preload()
         };

@@ -273,6 +273,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         zones,
         delays,
         routers: plan.routers,
+        embedded_routers: plan.embedded_routers(),
         links: plan.nemeses.iter().any(|nemesis| nemesis.needs_links()),
         preload: plan.preload().map(|library| Preload { library: library.to_owned(), journal }),
         callers: plan.nemeses.iter().any(|nemesis| nemesis.needs_callers()).then_some(plan.seed),

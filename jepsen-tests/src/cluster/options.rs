@@ -24,6 +24,9 @@ pub struct Options {
     /// One-way delays from each of the zones to each, which need `links`. With them, the routers are in zones too.
     pub delays: Vec<Vec<Duration>>,
     pub routers: usize,
+    /// Addresses for routers inside the nodes, which callers under test then use. A new node takes a free one, so
+    /// replacing nodes needs one more than there are nodes. The harness itself still asks the separate routers.
+    pub embedded_routers: usize,
     /// Whether everything sent to a node passes a proxy that can hold, delay and break it ([`Links`](crate::proxy::Links)).
     pub links: bool,
     /// Whether nodes and routers run with a library that makes faults of disk and clocks ([`Shim`](crate::preload::Shim)).
@@ -74,6 +77,7 @@ impl Default for Options {
             zones: Vec::new(),
             delays: Vec::new(),
             routers: 1,
+            embedded_routers: 0,
             links: false,
             preload: None,
             callers: None,

@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn mixes_of_the_matrix_meet_most_kinds_of_fault_and_no_two_workloads_the_same() {
-        let means = crate::nemesis::Means { nodes: 5, preload: true, past_routers: false };
+        let means = crate::nemesis::Means { nodes: 5, preload: true, past_routers: false, embedded: false };
         let mixes = plans(Duration::from_secs(10), 7).filter(|plan| plan.nemeses.contains(&Nemesis::Mix));
         let made: Vec<Vec<Nemesis>> = mixes
             .map(|plan| {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 
 use super::default_artefacts;
 use crate::binary;
-use crate::nemesis::{Means, Nemesis, PAST_ROUTERS, left_out, schedule, zones};
+use crate::nemesis::{EMBEDDED, Means, Nemesis, PAST_ROUTERS, left_out, schedule, zones};
 use crate::preload;
 use crate::proxy::End;
 use crate::workload::{Through, Workload};
@@ -54,6 +54,8 @@ pub struct Plan {
     /// Calls a second that all callers together aim at.
     pub rate: f64,
     pub routers: usize,
+    /// Whether every node runs a router, and callers use those.
+    pub embedded_router: bool,
     /// Under which the run gets a directory of its own.
     pub artefacts: Option<PathBuf>,
     pub engine: Option<Engine>,
@@ -81,6 +83,7 @@ impl Plan {
             callers: 12,
             rate: 300.0,
             routers,
+            embedded_router: false,
             artefacts: None,
             engine: None,
             lease_reads: false,
@@ -152,7 +155,12 @@ impl Plan {
     /// What there is to make faults on.
     pub fn means(&self) -> Means {
         let past_routers = self.through == Through::Direct;
-        Means { nodes: self.nodes, preload: self.preload().is_some(), past_routers }
+        Means {
+            nodes: self.nodes,
+            preload: self.preload().is_some(),
+            past_routers,
+            embedded: self.embedded_router,
+        }
     }
 
     /// What `mix` does without here, and why.
@@ -248,6 +256,9 @@ impl Plan {
         if self.lease_reads && self.nemeses.contains(&Nemesis::Upgrade) {
             return Some("leases need a data format that an upgrade could not roll back from".to_owned());
         }
+        if let Some(reason) = self.needs_separate_routers().filter(|_| self.embedded_router) {
+            return Some(reason);
+        }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()) && self.other_binary().is_none() {
             return Some(format!("no other build: pass --other-binary or set {OTHER_BINARY}"));
         }
@@ -267,6 +278,27 @@ impl Plan {
             return loads.err().map(|error| format!("{error:#}"));
         }
         None
+    }
+
+    /// Why it cannot be run through embedded routers, when it cannot.
+    fn needs_separate_routers(&self) -> Option<String> {
+        if let Some(nemesis) = self.nemeses.iter().find(|nemesis| nemesis.needs_separate_routers()) {
+            return Some(format!("{}: {EMBEDDED}", nemesis.name()));
+        }
+        if self.nemeses.contains(&Nemesis::Upgrade) {
+            return Some("upgrade: releases have no embedded router".to_owned());
+        }
+        (self.workload == Workload::Combined && !super::judge::has_faults(&self.nemeses)).then(|| {
+            "combined allows no failed attempt without a fault, but removes a node and so its router"
+                .to_owned()
+        })
+    }
+
+    /// [`Options::embedded_routers`](crate::cluster::Options::embedded_routers).
+    pub(super) fn embedded_routers(&self) -> usize {
+        let replaces =
+            self.workload == Workload::Combined || self.nemeses.iter().any(|it| it.changes_members());
+        if self.embedded_router { self.nodes + usize::from(replaces) } else { 0 }
     }
 
     /// The command that runs it again.
@@ -299,6 +331,9 @@ impl Plan {
             self.other_binary().filter(|_| self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()));
         if let Some(path) = other {
             command.push_str(&format!(" --other-binary {}", quoted(&path)));
+        }
+        if self.embedded_router {
+            command.push_str(" --embedded-router");
         }
         if let Some(defect) = &self.defect {
             command.push_str(&format!(" --defect {defect}"));

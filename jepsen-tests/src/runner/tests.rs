@@ -44,6 +44,20 @@ fn what_takes_more_nodes_is_skipped_when_it_is_given_fewer() {
     }
 }
 
+#[test]
+fn embedded_routers_meet_every_fault_but_those_of_separate_ones() {
+    let embedded = |nemesis| Plan {
+        embedded_router: true,
+        ..Plan::new(Workload::Set, vec![nemesis], Duration::from_secs(5), 9)
+    };
+    for nemesis in [Nemesis::KillRouter, Nemesis::RouterLinks, Nemesis::Upgrade] {
+        assert!(embedded(nemesis).skipped().unwrap().contains("embedded router"), "{nemesis:?}");
+    }
+    let cut = embedded(Nemesis::CutCallers);
+    assert!(cut.skipped().is_none() && cut.command().contains(" --embedded-router"));
+    assert_eq!([cut.embedded_routers(), embedded(Nemesis::Membership).embedded_routers()], [3, 4]);
+}
+
 #[tokio::test]
 async fn a_build_that_is_not_there_is_a_wrong_name_and_no_machine_that_lacks_something() {
     // Not there, and no program.

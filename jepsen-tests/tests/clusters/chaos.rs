@@ -191,3 +191,9 @@ async fn all_features_agree_through_a_split_a_merge_a_move_and_a_restore() -> an
     let plan = Plan::new(Workload::Combined, vec![Nemesis::None], Duration::from_secs(3), 65);
     plan_passes(Plan { shards: 4, callers: 6, rate: 100.0, ..plan }).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn registers_are_linearizable_with_one_shard_embedded_routers_and_leases() -> anyhow::Result<()> {
+    let plan = Plan::new(Workload::Register, vec![Nemesis::PauseLeader], length(), 68).starting_small();
+    plan_passes(Plan { embedded_router: true, lease_reads: true, ..plan }).await.map(drop)
+}

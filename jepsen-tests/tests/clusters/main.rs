@@ -38,6 +38,7 @@ mod slow {
     pub mod defects;
     pub mod dev_startup;
     pub mod elastic;
+    pub mod embedded;
     pub mod full_disks;
     pub mod full_follower;
     pub mod growth;

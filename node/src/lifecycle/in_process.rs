@@ -162,3 +162,6 @@ impl LocalNode for InProcess {
         self.open.get().map_or(0, |open| open.node.traffic.shed_percent())
     }
 }
+
+#[cfg(test)]
+mod tests;
