@@ -501,6 +501,8 @@ mod tests {
             "borough cluster init --node a:1 --if-absent",
             "borough cluster init --node a:1 --start-small --replicas 3",
             "borough dev --start-small",
+            "borough dev --embedded-router",
+            "borough node --data-dir d --router-listen 127.0.0.1:8080 --set router.console=false",
             "borough cluster status --json --watch --router http://r",
             "borough cluster check --wait-seconds 60 --router http://r",
             "borough cluster rebalance --plan",

@@ -14,13 +14,13 @@ K8S = REPOSITORY / "deploy/k8s"
 
 class Manifests(unittest.TestCase):
     def test_one_service_of_each_stack_builds_the_image(self) -> None:
-        for name in ("compose.yaml", "compose.secure.yaml"):
+        for name in ("compose.yaml", "compose.secure.yaml", "compose.embedded.yaml"):
             command = ["docker-compose", "--file", f"{REPOSITORY}/deploy/docker/{name}", "config", "--format=json"]
             services = json.loads(run(*command, env={**os.environ, "BOROUGH_TOKEN": "token"}))["services"]
             self.assertEqual(sum("build" in service for service in services.values()), 1)
 
     def test_each_stack_can_start_small(self) -> None:
-        for name in ("compose.yaml", "compose.secure.yaml"):
+        for name in ("compose.yaml", "compose.secure.yaml", "compose.embedded.yaml"):
             command = ["docker-compose", "--file", f"{REPOSITORY}/deploy/docker/{name}", "config", "--format=json"]
             env = {**os.environ, "BOROUGH_TOKEN": "token", "INIT_FLAGS": "--start-small"}
             self.assertIn("--start-small", json.loads(run(*command, env=env))["services"]["init"]["command"])

@@ -1,4 +1,4 @@
-//! `borough dev`: nodes and a router on this machine, as real processes.
+//! `borough dev`: nodes and routers on this machine, as real processes.
 //!
 //! It starts them, says when they serve, keeps `dev.json` true, and stops them. What somebody kills
 //! stays dead unless `--restart` is given, and what somebody starts again by hand is left alone.
