@@ -13,6 +13,8 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 
 use super::refusal::Refusal;
 
+mod missing;
+
 /// Reads an envelope.
 ///
 /// # Errors
@@ -27,17 +29,19 @@ pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
             // Read once more for the place, so that envelopes without fault pay nothing for it.
             let mut json = serde_json::Deserializer::from_slice(body);
             let again = serde_path_to_error::deserialize::<_, Object<T>>(&mut json);
+            let missing = if error.is_data() { missing::missing_field::<Object<T>>(body) } else { None };
             Err(again.err().map_or_else(
                 || Refusal::new(ProblemType::MalformedJson, error.to_string()),
-                |error| refuse(&error),
+                |error| refuse(&error, missing),
             ))
         }
     }
 }
 
-fn refuse(error: &serde_path_to_error::Error<serde_json::Error>) -> Refusal {
+/// The path to a `missing` field ends at the object that lacks it.
+fn refuse(error: &serde_path_to_error::Error<serde_json::Error>, missing: Option<&str>) -> Refusal {
     let (detail, place) = (error.inner().to_string(), place(error.path()));
-    let field = match (place, missing_field(&detail)) {
+    let field = match (place, missing) {
         (None, None) => None,
         (place, missing) => Some(join(&place.unwrap_or_default(), missing.unwrap_or_default())),
     };
@@ -46,11 +50,6 @@ fn refuse(error: &serde_path_to_error::Error<serde_json::Error>) -> Refusal {
         Some(field) => refusal.field(&field),
         None => refusal,
     }
-}
-
-/// The path to a missing field ends at the object that lacks it, and serde_json keeps the field's name only as text.
-fn missing_field(detail: &str) -> Option<&str> {
-    detail.strip_prefix("missing field `")?.split('`').next()
 }
 
 /// Body of `:batchGet`.
@@ -122,7 +121,7 @@ pub struct TransactBody {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::CollectionOptions;
+    use borough_proto::http_api::{CollectionOptions, IndexDefinition};
 
     use super::*;
 
@@ -173,11 +172,19 @@ mod tests {
             (r#"{"ids":["a",{"id":"b"}]}"#, Some("ids[1].sort")),
             (r#"{"ids":["a",{"id":"b","sort":1}]}"#, Some("ids[1].sort")),
             (r#"{"ids":["a",}"#, Some("ids[1]")),
+            // Only the first mistake counts.
+            (r#"{"ids":[{"sort":"b"},{"id":"a"},"#, Some("ids[0].id")),
+            (r#"{"ids":[1,{"id":"a"}]}"#, Some("ids[0]")),
         ] {
             assert_eq!(place::<BatchGetBody>(body).as_deref(), expected, "{body}");
         }
         for (body, expected) in [
             (r#"{"writes":[{"put":{"id":"a"}}]}"#, "writes[0].put.document"),
+            (r#"{"writes":[{"put":{"document":{"n":[1e999]},"sort":"\n","ttl":null}}]}"#, "writes[0].put.id"),
+            (
+                r#"{"writes":[{"restore":{"ifAbsent":true,"record":{"text":"{}"}}}]}"#,
+                "writes[0].restore.record.id",
+            ),
             (r#"{"writes":[{"delete":{"id":"a"}},{"delete":{"id":1}}]}"#, "writes[1].delete.id"),
             (r#"{"writes":[{"patch":{"id":"a","merge":{},"ifAbsent":true}}]}"#, "writes[0].patch.ifAbsent"),
             (r#"{"writes":[{"put":[]}]}"#, "writes[0].put"),
@@ -191,5 +198,6 @@ mod tests {
             Some("ops[0].collection")
         );
         assert_eq!(place::<CollectionOptions>(r#"{"sortKey":1}"#).as_deref(), Some("sortKey"));
+        assert_eq!(place::<IndexDefinition>(r#"{"fields":[{}]}"#).as_deref(), Some("fields[0].field"));
     }
 }
