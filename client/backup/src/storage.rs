@@ -19,7 +19,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use crate::format::{Damage, FILE_BYTES_MAX};
 use crate::{Chain, age};
-use failure::{explain, lacks_bucket};
+use failure::explain;
 
 /// How to open a [`Storage`].
 #[derive(Debug, Clone, Default)]
@@ -147,9 +147,7 @@ impl Storage {
     async fn optional<T>(&self, name: &str, result: object_store::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(found) => Ok(Some(found)),
-            Err(object_store::Error::NotFound { source, .. }) if !lacks_bucket(&*source) => {
-                self.check_directory().await.map(|()| None)
-            }
+            Err(object_store::Error::NotFound { .. }) => self.check_directory().await.map(|()| None),
             Err(error) => Err(self.error("read", name, error)),
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_proto::http_client;
+use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::{
@@ -20,14 +21,18 @@ use super::StorageOptions;
 use crate::format::FILE_BYTES_MAX;
 
 mod proxy;
+mod refused;
 #[cfg(test)]
 mod tests;
 
 use proxy::Proxies;
 pub use proxy::ProxyFailed;
+pub use refused::Refused;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Marks the request for a token of the cloud's metadata service.
+const METADATA_TOKEN_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 
 type Variables = HashMap<String, String>;
 
@@ -120,15 +125,29 @@ impl Http {
         Ok(Self { client: http_client::build_over(layer, tls, CONNECT_TIMEOUT), proxies })
     }
 
-    /// Reads the whole body, so that one timeout and one retry cover it.
+    /// Reads the whole body, so that one timeout and one retry cover it. An error status becomes [`Refused`], unless
+    /// `object_store` acts on it.
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         self.proxies.authorize(&mut request);
+        let deletes = request.method() == Method::DELETE;
+        let asks_for_token = request.headers().contains_key(METADATA_TOKEN_TTL);
         let response = self.client.request(request).await;
         let (head, body) =
             response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
         let body = Limited::new(body, FILE_BYTES_MAX as usize).collect().await;
         let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
-        Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+        let mut body = body.to_bytes();
+        if !head.status.is_success() {
+            let refused = Refused::new(&head, &body);
+            body = match head.status {
+                // The file is missing. For a deletion, it does not matter that its bucket is too.
+                StatusCode::NOT_FOUND if deletes || !refused.lacks_bucket() => refused.summary.into(),
+                // With `AWS_IMDSV1_FALLBACK`, it goes on without a token.
+                StatusCode::FORBIDDEN if asks_for_token => refused.summary.into(),
+                _ => return Err(refused.into_error()),
+            };
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
 

@@ -5,6 +5,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::storage::Storage;
 
 const KEYS: &str = "ACCESS_KEY_ID=dummy SECRET_ACCESS_KEY=dummy";
 
@@ -74,9 +75,14 @@ fn the_variables_choose_a_proxy_but_never_for_plain_credential_requests() {
 
 /// Answers the first request on the next connection, and returns its head in lower case.
 async fn answer(listener: &TcpListener, status: &str) -> String {
+    answer_with(listener, status, "").await
+}
+
+async fn answer_with(listener: &TcpListener, status: &str, body: &str) -> String {
     let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
     while stream.read_line(&mut head).await.unwrap() > 2 {}
-    let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    let response =
+        format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await.unwrap();
     head.to_lowercase()
 }
@@ -120,21 +126,68 @@ async fn a_refused_tunnel_is_blamed_on_the_proxy() {
     assert!(text.contains("the proxy failed") && text.contains("NO_PROXY"), "{text}");
 }
 
-/// The remedies depend on how `object_store` quotes a response.
-#[tokio::test]
-async fn a_status_without_a_body_has_its_remedy() {
+async fn bucket() -> (TcpListener, Storage) {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let variables =
         variables("AWS_", &format!("{KEYS} ENDPOINT_URL=http://{}", server.local_addr().unwrap()));
-    let path = object_store::path::Path::from("x");
+    let store = open_with("bucket", &StorageOptions::default(), &variables).unwrap();
+    (server, Storage { store, location: "s3://bucket".to_owned(), directory: None, created: false })
+}
+
+fn error_document(code: &str) -> String {
+    format!("<Error><Code>{code}</Code><Message>in this region</Message><Token>secret</Token></Error>")
+}
+
+#[tokio::test]
+async fn a_status_without_a_body_has_its_remedy() {
+    let (server, storage) = bucket().await;
     for (status, remedy) in [
         ("301 Moved Permanently", "set AWS_REGION"),
+        ("301 Moved Permanently\r\nlocation: /elsewhere", "check the endpoint"),
         ("403 Forbidden", "allow these credentials"),
         ("407 Proxy Authentication Required", "check the proxy"),
     ] {
-        let store = open_with("bucket", &StorageOptions::default(), &variables).unwrap();
-        let (deleted, _) = tokio::join!(store.delete(&path), answer(&server, status));
-        let text = crate::storage::explain("delete", "s3://bucket/x", deleted.unwrap_err()).to_string();
+        let (deleted, _) = tokio::join!(storage.delete("x"), answer(&server, status));
+        let text = deleted.unwrap_err().to_string();
         assert!(text.contains(remedy), "{status}: {text}");
     }
+}
+
+#[tokio::test]
+async fn the_remedy_follows_from_the_status_and_code_and_not_from_the_message() {
+    let (server, storage) = bucket().await;
+    for (status, code, remedy) in [
+        ("400 Bad Request", "AuthorizationHeaderMalformed", "set AWS_REGION"),
+        ("400 Bad Request", "ExpiredToken", "check AWS_ACCESS_KEY_ID"),
+        ("400 Bad Request", "InvalidArgument", "the server refused"),
+        ("400 Bad Request", "InvalidRequest", "AWS_CHECKSUM_ALGORITHM"),
+        ("400 Bad Request", "MissingContentMD5", "AWS_CHECKSUM_ALGORITHM"),
+        ("403 Forbidden", "AccessDenied", "allow these credentials"),
+        ("403 Forbidden", "QuotaExceeded", "raise the quota"),
+        ("404 Not Found", "NoSuchBucket", "create the bucket"),
+    ] {
+        let body = error_document(code);
+        let (read, _) = tokio::join!(storage.read("x"), answer_with(&server, status, &body));
+        let (listed, _) = tokio::join!(storage.top_level(), answer_with(&server, status, &body));
+        for text in [read.unwrap_err().to_string(), listed.unwrap_err().to_string()] {
+            assert!(text.contains(code) && text.contains(remedy) && !text.contains("secret"), "{text}");
+        }
+    }
+    let (head, ()) = http::Response::builder().status(507).body(()).unwrap().into_parts();
+    assert!(Refused::new(&head, b"").remedy().unwrap().contains("raise the quota"));
+}
+
+#[tokio::test]
+async fn a_busy_server_is_asked_again_and_a_missing_file_is_told_from_a_failure() {
+    let (server, storage) = bucket().await;
+    let answers = async {
+        answer(&server, "503 Service Unavailable").await;
+        answer(&server, "429 Too Many Requests").await;
+        answer_with(&server, "404 Not Found", &error_document("NoSuchKey")).await
+    };
+    let (read, _) = tokio::join!(storage.read("x"), answers);
+    assert!(read.unwrap_err().is::<crate::format::Damage>());
+    let body = error_document("NoSuchBucket");
+    let (deleted, _) = tokio::join!(storage.delete("x"), answer_with(&server, "404 Not Found", &body));
+    deleted.unwrap();
 }
