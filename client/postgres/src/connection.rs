@@ -1,11 +1,13 @@
 //! Connects to PostgreSQL with libpq's settings. No message contains a password.
 
-use std::fmt;
+use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fmt, io};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio_postgres::config::SslMode;
+use tokio_postgres::error::DbError;
 use tokio_postgres::{Client, Config};
 
 mod password;
@@ -62,16 +64,20 @@ impl Database {
     /// # Errors
     /// Why each attempt failed.
     pub async fn connect(&self) -> Result<Client> {
-        let mut causes = Vec::new();
+        let (mut causes, mut may_need_password) = (Vec::new(), false);
         for server in &self.servers {
+            let config = self.config_with_password(server);
             let attempts =
                 if server.host.starts_with('/') { &[SslMode::Disable] } else { self.mode.attempts() };
             // The driver applies the timeout only to the socket, and libpq to the whole login.
-            let timeout = server.config.get_connect_timeout().copied().unwrap_or(Duration::MAX);
+            let timeout = config.get_connect_timeout().copied().unwrap_or(Duration::MAX);
             for &encryption in attempts {
-                match tokio::time::timeout(timeout, Box::pin(self.open(server, encryption))).await {
+                match tokio::time::timeout(timeout, Box::pin(self.open(config.clone(), encryption))).await {
                     Ok(Ok(client)) => return Ok(client),
-                    Ok(Err(error)) => causes.push(format!("{error:#}")),
+                    Ok(Err(error)) => {
+                        may_need_password |= config.get_password().is_none() && driver_gave_up(&error);
+                        causes.push(format!("{error:#}"));
+                    }
                     Err(_) => {
                         causes.push(format!("no answer within {timeout:?}"));
                         break;
@@ -80,19 +86,25 @@ impl Database {
             }
         }
         causes.dedup();
-        if causes.iter().any(|cause| lacks_password(cause)) {
-            causes.push("set PGPASSWORD, or add the password to ~/.pgpass".to_owned());
+        if may_need_password {
+            causes.push(
+                "if the server needs a password, set PGPASSWORD, or add the password to ~/.pgpass".to_owned(),
+            );
         }
         Err(anyhow!("cannot connect to {self}: {}", causes.join("; ")))
     }
 
-    async fn open(&self, server: &Server, encryption: SslMode) -> Result<Client> {
+    fn config_with_password(&self, server: &Server) -> Config {
         let mut config = server.config.clone();
         if config.get_password().is_none()
             && let Some(password) = password::from_file(&self.settings, &server.host, server.port)
         {
             config.password(password);
         }
+        config
+    }
+
+    async fn open(&self, mut config: Config, encryption: SslMode) -> Result<Client> {
         let mode = if encryption == SslMode::Disable { tls::Mode::Disable } else { self.mode };
         let connector = tls::connector(&self.settings, mode)?;
         let (client, connection) = config.ssl_mode(encryption).connect(connector).await?;
@@ -106,9 +118,11 @@ impl Database {
     }
 }
 
-/// The driver's error for this has no code, and its kind is private, so only its text tells.
-fn lacks_password(cause: &str) -> bool {
-    cause.ends_with("password missing")
+/// Whether the driver ended the login, and neither the server nor the network. It does so when it is asked for a password
+/// and has none, and in a few rarer cases that its error type does not tell apart from that.
+fn driver_gave_up(error: &anyhow::Error) -> bool {
+    let cause = error.downcast_ref::<tokio_postgres::Error>().and_then(|error| error.source());
+    cause.is_some_and(|cause| !cause.is::<DbError>() && !cause.is::<io::Error>())
 }
 
 fn servers(settings: &Settings) -> Result<Vec<Server>> {
