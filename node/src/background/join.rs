@@ -14,11 +14,26 @@ use crate::node::{Advertised, Node};
 const RETRY: Duration = Duration::from_millis(100);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
+/// Why a node can never join.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// A seed requires TLS, or another certificate.
+    #[error("{0}")]
+    Tls(String),
+    #[error("{0}")]
+    Other(String),
+}
+
 /// Returns once the cluster has admitted this process.
 ///
 /// # Errors
 /// The reason when the cluster refuses it permanently.
 pub async fn join(node: &Arc<Node>) -> Result<(), String> {
+    until_admitted(node).await.map_err(|refusal| refusal.to_string())
+}
+
+/// [`join`] with a typed error.
+pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
     let Some(advertised) = node.advertised.get() else { return Ok(()) };
     let mut logged = false;
     loop {
@@ -27,11 +42,11 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
             let command = wire::CatalogCommand { change: Some(change) };
             match meta_leader::propose(node, command, Instant::now() + CALL_MAX).await {
                 Ok(reply) if reply.refused.is_empty() => break,
-                Ok(reply) => return Err(reply.refused),
+                Ok(reply) => return Err(Refusal::Other(reply.refused)),
                 Err(error) => tracing::debug!(%error, "not registered yet"),
             }
         } else if let Some(reply) = ask_seeds(node, advertised).await? {
-            joined(node, reply).await?;
+            joined(node, reply).await.map_err(Refusal::Other)?;
             break;
         } else if !std::mem::replace(&mut logged, true) {
             tracing::info!(
@@ -44,17 +59,18 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
     Ok(())
 }
 
-async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::JoinReply>, String> {
+async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::JoinReply>, Refusal> {
     for seed in node.config.seeds_besides(&advertised.addr) {
         let Ok(mut client) = node.peers.cluster_client(&seed) else {
-            return Err(format!("{seed:?} is not an address such as 10.0.0.1:7070"));
+            return Err(Refusal::Other(format!("{seed:?} is not an address such as 10.0.0.1:7070")));
         };
         match tokio::time::timeout(CALL_MAX, client.join(node.join_request(advertised))).await {
             Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
-            Ok(Err(status))
-                if matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated) =>
-            {
-                return Err(status.message().to_owned());
+            Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
+                return Err(Refusal::Tls(status.message().to_owned()));
+            }
+            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
+                return Err(Refusal::Other(status.message().to_owned()));
             }
             Ok(Err(status)) => {
                 tracing::debug!(%seed, reason = status.message(), "cannot join through this seed yet")

@@ -73,9 +73,9 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
     }
     let refusal = tokio::select! {
         Some(cause) = failures.next() => return RunError::Failed(cause),
-        Err(reason) = join::join(node) => return match reason.as_str() {
-            borough_proto::tls::TLS_REQUIRED => RunError::Security(reason),
-            _ => RunError::Refused(reason),
+        Err(refusal) = join::until_admitted(node) => return match refusal {
+            join::Refusal::Tls(reason) => RunError::Security(reason),
+            join::Refusal::Other(reason) => RunError::Refused(reason),
         },
         error = super::security::watch(node) => return error,
         refusal = peer_watch::run(shared()) => refusal,
