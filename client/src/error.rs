@@ -36,6 +36,8 @@ pub struct Refusal {
     pub current: Option<Etag>,
     /// The name of the index involved, if any.
     pub index: Option<String>,
+    /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
+    pub certificate_expired: Option<bool>,
 }
 
 impl fmt::Display for Refusal {
@@ -421,12 +423,13 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 impl Refusal {
     /// A refusal without an answer's headers; one that a retry helps says when to try again.
     pub(crate) fn new(operation: &str, problem: impl Into<FullProblem>) -> Self {
-        let FullProblem { base: problem, index, .. } = problem.into();
+        let FullProblem { base: problem, index, certificate_expired, .. } = problem.into();
         let retry_after = matches!(problem.status, 429 | 503).then_some(RETRY_AFTER_DEFAULT);
         Self {
             operation: operation.to_owned(),
             problem: *problem,
             index,
+            certificate_expired,
             request_id: None,
             idempotency_key: None,
             retry_after,

@@ -11,7 +11,7 @@ mod processes;
 #[cfg(test)]
 mod tests;
 
-/// Routers of every release say this in the same words; see [`blames_expired_certificate`].
+/// The `doctor` of a release before 0.4 looks for these words, and routers of those releases send nothing else.
 pub(crate) const NODE_CERTIFICATE_EXPIRED: &str = "the node's certificate has expired";
 /// The checks that follow from the status document of any release.
 const STATUS_CHECKS: [&str; 5] = ["nodes", "shards", "redundancy", "zones", "operations"];
@@ -78,18 +78,23 @@ pub struct Evidence {
     pub router_view: Option<ClusterStatus>,
     /// The tokens, and whether they are required.
     pub tokens: Option<(TokenList, bool)>,
+    /// What the router's errors have as `certificateExpired`.
+    pub certificate_expired: Option<bool>,
 }
 
 impl Evidence {
     pub fn new(status: Result<ClusterDetails, String>, diagnostics: Result<Diagnostics, String>) -> Self {
-        Self { status, diagnostics, router_view: None, tokens: None }
+        Self { status, diagnostics, router_view: None, tokens: None, certificate_expired: None }
     }
-}
 
-/// Whether a router failed because node certificates have expired. Without a map it serves no diagnostics, and the
-/// problem that released routers send instead names the cause only in its detail.
-fn blames_expired_certificate(error: &str) -> bool {
-    error.contains(NODE_CERTIFICATE_EXPIRED)
+    /// Whether the router failed because node certificates have expired.
+    fn blames_expired_certificate(&self) -> bool {
+        // Routers before release 0.4 say it only in words.
+        self.certificate_expired.unwrap_or_else(|| {
+            let errors = [self.status.as_ref().err(), self.diagnostics.as_ref().err()];
+            errors.into_iter().flatten().any(|error| error.contains(NODE_CERTIFICATE_EXPIRED))
+        })
+    }
 }
 
 impl Report {
@@ -157,10 +162,8 @@ impl Report {
     }
 
     fn check_evidence(&mut self, evidence: &Evidence) {
-        let errors = [evidence.status.as_ref().err(), evidence.diagnostics.as_ref().err()];
-        let has_expired = errors.into_iter().flatten().any(|error| blames_expired_certificate(error));
         match (&evidence.status, &evidence.diagnostics) {
-            (Err(_), _) if has_expired => self.add(
+            (Err(_), _) if evidence.blames_expired_certificate() => self.add(
                 Level::Error,
                 "the router reaches no node, because node certificates have expired",
                 processes::renew("node"),

@@ -89,6 +89,9 @@ pub struct FullProblem {
     /// For an expired position: the time from which changes are available, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<String>,
+    /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
+    #[serde(rename = "certificateExpired", default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expired: Option<bool>,
 }
 
 impl FullProblem {
@@ -213,7 +216,7 @@ fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
 
 impl From<Problem> for FullProblem {
     fn from(base: Problem) -> Self {
-        Self { base: Box::new(base), index: None, oldest: None }
+        Self { base: Box::new(base), index: None, oldest: None, certificate_expired: None }
     }
 }
 

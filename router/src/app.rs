@@ -150,6 +150,7 @@ impl App {
             ProblemType::Unavailable,
             format!("no cluster was found among the configured nodes{reason}"),
         )
+        .certificate_expired(self.forwarder.watch().met_expired_certificate())
         .retry_after(Duration::from_secs(1))
     }
 

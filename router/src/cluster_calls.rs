@@ -7,7 +7,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_expired_certificate};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
@@ -197,11 +197,12 @@ impl ClusterCalls {
     {
         let mut turn = self.preferred.load(Ordering::Relaxed);
         let mut last = "no node address is known".to_owned();
-        let mut tainted = false;
+        let (mut tainted, mut expired) = (false, false);
         for attempt in 0.. {
             let addrs = self.addrs();
             turn = self.forwarder.pool().next_reachable(&addrs, turn);
             if let Some(addr) = addrs.get(turn) {
+                expired = false;
                 match self.channel.lazy(addr) {
                     Err(error) => last = error.to_string(),
                     Ok(channel) => {
@@ -216,6 +217,7 @@ impl ClusterCalls {
                                 refused(&status, tainted)?;
                                 tainted |= changes && maybe_done(&status);
                                 last = status.message().to_owned();
+                                expired = met_expired_certificate(&status);
                             }
                             Err(_) => {
                                 tainted |= changes;
@@ -238,7 +240,10 @@ impl ClusterCalls {
         } else {
             (ProblemType::Unavailable, Outcome::NotApplied)
         };
-        Err(Refusal::new(kind, last).outcome(outcome).retry_after(Duration::from_secs(1)))
+        Err(Refusal::new(kind, last)
+            .outcome(outcome)
+            .certificate_expired(expired)
+            .retry_after(Duration::from_secs(1)))
     }
 
     fn addrs(&self) -> Vec<String> {

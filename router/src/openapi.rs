@@ -135,6 +135,7 @@ impl Modify for AddedMembers {
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());
             problem.properties.insert("oldest".to_owned(), String::schema());
+            problem.properties.insert("certificateExpired".to_owned(), bool::schema());
         }
         for name in ["Collection", "CollectionOptions"] {
             if let Some(RefOr::T(Schema::Object(collection))) = schemas.get_mut(name) {

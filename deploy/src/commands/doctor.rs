@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use borough_client::Admin;
+use borough_client::{Admin, Error};
 use borough_proto::doctor::{Evidence, Level, Report};
 use borough_proto::http_api::{ClusterStatus, TokenList, Whoami};
 use serde::de::DeserializeOwned;
@@ -84,6 +84,13 @@ async fn fetch<T: DeserializeOwned>(admin: &Admin, path: &str) -> Result<T> {
     Ok(serde_json::from_slice(&Box::pin(admin.get(path)).await?)?)
 }
 
+fn certificate_expired(error: &Error) -> Option<bool> {
+    match error {
+        Error::DeadlineExceeded { last, .. } => certificate_expired(last.as_deref()?),
+        other => other.refusal()?.certificate_expired,
+    }
+}
+
 /// A node's machine need not reach a router, so there the cluster checks are `optional`.
 async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<ClusterStatus>) {
     // The checks run here and not in the router, which may be of an older release.
@@ -95,8 +102,11 @@ async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<Cluster
         fetch::<Whoami>(admin, "whoami"),
     );
     let unreachable = status.is_err() && diagnostics.is_err();
+    let errors = [status.as_ref().err(), diagnostics.as_ref().err()].into_iter().flatten();
+    let expired = errors.filter_map(|error| certificate_expired(error.downcast_ref::<Error>()?)).max();
     let status = status.map_err(|error| if unreachable { explain(&error) } else { format!("{error:#}") });
     let mut evidence = Evidence::new(status, diagnostics.map_err(|error| format!("{error:#}")));
+    evidence.certificate_expired = expired;
     evidence.router_view = view.ok();
     evidence.tokens = tokens.ok().zip(caller.ok().map(|caller| caller.tokens_required));
     let mut report =

@@ -161,3 +161,18 @@ fn each_fault_gives_exactly_its_finding() {
         assert_eq!(problems(&evidence(&cluster)), [(check.to_owned(), level)], "{pointer}");
     }
 }
+
+#[test]
+fn the_words_of_an_error_count_only_if_it_is_from_an_older_router() {
+    for (error, certificate_expired, expected) in [
+        ("reworded", Some(true), true),
+        (NODE_CERTIFICATE_EXPIRED, Some(false), false),
+        ("TLS handshake failed: the node's certificate has expired", None, true),
+        ("timed out", None, false),
+    ] {
+        let evidence =
+            Evidence { certificate_expired, ..Evidence::new(Err(error.into()), Err(error.into())) };
+        let findings = Report::of_cluster(&evidence, DAY_MS).findings;
+        assert_eq!(findings[0].problem.contains("node certificates have expired"), expected, "{findings:?}");
+    }
+}

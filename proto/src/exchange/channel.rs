@@ -1,5 +1,6 @@
 //! How a connection to a node is set up: timeouts, keepalive, windows and message limits.
 
+use std::error::Error as _;
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
@@ -26,6 +27,23 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Connects to `addr` (`host:port`).
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
+}
+
+/// What a [`Connect`] over TLS puts into its `io::Error`.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS handshake failed: {reason}")]
+pub(crate) struct HandshakeFailed {
+    pub reason: String,
+    /// Whether the node's certificate has expired.
+    pub expired: bool,
+}
+
+/// Whether a call got no connection because the node's certificate has expired.
+#[doc(hidden)]
+pub fn met_expired_certificate(status: &tonic::Status) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<HandshakeFailed>())
+        .any(|failed| failed.expired)
 }
 
 /// Settings of a connection. tonic has no keepalive unless told, so a silent peer would hang its callers.
@@ -151,6 +169,25 @@ mod tests {
         assert_eq!(outbound_address("127.0.1.2"), Ok(Some(IpAddr::from([127, 0, 1, 2]))));
         for bad in ["localhost", "10.0.0.1:7070", " "] {
             assert!(outbound_address(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_expired_certificate_is_recognised_in_the_status_of_a_call() {
+        #[derive(Debug)]
+        struct Failing(bool);
+        impl Connect for Failing {
+            fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+                let failed = HandshakeFailed { reason: "reworded".to_owned(), expired: self.0 };
+                Box::pin(std::future::ready(Err(io::Error::other(failed))))
+            }
+        }
+        static CONNECTORS: [Failing; 2] = [Failing(true), Failing(false)];
+        for connector in &CONNECTORS {
+            let settings = ChannelSettings { connector: Some(connector), ..ChannelSettings::default() };
+            let mut client = cluster_client(settings.lazy("127.0.0.1:1").unwrap());
+            let status = client.status(crate::wire::StatusRequest::default()).await.unwrap_err();
+            assert_eq!(met_expired_certificate(&status), connector.0, "{status:?}");
         }
     }
 

@@ -18,7 +18,7 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::backoff::Backoff;
-use super::channel::{BadAddr, ChannelSettings, cluster_client};
+use super::channel::{BadAddr, ChannelSettings, cluster_client, met_expired_certificate};
 use super::fence::check_sender;
 use super::pool::Pool;
 use super::topology::Topology;
@@ -40,7 +40,12 @@ pub struct MapWatch {
     epoch: watch::Sender<u64>,
     refresh: Notify,
     /// Why each seed has sent no map, until the first one arrives.
-    failures: Mutex<BTreeMap<String, String>>,
+    failures: Mutex<BTreeMap<String, Failure>>,
+}
+
+struct Failure {
+    reason: String,
+    certificate_expired: bool,
 }
 
 /// Why one watched stream ended.
@@ -93,8 +98,15 @@ impl MapWatch {
 
     /// Why the nodes could not be reached, while there is no map yet. It names no address.
     pub fn why_no_map(&self) -> Option<String> {
-        let reasons: BTreeSet<String> = self.failures.lock().values().cloned().collect();
+        let reasons: BTreeSet<String> =
+            self.failures.lock().values().map(|failure| failure.reason.clone()).collect();
         (!reasons.is_empty()).then(|| Vec::from_iter(reasons).join("; "))
+    }
+
+    /// Whether an expired node certificate is among the reasons of [`Self::why_no_map`].
+    #[doc(hidden)]
+    pub fn met_expired_certificate(&self) -> bool {
+        self.failures.lock().values().any(|failure| failure.certificate_expired)
     }
 
     fn note_failure(&self, addr: &str, error: &WatchError) {
@@ -103,10 +115,9 @@ impl MapWatch {
             _ if self.map().epoch() > 0 => failures.clear(),
             WatchError::Rpc(status) => {
                 let cause = std::iter::successors(status.source(), |&cause| cause.source()).last();
-                failures.insert(
-                    addr.to_owned(),
-                    cause.map_or_else(|| status.message().to_owned(), ToString::to_string),
-                );
+                let reason = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
+                let certificate_expired = met_expired_certificate(status);
+                failures.insert(addr.to_owned(), Failure { reason, certificate_expired });
             }
             _ => drop(failures.remove(addr)),
         }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tower::ServiceExt as _;
 
 use super::{ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError};
-use crate::exchange::channel::{ByteStream, ChannelSettings, Connect};
+use crate::exchange::channel::{ByteStream, ChannelSettings, Connect, HandshakeFailed};
 use crate::listen::LogThrottle;
 
 /// [`ChannelSettings`] needs a connector that lives as long as the process. Equal ones are shared, so that building
@@ -88,24 +88,24 @@ impl ClusterTls {
             Ok(tls) => return Ok(Box::new(Stream::new(tls, (), loaded.retired()))),
             Err(error) => error,
         };
-        let reason = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        let (reason, expired) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             // A plain HTTP/2 server has sent its settings. No other failure leads to a plain connection.
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                 if self.config.effective_mode() == Mode::Prefer {
                     return Ok(Box::new(self.tcp(&addr).await?));
                 }
-                "the node does not speak TLS".to_owned()
+                ("the node does not speak TLS".to_owned(), false)
             }
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            )) => crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(),
-            Some(other) => other.to_string(),
+            )) => (crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(), true),
+            Some(other) => (other.to_string(), false),
             None => return Err(error),
         };
         if let Some(failures) = self.failures.lock().record() {
             tracing::warn!(addr, reason, failures, "TLS handshake with a node failed");
         }
-        Err(io::Error::other(format!("TLS handshake failed: {reason}")))
+        Err(io::Error::other(HandshakeFailed { reason, expired }))
     }
 }
 

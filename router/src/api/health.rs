@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use borough_proto::doctor::{Evidence, Report};
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX};
 use borough_proto::token::now_ms;
 use borough_proto::wire::{self, events_client::EventsClient};
@@ -28,18 +29,21 @@ pub async fn findings(call: &Call<'_>) -> Result<Response, Refusal> {
         router_view::status(call),
         tokens::listed(call)
     );
-    let mut evidence = Evidence::new(status, found.map_err(|refusal| refusal.problem().detail.clone()));
+    let refusals = [status.as_ref().err(), found.as_ref().err()];
+    let expired = refusals.into_iter().flatten().any(Refusal::blames_expired_certificate);
+    let detail = |refusal: Refusal| refusal.problem().detail.clone();
+    let mut evidence = Evidence::new(status.map_err(detail), found.map_err(detail));
+    evidence.certificate_expired = Some(expired);
     evidence.router_view = view.ok().map(|view| view.base);
     evidence.tokens = tokens.ok().map(|tokens| (tokens, call.app.requires_tokens()));
     Ok(json_value(StatusCode::OK, &Report::of_cluster(&evidence, now_ms())))
 }
 
-async fn status(call: &Call<'_>) -> Result<ClusterDetails, String> {
+async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
     // A missing meta leader is a finding, so the caller must still be waiting when that is known.
     let margin = call.deadline.saturating_duration_since(Instant::now()) / 5;
-    let reply = call.app.cluster.status(call.deadline - margin).await;
-    let json = reply.map_err(|refusal| refusal.problem().detail.clone())?.json;
-    serde_json::from_str(&json).map_err(|error| error.to_string())
+    let reply = call.app.cluster.status(call.deadline - margin).await?;
+    serde_json::from_str(&reply.json).map_err(|error| Refusal::new(ProblemType::Internal, error.to_string()))
 }
 
 /// Merges the nodes' copies of the event log.

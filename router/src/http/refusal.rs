@@ -78,6 +78,16 @@ impl Refusal {
         self
     }
 
+    /// Says whether the cluster did not answer because a node's certificate has expired.
+    pub fn certificate_expired(mut self, expired: bool) -> Self {
+        self.0.problem.certificate_expired = Some(expired);
+        self
+    }
+
+    pub fn blames_expired_certificate(&self) -> bool {
+        self.0.problem.certificate_expired == Some(true)
+    }
+
     pub fn outcome(mut self, outcome: Outcome) -> Self {
         self.0.problem.outcome = outcome;
         self
