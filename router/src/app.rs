@@ -164,6 +164,7 @@ impl App {
         }
         let reason = self.forwarder.watch().why_no_map().map(|why| format!(": {why}")).unwrap_or_default();
         unavailable(&format!("no cluster was found among the configured nodes{reason}"))
+            .certificate_expired(self.forwarder.watch().met_expired_certificate())
     }
 
     /// Names the router of the node that leads the shard in `headers`. Only an embedded router does: the clients
