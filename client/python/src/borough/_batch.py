@@ -11,7 +11,7 @@ from ._call import IdempotencyKey, Reply, Request
 from ._errors import BoroughError
 from ._json import Json, encoded, join
 from ._ops import Op, Ref
-from ._requests import bounded, envelope, items, written_item
+from ._requests import bounded, changed_by, envelope, items, written_item
 from ._results import Document, Written, read_document
 from ._wire import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 
@@ -53,7 +53,8 @@ class Writes:
 
     def request(self) -> Request[None]:
         body = envelope(self.operation, "writes", self._parts)
-        return Request(self.operation, "POST", self._target, self._read, body, write=True)
+        changes = changed_by(self.ops.values())
+        return Request(self.operation, "POST", self._target, self._read, body, write=True, changes=changes)
 
     def _read(self, reply: Reply) -> None:
         ops = list(self.ops.values())

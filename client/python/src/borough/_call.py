@@ -13,7 +13,7 @@ import random
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
@@ -21,7 +21,9 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from . import _errors as errors
+from ._cache import Cache, Scope
 from ._errors import BoroughError
+from ._http import Incoming, Outgoing
 from ._routers import Routers
 from ._session import Session
 from ._wire import Duration, header_value, seconds
@@ -34,6 +36,7 @@ log = logging.getLogger("borough")
 _RANDOM_PREFIX = "borough-random-"
 _ATTEMPT_SECONDS_MIN = 0.1
 _ROUTER_SECONDS_MAX = 60
+_URL_CHARS_MAX = 65536
 # Per router. A wrong address or certificate does not heal, so it should not cost the whole deadline.
 _WRONG_SERVER_ATTEMPTS = 3
 # A gateway sends these instead of forwarding the request.
@@ -67,6 +70,8 @@ class Request(Generic[R]):
     """How long the router may hold the request."""
     background: bool = False
     """Long polls and leases do not wait for a free connection, and keep no other call from one."""
+    changes: Sequence[Scope] = ()
+    """The documents that it may change, for the client's cache."""
 
 
 @dataclass
@@ -90,6 +95,7 @@ class Settings:
     timeout: float
     headers: Mapping[str, str]
     parse: Callable[[str], Any]
+    cache: Cache | None = None
     keys_in_doubt: deque[str] = field(default_factory=lambda: deque(maxlen=1000))
 
     def deadline(self, timeout: Duration | None) -> float:
@@ -117,7 +123,7 @@ class Broken(Exception):
 
     def __init__(self, cause: Exception | None, *, sent: bool) -> None:
         super().__init__(f"{type(cause).__name__}: {cause}" if cause else "timed out")
-        self.sent = sent
+        self.cause, self.sent = cause, sent
         self.timed_out = cause is None or isinstance(cause, httpx.TimeoutException)
         self.tls_refused = _is_tls_refusal(cause)
 
@@ -154,6 +160,8 @@ class Call(Generic[R]):
         self.request, self.deadline = request, deadline
         self.in_doubt = key is not None and key.in_doubt
         self.router = ""
+        self.token: str | None = None
+        """That of the latest attempt."""
         self.attempt_deadline = deadline
         self._settings, self._session = settings, session
         self._key = key.text if key else None
@@ -161,7 +169,7 @@ class Call(Generic[R]):
         self._wrong_servers = 0
         self._token_renewed = False
 
-    def begin(self, token: str | None) -> httpx.Request:
+    def begin(self, token: str | None) -> Outgoing:
         request, routers, now = self.request, self._settings.routers, time.monotonic()
         left = self.deadline - now
         if left <= 0:
@@ -181,10 +189,10 @@ class Call(Generic[R]):
             headers["idempotency-key"] = self._key
         if self._session and self._session.token:
             headers["borough-session"] = self._session.token
-        try:
-            return httpx.Request(request.method, self.router + request.target, headers=headers, content=request.body)
-        except httpx.InvalidURL as error:
-            raise errors.InvalidRequest(f"{request.operation}: {error}") from error
+        if len(self.router) + len(request.target) > _URL_CHARS_MAX:
+            raise errors.InvalidRequest(f"{request.operation}: the URL is too long")
+        self.token = token
+        return Outgoing(request.method, request.target, headers, request.body)
 
     def broken(self, cause: Broken) -> BoroughError:
         self._settings.routers.shun(self.router)
@@ -193,14 +201,16 @@ class Call(Generic[R]):
         message = f"{self.request.operation}: no response from {self.router} ({cause})"
         return kind(message, outcome="unknown" if cause.sent else "not-applied")
 
-    def received(self, response: httpx.Response, body: bytes) -> R:
-        headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in response.headers.raw}
-        reply = Reply(response.status_code, headers, body, self._settings.parse)
+    def received(self, response: Incoming) -> R:
+        status, headers, body = response
+        reply = Reply(status, headers, body, self._settings.parse)
         from_router = "borough-node" in headers or "borough-shard" in headers
         if self._session and "borough-session" in headers:
             self._session.absorb(headers["borough-session"])
+        if "borough-leader" in headers:
+            self._settings.routers.note_leader(headers["borough-leader"], headers.get("borough-shard"))
         try:
-            if from_router and 200 <= reply.status < 300:
+            if from_router and (200 <= status < 300 or (status == 304 and "if-none-match" in self.request.headers)):
                 return self.request.read(reply)
             error = self._problem(reply)
         except errors.MALFORMED as cause:
@@ -237,6 +247,8 @@ class Call(Generic[R]):
         """Returns the seconds until the next attempt, or raises the call's error."""
         self.in_doubt |= self.request.write and error.outcome == "unknown"
         self._failed.append(self.router)
+        if error.retryable:
+            self._settings.routers.note_failure(self.router)
         routers = len(self._settings.routers.urls)
         # The same bug would give the same response.
         again = error.retryable and not (self.request.write and error.type == "internal")

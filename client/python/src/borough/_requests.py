@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from . import _wire as wire
+from ._cache import Found, Miss, Name
 from ._call import Reply, Request
 from ._errors import InvalidRequest, TooLarge
 from ._json import Codec, Json, encoded, expect, join
@@ -47,6 +48,24 @@ def get(collection: str, key: wire.Key, query: str, headers: Mapping[str, str]) 
     return Request(operation, "GET", path + query, read, headers=headers)
 
 
+def get_for_cache(name: Name, miss: Miss) -> Request[Found]:
+    collection, id, sort = name
+    plain = get(collection, id if sort is None else (id, sort), "", miss.headers)
+
+    def read(reply: Reply) -> Found:
+        if reply.status == 304:
+            if miss.old is None or wire.read_etag(reply.headers["etag"]) != miss.old.etag:
+                raise ValueError("the unchanged document has another ETag")
+            reply.body = miss.old.body
+        return Found(plain.read(reply), reply.body, reply.headers.get("date", ""))
+
+    return Request(plain.operation, plain.method, plain.target, read, headers=plain.headers)
+
+
+def changed_by(ops: Iterable[Op]) -> list[Name]:
+    return [(op.collection, op.id, op.sort) for op in ops if op.action != "check"]
+
+
 def _written(reply: Reply, id: str, sort: str | None, document: Json | None, codec: Codec[T]) -> Written[T]:
     etag, expires = wire.read_etag(reply.headers["etag"]), wire.read_time(reply.headers.get("borough-expires"))
     return Written(id, sort, etag, reply.status == 201, False, expires, document, codec)
@@ -69,7 +88,17 @@ def write(op: Op) -> Request[Written[Any]]:
 
     target = path + suffix + wire.query_string(ttl=op._options["ttl"])
     body = body and bounded(operation, body, wire.DOCUMENT_BYTES_MAX)
-    return Request(operation, method, target, read, body, headers, True, lambda _: op._options["ifAbsent"])
+    return Request(
+        operation,
+        method,
+        target,
+        read,
+        body,
+        headers,
+        True,
+        lambda _: op._options["ifAbsent"],
+        changes=changed_by([op]),
+    )
 
 
 def create(collection: str, codec: Codec[T], value: T, ttl: wire.Duration | None) -> Request[Written[T]]:
@@ -89,12 +118,12 @@ def create(collection: str, codec: Codec[T], value: T, ttl: wire.Duration | None
     return Request(operation, "POST", target, read, body, write=True)
 
 
-def delete_all(path: str) -> Request[tuple[int, bool]]:
+def delete_all(path: str, id: str) -> Request[tuple[int, bool]]:
     def read(reply: Reply) -> tuple[int, bool]:
         step = reply.json()
         return expect(int, step["deleted"]), expect(bool, step["done"])
 
-    return Request(f"delete all of {path[4:]}", "POST", f"{path}:deleteAll", read, b"{}", write=True)
+    return Request(f"delete all of {path[4:]}", "POST", f"{path}:deleteAll", read, b"{}", write=True, changes=[id])
 
 
 def envelope(operation: str, name: str, parts: Sequence[bytes]) -> bytes:
@@ -128,6 +157,7 @@ def transact(ops: Sequence[Op]) -> Request[list[Written[Any]]]:
         envelope("transact", "ops", [op._in_transaction(with_id=not local) for op in ops]),
         write=True,
         if_absent=lambda position: position is not None and ops[position]._options["ifAbsent"],
+        changes=changed_by(ops),
     )
 
 

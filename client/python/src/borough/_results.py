@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from ._errors import BodyDropped
 from ._json import Codec, Json, expect
@@ -150,5 +150,7 @@ def read_document(item: Json) -> Document[Json]:
 
 
 def typed(document: Document[Json], codec: Codec[T]) -> Document[T]:
-    data = codec.decode(document.data, document.id)
+    data: Any = codec.decode(document.data, document.id)
+    if data is document.data:
+        return cast("Document[T]", document)
     return Document(document.id, document.sort, data, document.etag, document.expires, document.refresh)

@@ -23,6 +23,7 @@ EVENTS_MAX = 1000
 _COLLECTION = re.compile(r"[a-z][a-z0-9_-]{0,63}")
 _ETAG = re.compile(r'"[!#-~]+"')
 _HEADER = re.compile(r"[!-~]([ -~]*[!-~])?")
+_HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z")
 
 
@@ -52,7 +53,7 @@ def segment(text: str) -> str:
     if text in (".", ".."):
         # URL parsers and proxies resolve these, even if they are percent-encoded.
         raise InvalidRequest(f"{text!r} cannot be a key in a URL; use batch_get or batch_write", type="bad-id")
-    return quote(text, safe="")
+    return text if text.isascii() and text.isalnum() else quote(text, safe="")
 
 
 def partition_path(collection: str, id: str) -> str:
@@ -76,6 +77,12 @@ def names(fields: Iterable[str] | None) -> list[str] | None:
     if isinstance(fields, str):
         raise InvalidRequest("`fields` takes a list of field paths, not one string")
     return None if fields is None else list(fields)
+
+
+def header_name(name: str) -> str:
+    if not _HEADER_NAME.fullmatch(name):
+        raise InvalidRequest(f"{name!r:.80} is not the name of a header")
+    return name.lower()
 
 
 def header_value(name: str, value: str) -> str:

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from .. import _requests as requests
 from .. import _wire as wire
+from .._cache import Cache
 from .._call import Settings
 from .._errors import InvalidRequest
+from .._http import HAS_PARSER
 from .._json import PLAIN, Codec, Json, parser
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
@@ -20,6 +22,7 @@ from .._routers import Ca, Routers
 from .._session import Session
 from .._wire import Duration
 from .collection import AsyncCollection
+from .connection import HttpxConnection, SocketConnection
 from .runtime import Connections
 from .sender import Sender, Token
 from .subscription import AsyncSubscription
@@ -44,6 +47,10 @@ class AsyncClient:
         max_connections: int = 100,
         headers: Mapping[str, str] | None = None,
         decimals: bool = False,
+        cache_bytes: int = 0,
+        cache_entries: int = 10_000,
+        follow_leader: bool = False,
+        transport: Literal["socket", "httpx"] = "socket",
     ) -> None:
         """
         Args:
@@ -54,6 +61,10 @@ class AsyncClient:
             max_connections: Calls beyond this number wait. Watches and workers do not count.
             headers: More headers for every request.
             decimals: Read numbers with a fraction or an exponent as `Decimal` instead of `float`.
+            cache_bytes: Keeps up to this many bytes of documents, for `get` with `max_stale`. Zero keeps none.
+            cache_entries: Keeps no more than this many documents.
+            follow_leader: Prefers the one of `routers` that runs inside the leader's node.
+            transport: `httpx` takes several times the CPU, but tools that mock or trace httpx see its requests.
         """
         if routers is None:
             routers = os.environ.get("BOROUGH_ROUTER") or "http://127.0.0.1:8080"
@@ -61,14 +72,20 @@ class AsyncClient:
             ca = ca or os.environ.get("BOROUGH_CA") or None
         if max_connections < 1:
             raise InvalidRequest("`max_connections` must be at least 1")
-        extra = {name.lower(): wire.header_value(name, value) for name, value in (headers or {}).items()}
+        if cache_bytes < 0 or cache_entries < 1:
+            raise InvalidRequest("`cache_bytes` must not be below zero, and `cache_entries` must be at least 1")
+        if transport not in ("socket", "httpx"):
+            raise InvalidRequest('`transport` must be "socket" or "httpx"')
+        extra = {wire.header_name(name): wire.header_value(name, value) for name, value in (headers or {}).items()}
         settings = Settings(
-            Routers(routers),
+            Routers(routers, follow_leader),
             wire.seconds(timeout),
             {"user-agent": "borough-python", **extra},
             parser(Decimal if decimals else float),
+            Cache(cache_bytes, cache_entries) if cache_bytes else None,
         )
-        self._sender = Sender(settings, Connections(settings.routers.tls(ca), max_connections), token)
+        kind = SocketConnection if transport == "socket" and HAS_PARSER else HttpxConnection
+        self._sender = Sender(settings, Connections(kind, settings.routers.tls(ca), max_connections), token)
 
     @overload
     def collection(self, name: str) -> AsyncCollection[Json]: ...
@@ -135,7 +152,7 @@ class AsyncClient:
         self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None
     ) -> int:
         """Deletes the documents of this id in every collection, in atomic steps, and returns their number."""
-        return await self._sender.delete_all(wire.partition_path("partitions", id), timeout, idempotency_key)
+        return await self._sender.delete_all("partitions", id, timeout, idempotency_key)
 
     async def watch_partition(
         self,

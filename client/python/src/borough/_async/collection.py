@@ -34,7 +34,7 @@ class AsyncCollection(Generic[T]):
 
     Common arguments:
         timeout: The deadline of the call, including its retries.
-        max_stale: Lets any replica that is at most this stale serve the read.
+        max_stale: Lets any replica that is at most this stale serve the read, and for `get` the client's cache.
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
@@ -63,9 +63,14 @@ class AsyncCollection(Generic[T]):
 
         Once the document expires within `refresh_ahead`, one reader gets it with `refresh` set.
         """
-        query = wire.query_string(refreshAhead=wire.duration_text(refresh_ahead))
+        sender, cache = self._sender, self._sender.settings.cache
+        # The cache does not know what a session has seen, and only the cluster can choose the reader that refreshes.
+        if cache and max_stale is not None and sender.session is None and refresh_ahead is None:
+            cached = await sender.get_cached(cache, (self.name, *wire.split(key)), wire.seconds(max_stale), timeout)
+            return None if cached is None else typed(cached, self._codec)
+        query = "" if refresh_ahead is None else wire.query_string(refreshAhead=wire.duration_text(refresh_ahead))
         try:
-            document = await self._sender.send(requests.get(self.name, key, query, wire.freshness(max_stale)), timeout)
+            document = await sender.send(requests.get(self.name, key, query, wire.freshness(max_stale)), timeout)
         except errors.DocumentNotFound:
             return None
         return typed(document, self._codec)
@@ -88,7 +93,7 @@ class AsyncCollection(Generic[T]):
     ) -> Written[T]:
         """Stores a new document under its `id` field, or under a generated id. Raises `AlreadyExists`."""
         request = requests.create(self.name, self._codec, value, ttl)
-        return await self._sender.write(request, self._sender.settings.deadline(timeout), idempotency_key)
+        return await self._sender.create(request, self._sender.settings.deadline(timeout), idempotency_key)
 
     async def put(
         self,
@@ -235,7 +240,7 @@ class AsyncCollection(Generic[T]):
 
     async def delete_all(self, id: str, *, idempotency_key: str | None = None, timeout: Duration | None = None) -> int:
         """Deletes all items of an id, in atomic steps of up to 1,000, and returns their number."""
-        return await self._sender.delete_all(wire.partition_path(self.name, id), timeout, idempotency_key)
+        return await self._sender.delete_all(self.name, id, timeout, idempotency_key)
 
     def query(
         self,

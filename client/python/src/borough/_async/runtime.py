@@ -8,13 +8,13 @@ import ssl
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
 from typing import Any, TypeAlias, TypeVar
 
 import anyio
-import httpx
 
 from .._call import Broken
+from .._http import Incoming, Outgoing
+from .connection import Connection
 
 T = TypeVar("T")
 Deferred: TypeAlias = Awaitable[T] | T
@@ -60,15 +60,20 @@ class Tasks:
 
 class _Pool:
     def __init__(self, most: int) -> None:
-        self.idle: defaultdict[str, list[httpx.AsyncHTTPTransport]] = defaultdict(list)
+        self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
         self.slots = asyncio.Semaphore(most)
+
+    async def acquire(self, deadline: float) -> bool:
+        if not self.slots.locked():
+            return await self.slots.acquire()
+        with anyio.move_on_after(deadline - time.monotonic()):
+            return await self.slots.acquire()
+        return False
 
 
 class Connections:
-    """Keeps one httpx transport per connection, because the work of httpx's own pool grows with its size."""
-
-    def __init__(self, tls: ssl.SSLContext, most: int) -> None:
-        self._tls, self._most = tls, most
+    def __init__(self, kind: type[Connection], tls: ssl.SSLContext, most: int) -> None:
+        self._kind, self._tls, self._most = kind, tls, most
         # A connection works only in the event loop that opened it.
         self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
 
@@ -81,36 +86,26 @@ class Connections:
             pool = self._pools[loop] = _Pool(self._most)
         return pool
 
-    async def send(
-        self, router: str, request: httpx.Request, deadline: float, background: bool
-    ) -> tuple[httpx.Response, bytes]:
-        pool, transport, sent = self._pool(), None, False
-
-        async def trace(event: str, info: object) -> None:
-            nonlocal sent
-            sent = sent or event.startswith("http11.")
-
-        request.extensions["trace"] = trace
+    async def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
+        pool, connection = self._pool(), None
+        if not background and not await pool.acquire(deadline):
+            raise Broken(None, sent=False)
         try:
-            with anyio.move_on_after(deadline - time.monotonic()):
-                async with nullcontext() if background else pool.slots:
-                    idle = pool.idle[router]
-                    transport = idle.pop() if idle else httpx.AsyncHTTPTransport(verify=self._tls)
-                    response = await transport.handle_async_request(request)
-                    body = await response.aread()
-                    if len(idle) < self._most and pool in self._pools.values():
-                        idle.append(transport)
-                        transport = None
-                    return response, body
-        except (httpx.RequestError, OSError) as error:
-            raise Broken(error, sent=sent) from error
+            idle = pool.idle[router]
+            connection = idle.pop() if idle else self._kind(router, self._tls)
+            result = await connection.send(request, deadline)
+            if len(idle) < self._most and pool in self._pools.values():
+                idle.append(connection)
+                connection = None
+            return result
         finally:
-            if transport is not None:
-                await transport.aclose()
-        raise Broken(None, sent=sent)
+            if not background:
+                pool.slots.release()
+            if connection is not None:
+                await connection.close()
 
     async def close(self) -> None:
         if pool := self._pools.pop(asyncio.get_running_loop(), None):
             for idle in list(pool.idle.values()):
                 while idle:
-                    await idle.pop().aclose()
+                    await idle.pop().close()

@@ -10,12 +10,14 @@ from typing import Any, TypeVar
 from .. import _batch as batch
 from .. import _errors as errors
 from .. import _requests as requests
+from .._cache import Cache, Entry, Name
 from .._call import Broken, Call, IdempotencyKey, Request, Settings
 from .._errors import BoroughError
+from .._json import Json
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
 from .._session import Session
-from .._wire import BATCH_ITEMS_MAX, Duration, freshness
+from .._wire import BATCH_ITEMS_MAX, Duration, freshness, partition_path
 from .runtime import Connections, Deferred, resolve, sleep
 
 R = TypeVar("R")
@@ -33,29 +35,66 @@ class Sender:
         return Call(self.settings, self.session, request, deadline, key)
 
     def run(self, call: Call[R]) -> R:
-        while True:
-            try:
-                request = call.begin(self._token(call))
+        try:
+            while True:
                 try:
-                    response, body = self.connections.send(
-                        call.router, request, call.attempt_deadline, call.request.background
-                    )
-                except Broken as cause:
-                    raise call.broken(cause) from cause.__cause__
-                return call.received(response, body)
-            except BoroughError as error:
-                pause = call.pause(error, renews_token=callable(self.token))
-            sleep(pause)
+                    request = call.begin(self._token(call.request.operation, call.deadline))
+                    try:
+                        response = self.connections.send(
+                            call.router, request, call.attempt_deadline, call.request.background
+                        )
+                    except Broken as broken:
+                        raise call.broken(broken) from broken.cause
+                    return call.received(response)
+                except BoroughError as error:
+                    pause = call.pause(error, renews_token=callable(self.token))
+                sleep(pause)
+        finally:
+            if self.settings.cache and call.request.changes:
+                self.settings.cache.wrote(call.request.changes)
 
-    def _token(self, call: Call[Any]) -> str | None:
+    def _token(self, operation: str, deadline: float) -> str | None:
         if not callable(self.token):
             return self.token
         try:
-            token: str = resolve(self.token(), call.deadline)
+            token: str = resolve(self.token(), deadline)
         except Exception as error:
-            message = f"{call.request.operation}: the token provider failed: {error!r}"
-            raise errors.Unauthorized(message, retryable=True) from error
+            raise errors.Unauthorized(f"{operation}: the token provider failed: {error!r}", retryable=True) from error
         return token
+
+    def get_cached(
+        self, cache: Cache, name: Name, bound: float, timeout: Duration | None
+    ) -> Document[Json] | None:
+        deadline = self.settings.deadline(timeout)
+        try:
+            token = self._token("get", deadline)
+        except errors.Unauthorized:
+            # No entry has this token. The attempts below ask the provider again.
+            token = ""
+        cached = cache.look_up(token, name, bound)
+        if isinstance(cached, Entry):
+            return Document(name[1], name[2], self.settings.parse(cached.body.decode()), cached.etag, cached.expires)
+        call = self.call(requests.get_for_cache(name, cached), deadline)
+        try:
+            found = self.run(call)
+        except errors.DocumentNotFound:
+            found = None
+        cache.store(call.token, name, cached, found)
+        return None if found is None else found.document
+
+    def create(self, request: Request[Written[R]], deadline: float, idempotency_key: str | None) -> Written[R]:
+        """Only the response tells the cache which document has changed."""
+        changed: list[str] | None = None
+        try:
+            written = self.write(request, deadline, idempotency_key)
+            changed = [written.id]
+            return written
+        except BoroughError as error:
+            changed = [] if error.outcome == "not-applied" else None
+            raise
+        finally:
+            if self.settings.cache:
+                self.settings.cache.wrote(changed)
 
     def send(self, request: Request[R], timeout: Duration | None) -> R:
         return self.run(self.call(request, self.settings.deadline(timeout) + request.wait))
@@ -99,12 +138,14 @@ class Sender:
                 )
             return batch.conclude([results[position] for position in range(len(ops))])
 
-    def delete_all(self, path: str, timeout: Duration | None, idempotency_key: str | None) -> int:
+    def delete_all(self, scope: str, id: str, timeout: Duration | None, idempotency_key: str | None) -> int:
+        """`scope` is a collection, or `partitions` for all of them."""
+        request = requests.delete_all(partition_path(scope, id), id)
         deadline, total, number, done = self.settings.deadline(timeout), 0, 0, False
         with self.settings.keyed(idempotency_key) as key:
             while not done:
                 try:
-                    deleted, done = self.run(self.call(requests.delete_all(path), deadline, key.part(number)))
+                    deleted, done = self.run(self.call(request, deadline, key.part(number)))
                 except BoroughError as error:
                     if total and error.outcome == "not-applied":
                         raise errors.unknown(error, key.text) from error
