@@ -141,6 +141,7 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
     path: `/v1/${part.collection}:batchWrite`,
     body: `{"writes":[${part.writes.map(({ text }) => text).join()}]}`,
     key,
+    changes: ops,
     decode: (reply: Reply) => itemResults(call, ops, reply),
   };
   const isOpen = (result: unknown) => result instanceof BoroughError && !isFinal(result);
@@ -225,6 +226,7 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
     method: "POST",
     path: local ? `/v1/partitions/${segment(id)}:transact` : "/v1:transact",
     body: stringifyJson({ ops: list }),
+    changes: ops.filter(({ action }) => action !== "get" && action !== "check"),
     decode: (reply) => allResults(call, ops, reply),
   });
 }
@@ -245,7 +247,8 @@ export async function deleteAll(core: Core, scope: string, id: string, options?:
   for (let part = 0, total = 0; ; part++) {
     call.unknown = repeated;
     try {
-      const step = await send(call, { method: "POST", path, key: call.partKey(part), decode });
+      const changes = [{ key: { id } }];
+      const step = await send(call, { method: "POST", path, key: call.partKey(part), changes, decode });
       total += step.deleted;
       if (step.done) return total;
     } catch (error) {

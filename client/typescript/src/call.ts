@@ -37,6 +37,8 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 export class Call {
   /** Whether an attempt of the current write may have taken effect. */
   unknown = false;
+  /** That of the latest attempt. */
+  token: string | undefined;
   #pauses = 0;
   readonly #deadline: number;
 

@@ -1,10 +1,11 @@
 /** The calls on one collection. */
 
 import { batchGet, deleteAll, writeAll } from "./batch.js";
+import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
 import { filterText, type Filter } from "./filter.js";
-import { isObject, randomKey, stringifyJson } from "./json.js";
+import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { changesBody, checkDocument, Op, Ops } from "./op.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
@@ -36,6 +37,15 @@ function version(key: KeyParts, { headers }: Reply): KeyParts & { etag: string; 
   return expires === null ? { ...key, etag } : { ...key, etag, expires: new Date(expires) };
 }
 
+function found<T>(call: Call, key: KeyParts, reply: Reply): Doc<T> & { refresh?: true } {
+  expect(isObject(reply.body));
+  if (reply.headers.get("etag") === null && Array.isArray(reply.body.items)) {
+    throw invalid(`${call.operation}: the collection is sorted, so a key is [id, sort]`);
+  }
+  const doc = Object.assign(version(key, reply), { data: reply.body as T });
+  return reply.headers.get("borough-refresh") ? { ...doc, refresh: true } : doc;
+}
+
 function written<T>(key: KeyParts, reply: Reply): Written & Doc<T> {
   expect(reply.body === undefined || isObject(reply.body));
   return withData({ ...version(key, reply), created: reply.status === 201 }, reply.body);
@@ -63,7 +73,13 @@ export class Collection<T> {
   /** The document, or `null` if a router says that there is none. */
   async get(key: Key, options: GetOptions = {}): Promise<(Doc<T> & { refresh?: true }) | null> {
     const call = readCall(this.#core, `get ${this.name}`, options);
-    const search = queryString({ refreshAhead: duration(options.refreshAheadMs) });
+    const { maxStaleMs = -1, refreshAheadMs } = options;
+    const { seen, transport } = this.#core;
+    // The cache does not know what a session has seen, and only the cluster can choose the reader that refreshes.
+    if (transport.cache && maxStaleMs >= 0 && !seen && refreshAheadMs === undefined) {
+      return this.#getCached(call, transport.cache, splitKey(key), maxStaleMs);
+    }
+    const search = queryString({ refreshAhead: duration(refreshAheadMs) });
     return this.#get(call, splitKey(key), search, readHeaders(options));
   }
 
@@ -81,7 +97,7 @@ export class Collection<T> {
     document: Omit<T, "id"> & { id?: string; sort?: string },
     options: KeyedOptions & Ttl = {},
   ): Promise<Written & Doc<T>> {
-    return send(writeCall(this.#core, `create ${this.name}`, options), {
+    const sent = send(writeCall(this.#core, `create ${this.name}`, options), {
       method: "POST",
       path: `/v1/${this.name}${queryString({ ttl: duration(options.ttlMs) })}`,
       body: stringifyJson(checkDocument(document)),
@@ -95,6 +111,16 @@ export class Collection<T> {
         return written<T>(key, reply);
       },
     });
+    // Only the response tells the cache which document has changed.
+    const { cache } = this.#core.transport;
+    try {
+      const created = await sent;
+      cache?.wrote([{ key: { id: created.id } }]);
+      return created;
+    } catch (error) {
+      if (!isBoroughError(error) || error.outcome !== "not-applied") cache?.wrote();
+      throw error;
+    }
   }
 
   /** Creates or replaces a document. Its TTL is `ttlMs`, or else the collection's default. */
@@ -136,6 +162,7 @@ export class Collection<T> {
       method: "DELETE",
       path: this.#path(splitKey(key)),
       headers: preconditions(options),
+      changes: [{ collection: this.name, key: splitKey(key) }],
       decode: () => true,
     }).catch(nullIfMissing);
     return deleted ?? false;
@@ -195,16 +222,41 @@ export class Collection<T> {
   }
 
   #get(call: Call, key: KeyParts, search: string, headers: Record<string, string>) {
-    const decode = (reply: Reply) => {
-      expect(isObject(reply.body));
-      if (reply.headers.get("etag") === null && Array.isArray(reply.body.items)) {
-        throw invalid(`${call.operation}: the collection is sorted, so a key is [id, sort]`);
-      }
-      const doc = { ...version(key, reply), data: reply.body as T };
-      return reply.headers.get("borough-refresh") ? { ...doc, refresh: true as const } : doc;
-    };
+    const decode = (reply: Reply) => found<T>(call, key, reply);
     const path = this.#path(key) + search;
     return send(call, { method: "GET", path, headers, decode }).catch(nullIfMissing);
+  }
+
+  async #getCached(call: Call, cache: Cache, key: KeyParts, boundMs: number): Promise<Doc<T> | null> {
+    const scope = { collection: this.name, key };
+    const token = await this.#core.transport.token(call);
+    const ended = call.ended();
+    if (ended) throw call.fail(ended);
+    const cached = cache.lookUp(token, scope, boundMs);
+    if (cached.hit) {
+      const { text, etag, expires } = cached.hit;
+      const doc: Doc<T> = { ...key, etag, data: parseJson(text) as T };
+      if (expires < Infinity) doc.expires = new Date(expires);
+      return doc;
+    }
+    const { old, stamp } = cached;
+    const headers = stamp.lagMs ? readHeaders({ maxStaleMs: stamp.lagMs }) : { "cache-control": "no-cache" };
+    if (old) headers["if-none-match"] = old.etag;
+    const decode = (reply: Reply) => {
+      if (reply.status === 304) {
+        // A proxy that compresses responses weakens the tag, but not always that of a 304.
+        const strong = (etag?: string | null) => etag?.replace(/^W\//, "");
+        expect(old && strong(reply.headers.get("etag")) === strong(old.etag));
+        reply = { ...reply, text: old.text, body: parseJson(old.text) };
+      }
+      const doc = found<T>(call, key, reply);
+      const stored = { text: reply.text, etag: doc.etag, expires: doc.expires?.getTime() ?? Infinity };
+      cache.store(call.token, scope, stamp, stored, reply.headers.get("date"));
+      return doc;
+    };
+    const doc = await send(call, { method: "GET", path: this.#path(key), headers, decode }).catch(nullIfMissing);
+    if (!doc) cache.store(call.token, scope, stamp);
+    return doc;
   }
 
   #write(
@@ -220,6 +272,7 @@ export class Collection<T> {
       path: this.#path(key) + suffix + queryString({ ttl: duration(options.ttlMs) }),
       headers: preconditions(options),
       body: stringifyJson(body),
+      changes: [{ collection: this.name, key }],
       decode: (reply) => written<T>(key, reply),
     });
   }

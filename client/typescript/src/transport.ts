@@ -5,28 +5,12 @@
  * that a document is missing: its successes have a `Borough-Node` header, and its errors a problem type.
  */
 
+import { Cache, type Scope } from "./cache.js";
 import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
+import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
-
-/** The part of `fetch` that the client uses. */
-export type Fetch = (
-  url: string,
-  init: {
-    method: string;
-    headers: Record<string, string>;
-    body: string | undefined;
-    signal: AbortSignal;
-    redirect: "manual";
-  },
-) => Promise<FetchResponse>;
-
-export interface FetchResponse {
-  status: number;
-  headers: { get(name: string): string | null };
-  arrayBuffer(): Promise<ArrayBuffer | Uint8Array>;
-}
 
 /** Called before every attempt, so it should cache. `refresh` says that the last token got 401. */
 export type TokenProvider = (state: {
@@ -40,13 +24,20 @@ export interface ClientOptions {
   token?: string | TokenProvider | undefined;
   /** The deadline of each call, with all its attempts. Default: 10,000. */
   timeoutMs?: number | undefined;
-  /** Replaces the global `fetch`, for example with `nodeFetch({ ca })` from `borough-client/node`. */
+  /** Replaces the global `fetch`. In Node.js, `nodeFetch()` from `borough-client/node` takes less CPU. */
   fetch?: Fetch | undefined;
+  /** Keeps up to this many bytes of documents, for `get` with `maxStaleMs`. Default: none. */
+  cacheBytes?: number | undefined;
+  /** Keeps no more than this many documents. Default: 10,000. */
+  cacheEntries?: number | undefined;
+  /** Prefers the router, among those of `url`, that runs inside the leader's node. */
+  followLeader?: boolean | undefined;
 }
 
 export interface Reply {
   status: number;
-  headers: FetchResponse["headers"];
+  headers: Incoming["headers"];
+  text: string;
   /** `undefined` if the response is empty. */
   body: unknown;
 }
@@ -58,6 +49,8 @@ export interface Request<R> {
   headers?: Record<string, string>;
   /** Replaces the call's idempotency key. */
   key?: string;
+  /** The documents that it may change, for the client's cache. */
+  changes?: readonly Scope[];
   /** Anything it throws, other than a `BoroughError`, means that the response was damaged. */
   decode: (reply: Reply) => R;
 }
@@ -68,6 +61,7 @@ interface Router {
 }
 
 const SHUN_MS = 5000;
+const UNFOLLOW_MS = 10_000;
 const ATTEMPT_MIN_MS = 100;
 const ROUTER_TIMEOUT_MAX_MS = 60_000;
 /** Attempts for each router that may reach the wrong kind of server before the call fails. */
@@ -105,7 +99,9 @@ export function readHeaders({ maxStaleMs }: ReadOptions = {}): Record<string, st
 }
 
 export function send<R>(call: Call, request: Request<R>): Promise<R> {
-  return call.core.transport.send(call, request);
+  const { transport } = call.core;
+  const sent = transport.send(call, request);
+  return request.changes && transport.cache ? sent.finally(() => transport.cache?.wrote(request.changes)) : sent;
 }
 
 function environment(name: string): string | undefined {
@@ -113,14 +109,18 @@ function environment(name: string): string | undefined {
   return process?.env?.[name] || undefined;
 }
 
-function checkUrl(text: string): string {
-  if (/^https?:\/\/[^/@?#\s]+(\/[^?#\s]*)?$/i.test(text)) {
-    try {
-      return new URL(text).href.replace(/\/+$/, "");
-    } catch {
-      // Reported below.
-    }
+/** Empty unless it can be a router's URL. */
+function normalised(text: string): string {
+  try {
+    return /^https?:\/\/[^/@?#\s]+(\/[^?#\s]*)?$/i.test(text) ? new URL(text).href.replace(/\/+$/, "") : "";
+  } catch {
+    return "";
   }
+}
+
+function checkUrl(text: string): string {
+  const url = normalised(text);
+  if (url) return url;
   // It may contain a password, so the message does not quote it.
   throw invalid("a router's URL must be http:// or https://, without credentials or a query");
 }
@@ -134,14 +134,20 @@ function systemCode(error: unknown): string {
 
 export class Transport {
   readonly timeoutMs: number;
+  readonly cache: Cache | undefined;
   readonly #routers: Router[];
   readonly #token: ClientOptions["token"];
-  readonly #fetch: Fetch;
+  readonly #exchange: Exchange;
+  readonly #follows: boolean;
   /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
   readonly #doubted = new Set<string>();
   #turn = 0;
+  /** The leader that a response named last, and that response's shard. */
+  #leader: { url: string; shard: string | null } | undefined;
+  #followFrom = 0;
 
-  constructor({ url, token, timeoutMs = 10_000, fetch }: ClientOptions) {
+  constructor(options: ClientOptions) {
+    const { url, token, timeoutMs = 10_000, fetch, cacheBytes = 0, cacheEntries = 10_000 } = options;
     const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
     this.#routers = [urls].flat().map((url) => ({ url: checkUrl(url.trim()), shunnedUntil: 0 }));
     if (this.#routers.length === 0) throw invalid("url must name at least one router");
@@ -150,7 +156,17 @@ export class Transport {
     this.#token = token ?? (url === undefined ? environment("BOROUGH_TOKEN") : undefined);
     if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
     this.timeoutMs = checkTimeout(timeoutMs);
-    this.#fetch = fetch ?? ((url, init) => globalThis.fetch(url, init));
+    this.#exchange = exchangeOf(fetch ?? ((url, init) => globalThis.fetch(url, init)));
+    this.#follows = options.followLeader ?? false;
+    if (!(cacheBytes >= 0 && cacheEntries >= 1)) {
+      throw invalid("cacheBytes must not be negative, and cacheEntries must be at least 1");
+    }
+    this.cache = cacheBytes > 0 ? new Cache(cacheBytes, cacheEntries) : undefined;
+  }
+
+  /** The token that an attempt would have now. */
+  token(call: Call, refresh = false): string | undefined | Promise<string | undefined> {
+    return typeof this.#token === "function" ? provide(call, this.#token, refresh) : this.#token;
   }
 
   doubt(key: string): void {
@@ -167,8 +183,9 @@ export class Transport {
     let [wrongServers, refresh, refreshed] = [0, false, false];
     let last: BoroughError | undefined;
     for (let attempt = 1; ; attempt++) {
-      let token = this.#token;
-      if (typeof token === "function") token = await provide(call, token, refresh);
+      let token = this.token(call, refresh);
+      if (typeof token === "object") token = await token;
+      call.token = token;
       const ended = call.ended(last);
       if (ended) throw call.fail(ended);
       const router = this.#pick();
@@ -181,6 +198,7 @@ export class Transport {
       const { code, status = 0, retryAfterMs } = last;
       const routerFailed = ["connection", "not-borough", "bad-response"].includes(code);
       if (routerFailed) router.shunnedUntil = performance.now() + SHUN_MS;
+      if (last.retryable && !call.signal?.aborted && router.url === this.#leader?.url) this.#unfollow();
       if (call.signal?.aborted || (code === "connection" && call.leftMs < 1)) continue;
 
       refresh = status === 401 && typeof this.#token === "function" && !refreshed;
@@ -198,10 +216,24 @@ export class Transport {
     }
   }
 
-  /** The next router in turn that has not failed lately, or else the one that failed longest ago. */
+  #noteLeader(text: string, shard: string | null): void {
+    const [url, before] = [normalised(text), this.#leader];
+    // If the shards have different leaders, no router is the best.
+    if (before && before.url !== url && before.shard !== shard) this.#unfollow();
+    this.#leader = { url, shard };
+  }
+
+  #unfollow(): void {
+    this.#followFrom = performance.now() + UNFOLLOW_MS;
+  }
+
+  /** The leader, the next router in turn that has not failed lately, or else the one that failed longest ago. */
   #pick(): Router {
     const routers = this.#routers;
     const now = performance.now();
+    // No other address than those that the program gave may get its token.
+    const leader = now >= this.#followFrom && routers.find(({ url }) => url === this.#leader?.url);
+    if (leader) return leader;
     for (let left = routers.length; left > 0; left--) {
       const router = routers[this.#turn++ % routers.length];
       if (router && router.shunnedUntil <= now) return router;
@@ -227,33 +259,21 @@ export class Transport {
     if (token !== undefined) headers.authorization = `Bearer ${token}`;
     if (core.seen?.token) headers["borough-session"] = core.seen.token;
 
-    const controller = new AbortController();
-    const abort = () => controller.abort();
-    const timer = setTimeout(abort, Math.ceil(budgetMs) + 1);
-    signal?.addEventListener("abort", abort);
-    let response: FetchResponse | undefined, bytes: ArrayBuffer | Uint8Array;
+    let response: Incoming;
     try {
-      // Browsers refuse a `fetch` that is called as a method of another object.
-      const fetch = this.#fetch;
-      response = await fetch(router.url + request.path, {
-        method: request.method,
-        headers,
-        body: request.body,
-        signal: controller.signal,
-        redirect: "manual",
-      });
-      bytes = await response.arrayBuffer();
-    } catch (cause) {
+      const outgoing = { method: request.method, headers, body: request.body, signal };
+      response = await this.#exchange(router.url, request.path, outgoing, Math.ceil(budgetMs) + 1);
+    } catch (thrown) {
+      const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
       const code = systemCode(cause);
-      const unsent = !response && (NO_CONNECTION.test(code) || NO_TLS.test(code));
+      const unsent = cause === thrown && (NO_CONNECTION.test(code) || NO_TLS.test(code));
       const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})`;
       const outcome = unsent ? "not-applied" : "unknown";
       throw new BoroughError("connection", message, { cause, outcome });
-    } finally {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", abort);
     }
-    return interpret(call, request, router.url, response, bytes);
+    const leader = this.#follows && response.headers.get("borough-leader");
+    if (leader) this.#noteLeader(leader, response.headers.get("borough-shard"));
+    return interpret(call, request, router.url, response);
   }
 }
 
@@ -271,18 +291,19 @@ function interpret<R>(
   call: Call,
   request: Request<R>,
   url: string,
-  { status, headers }: FetchResponse,
-  bytes: ArrayBuffer | Uint8Array,
+  { status, headers, bytes }: Incoming,
 ): R {
   const fromRouter = (headers.get("borough-node") ?? headers.get("borough-shard")) !== null;
   const session = call.core.seen && headers.get("borough-session");
   if (session) call.core.seen?.absorb(session);
   let error: BoroughError | undefined, cause: unknown;
   try {
-    const empty = bytes.byteLength === 0 && headers.get("content-type") === null;
-    const body = empty ? undefined : parseJson(utf8.decode(bytes));
-    if (fromRouter && status >= 200 && status < 300) {
-      return request.decode({ status, headers, body });
+    const unchanged = status === 304 && request.headers?.["if-none-match"] !== undefined;
+    const empty = unchanged || (bytes.byteLength === 0 && headers.get("content-type") === null);
+    const text = utf8.decode(bytes);
+    const body = empty ? undefined : parseJson(text);
+    if (fromRouter && ((status >= 200 && status < 300) || unchanged)) {
+      return request.decode({ status, headers, text, body });
     }
     error = fromProblem(call.operation, body);
     if (error?.status !== status) error = undefined;

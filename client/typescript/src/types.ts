@@ -41,7 +41,7 @@ export interface CallOptions {
 }
 
 export interface ReadOptions extends CallOptions {
-  /** Lets followers serve a state that is at most this old. It is rounded down to seconds. */
+  /** Lets followers, and for `get` the client's cache, serve a state that is at most this old. Routers count whole seconds. */
   maxStaleMs?: number | undefined;
 }
 

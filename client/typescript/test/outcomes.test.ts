@@ -124,6 +124,23 @@ test("calls pass over routers that refuse or break their connections", async () 
   breaking.close();
 });
 
+test("nodeFetch ends a request without hiding its outcome, and also works as a plain fetch", async (t) => {
+  const [fetch, stop] = [nodeFetch(), new AbortController()];
+  const silent = createServer((socket) => {
+    socket.on("error", () => undefined);
+    socket.on("data", () => stop.abort(Object.assign(new Error("elsewhere"), { code: "ECONNREFUSED" })));
+  });
+  await once(silent.listen(0, "127.0.0.1"), "listening");
+  t.after(() => silent.close());
+  const url = `http://127.0.0.1:${(silent.address() as AddressInfo).port}`;
+  const stuck = new Borough({ url, fetch, timeoutMs: 60_000 }).collection("docs");
+  await fails(stuck.put("plain", {}, { signal: stop.signal }), "aborted", "unknown");
+  assert.equal(getEventListeners(stop.signal, "abort").length, 0);
+
+  const wrapped = new Borough({ url: cluster.url, fetch: (...all) => fetch(...all), timeoutMs: 60_000 });
+  assert.equal((await wrapped.collection("docs").update("plain", one)).data.n, 1);
+});
+
 /** Reports an item of a batch as timed out, although it was applied. */
 function itemTimesOut(position: number): Fault {
   return rewritten((text) => {

@@ -1,0 +1,64 @@
+/** One request and its whole response, through a `fetch` or past it. */
+
+/** The part of `fetch` that the client uses. */
+export type Fetch = (
+  url: string,
+  init: {
+    method: string;
+    headers: Record<string, string>;
+    body: string | undefined;
+    signal: AbortSignal;
+    redirect: "manual";
+  },
+) => Promise<FetchResponse>;
+
+export interface FetchResponse {
+  status: number;
+  headers: { get(name: string): string | null };
+  arrayBuffer(): Promise<ArrayBuffer | Uint8Array>;
+}
+
+export interface Outgoing {
+  method: string;
+  headers: Record<string, string>;
+  body: string | undefined;
+  signal: AbortSignal | undefined;
+}
+
+export interface Incoming {
+  status: number;
+  headers: FetchResponse["headers"];
+  bytes: ArrayBuffer | Uint8Array;
+}
+
+/** `router` and `path` together are the URL. It fails after `timeoutMs`. */
+export type Exchange = (router: string, path: string, request: Outgoing, timeoutMs: number) => Promise<Incoming>;
+
+/** What a `fetch` of this package does, without the signal and the URL that each call of it would need. */
+export const shortcuts = new WeakMap<Fetch, Exchange>();
+
+/** The response had begun, so the request was sent, whatever `cause` says. */
+export class BodyFailed extends Error {}
+
+export function exchangeOf(fetch: Fetch): Exchange {
+  return shortcuts.get(fetch) ?? through(fetch);
+}
+
+function through(fetch: Fetch): Exchange {
+  return async (router, path, request, timeoutMs) => {
+    const controller = new AbortController();
+    const abort = () => controller.abort();
+    const timer = setTimeout(abort, timeoutMs);
+    request.signal?.addEventListener("abort", abort);
+    let response: FetchResponse | undefined;
+    try {
+      response = await fetch(router + path, { ...request, signal: controller.signal, redirect: "manual" });
+      return { status: response.status, headers: response.headers, bytes: await response.arrayBuffer() };
+    } catch (cause) {
+      throw response ? new BodyFailed("", { cause }) : cause;
+    } finally {
+      clearTimeout(timer);
+      request.signal?.removeEventListener("abort", abort);
+    }
+  };
+}
