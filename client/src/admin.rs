@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::client::Core;
 use crate::error::{Error, Result};
 use crate::request::encode;
+use crate::transport::cache::Cache;
 use crate::transport::check_collection;
 use crate::transport::rest::Outgoing;
 
@@ -78,6 +79,7 @@ impl Admin {
     pub async fn delete_collection(&self, name: &str) -> Result<bool> {
         let operation = format!("delete collection {name}");
         let out = Outgoing::write(Method::DELETE, collection_target(&operation, name)?).repeatable();
+        let _writing = self.core.inner.cache.as_deref().map(Cache::writing_any);
         match self.send(operation, out).await {
             Ok(_) => Ok(true),
             Err(Error::CollectionNotFound(_)) => Ok(false),

@@ -16,10 +16,12 @@ use http::header::HeaderValue;
 
 use crate::client::{Client, Inner};
 use crate::transport::Transport;
+use crate::transport::cache::Cache;
 use crate::transport::rest::{Endpoint, Endpoints, Pool, Rest};
 
 /// A call's time unless the builder or the call says otherwise.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
+const CACHE_ENTRIES_DEFAULT: usize = 10_000;
 
 /// Why a client cannot be built.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +65,9 @@ pub struct ClientBuilder {
     keys: Option<bool>,
     token: Option<Secret>,
     ca_file: Option<PathBuf>,
+    cache_bytes: usize,
+    cache_entries: usize,
+    follow_leader: bool,
 }
 
 impl Default for ClientBuilder {
@@ -79,6 +84,9 @@ impl Default for ClientBuilder {
             keys: None,
             token: None,
             ca_file: None,
+            cache_bytes: 0,
+            cache_entries: CACHE_ENTRIES_DEFAULT,
+            follow_leader: false,
         }
     }
 }
@@ -174,6 +182,29 @@ impl ClientBuilder {
         self
     }
 
+    /// Keeps up to this many bytes of documents in the client, for [`Get::max_stale`](crate::Get::max_stale).
+    /// It keeps none unless this is set.
+    ///
+    /// A copy's age and that of the replica it came from together stay within each read's bound. No copy is used after
+    /// its document has expired, or this client has written to it. Sessions do not read from the cache.
+    pub fn cache_bytes(mut self, bytes: usize) -> Self {
+        self.cache_bytes = bytes;
+        self
+    }
+
+    /// Keeps no more than this many documents in the [cache](Self::cache_bytes): 10,000 unless set.
+    pub fn cache_entries(mut self, entries: usize) -> Self {
+        self.cache_entries = entries;
+        self
+    }
+
+    /// Prefers the [`router`](Self::router) that runs inside the leader's node, which saves a hop. Calls rotate as usual
+    /// while that router fails, is not among those given, or the shards have different leaders.
+    pub fn follow_leader(mut self, follow: bool) -> Self {
+        self.follow_leader = follow;
+        self
+    }
+
     /// Builds the client. It connects on first use, so the cluster need not be running yet.
     ///
     /// # Errors
@@ -184,6 +215,8 @@ impl ClientBuilder {
         }
         let rest = if self.routers.is_empty() { None } else { Some(self.rest()?) };
         let deadline = self.deadline;
+        let cache =
+            (self.cache_bytes > 0).then(|| Arc::new(Cache::new(self.cache_bytes, self.cache_entries)));
         #[cfg(feature = "direct")]
         if let Some(nodes) = self.nodes {
             let data = Transport::Direct(crate::transport::direct::Direct::new(
@@ -192,7 +225,7 @@ impl ClientBuilder {
                 &self.node_tls,
             )?);
             let keys = self.keys.unwrap_or(false);
-            return Ok(Client::new(Arc::new(Inner { data, admin: rest, deadline, keys })));
+            return Ok(Client::new(Arc::new(Inner { data, admin: rest, deadline, keys, cache })));
         }
         let data = Transport::Rest(rest.ok_or(BuildError::NowhereToGo)?);
         Ok(Client::new(Arc::new(Inner {
@@ -201,6 +234,7 @@ impl ClientBuilder {
             admin: None,
             deadline,
             keys: self.keys.unwrap_or(true),
+            cache,
         })))
     }
 
@@ -228,7 +262,7 @@ impl ClientBuilder {
         };
         let http = Pool::new(tls);
         let retries = borough_proto::budget::Budget::for_retries(std::time::Instant::now());
-        Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints), authorization })
+        Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints, self.follow_leader), authorization })
     }
 }
 

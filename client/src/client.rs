@@ -14,6 +14,7 @@ use crate::partition::Partition;
 use crate::session::SessionState;
 use crate::subscription::Subscription;
 use crate::transaction::{DocumentKey, Snapshot, Transact};
+use crate::transport::cache::Cache;
 use crate::transport::rest::Rest;
 use crate::transport::{Call, Transport};
 
@@ -26,6 +27,7 @@ pub(crate) struct Inner {
     pub deadline: Duration,
     /// Whether writes get a key of their own.
     pub keys: bool,
+    pub cache: Option<Arc<Cache>>,
 }
 
 /// What every handle carries.
@@ -44,6 +46,7 @@ impl Core {
             idempotency_key: None,
             max_stale: None,
             session: self.session.clone(),
+            cache: self.inner.cache.clone(),
         }
     }
 

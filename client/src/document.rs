@@ -85,7 +85,7 @@ pub struct Doc<T> {
     pub etag: Etag,
     /// When the document expires. `None` if it never does, and in batch results.
     pub expires: Option<SystemTime>,
-    /// Whether the read was served from a node's cache. `None` for writes and batches.
+    /// Whether the read was served from a node's cache or the client's. `None` for writes and batches.
     pub cache_hit: Option<bool>,
 }
 
@@ -144,7 +144,7 @@ impl Written {
 }
 
 /// A document as a transport hands it over.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RawDoc {
     pub json: Bytes,
     pub etag: Etag,

@@ -35,6 +35,7 @@
 //! - **Failover.** Calls rotate over the routers and skip unresponsive ones for a while.
 //! - **Checked responses.** Another server's 404 is [`Error::NotBorough`], never a missing document.
 //! - **Sessions** that read their own writes from any replica, and reads with bounded staleness.
+//! - **A cache** in the client for such reads ([`ClientBuilder::cache_bytes`]).
 //! - **Bearer tokens** ([`ClientBuilder::bearer_token`]) and **TLS** ([`ClientBuilder::ca_file`]).
 //! - **Direct mode** (feature `direct`): the same API, sent straight to the shard leaders. It has access
 //!   to all data, and authenticates with a client certificate instead of a token.

@@ -1,6 +1,7 @@
 //! The seam between the typed API and the two ways to the cluster: through routers (REST), or
 //! straight to the shards' leaders (feature `direct`). Nothing above knows which one is used.
 
+pub(crate) mod cache;
 #[cfg(feature = "direct")]
 pub(crate) mod direct;
 mod items;
@@ -9,13 +10,14 @@ pub(crate) mod rest;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::error::ProblemType;
+use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp, UpdateRequest};
 use borough_proto::limits;
 use bytes::Bytes;
 
 pub(crate) use borough_proto::write::batch::BatchOp;
 
+use self::cache::{Cache, Found, Lookup, Miss, Moment, Scope, Writing};
 pub(crate) use self::items::{BatchItem, BatchReply};
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Result};
@@ -32,10 +34,24 @@ pub(crate) struct Call {
     pub idempotency_key: Option<String>,
     pub max_stale: Option<Duration>,
     pub session: Option<Arc<SessionState>>,
+    pub cache: Option<Arc<Cache>>,
+}
+
+impl Call {
+    /// Tells the client's cache of a write. Hold the result until the write has ended.
+    fn writing<'a>(&self, scopes: impl IntoIterator<Item = Scope<'a>>) -> Option<Writing<'_>> {
+        Some(self.cache.as_deref()?.writing(scopes))
+    }
+
+    fn writing_batch(&self, collection: &str, writes: &[BatchOp]) -> Option<Writing<'_>> {
+        self.writing(
+            writes.iter().map(BatchOp::outline).map(|(_, id, sort)| Scope::Document(collection, id, sort)),
+        )
+    }
 }
 
 /// Names a document.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     pub collection: String,
     pub id: String,
@@ -162,7 +178,29 @@ impl Transport {
     /// The document, or `None`.
     pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
         key.check(&call.operation)?;
-        either!(self.get(call, key))
+        // The cache does not know what a session has seen.
+        let (Some(cache), Some(bound), None) = (&call.cache, call.max_stale, &call.session) else {
+            return either!(self.get(call, key));
+        };
+        match cache.look_up(key, bound, Moment::now()) {
+            Lookup::Hit(document) => Ok(Some(document)),
+            Lookup::Miss(miss) => {
+                let found = Box::pin(self.get_for_cache(call, key, &miss)).await?;
+                cache.store(key, &miss, found.as_ref());
+                Ok(found.map(|found| found.document))
+            }
+        }
+    }
+
+    async fn get_for_cache(&self, call: &Call, key: &Key, miss: &Miss) -> Result<Option<Found>> {
+        let call = Call { max_stale: (!miss.lag.is_zero()).then_some(miss.lag), ..call.clone() };
+        match self {
+            Self::Rest(rest) => rest.revalidate(&call, key, miss.old.as_ref()).await,
+            #[cfg(feature = "direct")]
+            Self::Direct(direct) => {
+                Ok(direct.get(&call, key).await?.map(|document| Found { document, date: None }))
+            }
+        }
     }
 
     /// One put, patch or delete. A delete of what isn't there is [`Error::NotFound`].
@@ -174,6 +212,7 @@ impl Transport {
         rule: &WriteRule,
     ) -> Result<RawWritten> {
         key.check(&call.operation)?;
+        let _writing = call.writing([Scope::of(key)]);
         either!(self.write(call, key, action, rule))
     }
 
@@ -186,7 +225,17 @@ impl Transport {
         ttl: Option<Duration>,
     ) -> Result<RawWritten> {
         check_collection(&call.operation, collection)?;
-        either!(self.create(call, collection, body, ttl))
+        // Only the response tells the cache which document has changed.
+        let mut writing = call.cache.as_deref().map(Cache::writing_any);
+        let result = either!(self.create(call, collection, body, ttl));
+        if let Some(writing) = &mut writing {
+            match &result {
+                Ok(written) => writing.narrow(written.id.as_deref()),
+                Err(error) if error.outcome() == Outcome::NotApplied => writing.narrow(None),
+                Err(_) => {}
+            }
+        }
+        result
     }
 
     pub async fn list(&self, call: &Call, query: &ListQuery) -> Result<http_api::Page> {
@@ -243,6 +292,7 @@ impl Transport {
     ) -> Result<http_api::Deletion> {
         collection.map_or(Ok(()), |name| check_collection(&call.operation, name))?;
         check_id(&call.operation, id)?;
+        let _writing = call.writing([Scope::Partition(id)]);
         either!(self.delete_all(call, collection, id))
     }
 
@@ -263,6 +313,7 @@ impl Transport {
         check_collection(&call.operation, collection)?;
         check_items(call, writes.len())?;
         let asked = writes.len();
+        let _writing = call.writing_batch(collection, &writes);
         let reply = either!(self.batch_write(call, collection, writes))?;
         check_reply(call, asked, reply)
     }
@@ -278,6 +329,10 @@ impl Transport {
         }
         check_items(call, ops.len())?;
         let asked = ops.len();
+        let _writing = call.writing(ops.iter().filter(|op| !op.get && !op.check).map(|op| {
+            let id = op.id.as_deref().or(partition).unwrap_or_default();
+            Scope::Document(&op.collection, id, op.sort.as_deref())
+        }));
         let reply = either!(self.transact(call, partition, ops))?;
         check_reply(call, asked, reply)
     }
@@ -303,5 +358,5 @@ fn check_reply(call: &Call, asked: usize, reply: BatchReply) -> Result<BatchRepl
         return Ok(reply);
     }
     let source = serde::de::Error::custom(format_args!("expected {asked} items, got {}", reply.items.len()));
-    Err(Error::decode::<BatchReply>(&call.operation, borough_proto::error::Outcome::Unknown, source))
+    Err(Error::decode::<BatchReply>(&call.operation, Outcome::Unknown, source))
 }

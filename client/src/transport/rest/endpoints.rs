@@ -1,6 +1,7 @@
-//! The routers a client knows: round robin over those that answer.
+//! The routers a client knows: round robin over those that answer, or the one in the leader's node.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -10,6 +11,8 @@ use url::{Position, Url};
 
 /// How long a router that did not answer is left alone while another one does.
 const SHUNNED: Duration = Duration::from_secs(1);
+/// How long calls take turns again after the leader's router has failed, or shards have named different leaders.
+const UNFOLLOWED: Duration = Duration::from_secs(10);
 
 /// One router.
 #[derive(Debug)]
@@ -57,26 +60,40 @@ fn basic_auth(url: &Url) -> Option<HeaderValue> {
     Some(header)
 }
 
+/// What responses have said about the leader.
+#[derive(Debug, Default)]
+struct Leader {
+    /// The normalised URL that was named last, and that response's shard.
+    named: Option<(String, Option<String>)>,
+    unfollowed_until: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     all: Vec<Endpoint>,
     next: AtomicUsize,
     started: Instant,
+    /// `None` unless the client follows the leader.
+    leader: Option<Mutex<Leader>>,
 }
 
 impl Endpoints {
     /// Starts at a random one, so that many clients with one list spread over it.
-    pub fn new(all: Vec<Endpoint>) -> Self {
+    pub fn new(all: Vec<Endpoint>, follow_leader: bool) -> Self {
         let first = rand::random::<u32>() as usize;
-        Self { all, next: AtomicUsize::new(first), started: Instant::now() }
+        let leader = follow_leader.then(Mutex::default);
+        Self { all, next: AtomicUsize::new(first), started: Instant::now(), leader }
     }
 
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// The next one in turn that is not left alone; when all of them are, the next in turn.
+    /// The leader's, or else the next one in turn that is not left alone; when all of them are, the next in turn.
     pub fn pick(&self) -> Option<&Endpoint> {
+        if let Some(followed) = self.followed() {
+            return Some(followed);
+        }
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
         let now_ms = self.now_ms();
         let in_turn = |step: usize| self.all.get(turn.wrapping_add(step).checked_rem(self.all.len())?);
@@ -95,6 +112,40 @@ impl Endpoints {
         endpoint.shunned_until_ms.store(0, Ordering::Relaxed);
     }
 
+    fn leader(&self) -> Option<MutexGuard<'_, Leader>> {
+        Some(self.leader.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// No other address than those that the program gave may get its token.
+    fn followed(&self) -> Option<&Endpoint> {
+        let leader = self.leader()?;
+        if leader.unfollowed_until.is_some_and(|until| Instant::now() < until) {
+            return None;
+        }
+        let (base, _) = leader.named.as_ref()?;
+        self.all.iter().find(|endpoint| endpoint.base == *base)
+    }
+
+    /// A response has named the router of its shard's leader.
+    pub fn note_leader(&self, url: &str, shard: Option<&str>) {
+        let Some(mut leader) = self.leader() else { return };
+        let base = Endpoint::parse(url).map(|endpoint| endpoint.base).unwrap_or_default();
+        // If the shards have different leaders, no router is the best.
+        if leader.named.as_ref().is_some_and(|(before, of)| *before != base && of.as_deref() != shard) {
+            leader.unfollowed_until = Some(Instant::now() + UNFOLLOWED);
+        }
+        leader.named = Some((base, shard.map(str::to_owned)));
+    }
+
+    /// An attempt has failed, and might succeed elsewhere.
+    pub fn note_failure(&self, endpoint: &Endpoint) {
+        if let Some(mut leader) = self.leader()
+            && leader.named.as_ref().is_some_and(|(base, _)| *base == endpoint.base)
+        {
+            leader.unfollowed_until = Some(Instant::now() + UNFOLLOWED);
+        }
+    }
+
     fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -105,7 +156,26 @@ mod tests {
     use super::*;
 
     fn three() -> Endpoints {
-        Endpoints::new(["http://a", "http://b", "http://c"].map(|url| Endpoint::parse(url).unwrap()).into())
+        Endpoints::new(
+            ["http://a", "http://b", "http://c"].map(|url| Endpoint::parse(url).unwrap()).into(),
+            true,
+        )
+    }
+
+    #[test]
+    fn only_a_listed_leader_of_all_shards_is_followed() {
+        let endpoints = three();
+        let follows = |url, shard| {
+            endpoints.note_leader(url, Some(shard));
+            endpoints.followed().map(|endpoint| endpoint.base.clone())
+        };
+        assert_eq!(follows("http://d", "1"), None);
+        assert_eq!(follows("HTTP://A:80/", "1").as_deref(), Some("http://a"));
+        assert_eq!(follows("http://b", "1").as_deref(), Some("http://b"));
+        assert_eq!(follows("http://b", "2").as_deref(), Some("http://b"));
+        assert!(endpoints.leader().unwrap().unfollowed_until.is_none());
+        follows("http://c", "3");
+        assert!(endpoints.leader().unwrap().unfollowed_until.is_some());
     }
 
     #[test]

@@ -194,6 +194,7 @@ impl Rest {
         let sent = if out.write { Outcome::Unknown } else { Outcome::NotApplied };
         let answer = self.http.send(request, budget).await.map_err(|broken| {
             self.endpoints.shun(endpoint);
+            self.endpoints.note_failure(endpoint);
             Error::Transport {
                 operation: call.operation.clone(),
                 peer: endpoint.base.clone(),
@@ -205,7 +206,13 @@ impl Rest {
         if let (Some(session), Some(token)) = (&call.session, answer.header(headers::SESSION)) {
             session.absorb(token);
         }
+        if let Some(url) = answer.header(headers::LEADER) {
+            self.endpoints.note_leader(url, answer.header(headers::SHARD));
+        }
         let result = reply::classify(call, out, endpoint, answer);
+        if result.as_ref().is_err_and(Error::is_retryable) {
+            self.endpoints.note_failure(endpoint);
+        }
         match result {
             Err(Error::NotBorough(_)) => self.endpoints.shun(endpoint),
             _ => self.endpoints.welcome(endpoint),

@@ -26,6 +26,7 @@ pub(crate) use connection::{Answer, Pool};
 pub(crate) use endpoints::{Endpoint, Endpoints};
 pub(crate) use exchange::Rest;
 
+use super::cache::Found;
 use super::{Action, BatchOp, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule, envelope};
 use crate::document::{Etag, RawDoc, parse_time};
 use crate::error::{Error, Refusal, Result};
@@ -73,7 +74,15 @@ fn body<T: Serialize>(operation: &str, value: &T) -> Result<Bytes> {
 
 impl Rest {
     pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
-        let out = read(call, Method::GET, target(&call.operation, key)?);
+        Ok(self.revalidate(call, key, None).await?.map(|found| found.document))
+    }
+
+    /// A `get` whose response has no body if `old` is still the document.
+    pub async fn revalidate(&self, call: &Call, key: &Key, old: Option<&RawDoc>) -> Result<Option<Found>> {
+        let mut out = read(call, Method::GET, target(&call.operation, key)?);
+        if let Some(old) = old {
+            out = out.header(IF_NONE_MATCH, header(call, "If-None-Match", old.etag.as_str())?);
+        }
         let answer = match self.exchange(call, &out).await {
             Ok(answer) => answer,
             Err(Error::NotFound(_)) => return Ok(None),
@@ -81,7 +90,12 @@ impl Rest {
         };
         let cache_hit = answer.header(headers::CACHE_STATUS).and_then(cache_hit);
         let (etag, expires) = (etag_of(call, &answer, Outcome::NotApplied)?, expires_of(&answer));
-        Ok(Some(RawDoc { json: answer.body, etag, expires, cache_hit }))
+        let date = expires.and(answer.header("date")).and_then(|text| httpdate::parse_http_date(text).ok());
+        let (json, etag) = match old {
+            Some(old) if answer.status == 304 => (old.json.clone(), old.etag.clone()),
+            Some(_) | None => (answer.body, etag),
+        };
+        Ok(Some(Found { document: RawDoc { json, etag, expires, cache_hit }, date }))
     }
 
     pub async fn write(

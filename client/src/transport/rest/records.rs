@@ -49,6 +49,7 @@ impl Rest {
         let count = writes.len();
         check_collection(&call.operation, collection)?;
         check_items(call, count)?;
+        let _writing = call.writing_batch(collection, &writes);
         check_reply(call, count, self.batch_write(call, collection, writes).await?)
     }
 }

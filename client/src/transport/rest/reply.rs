@@ -8,6 +8,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::problem::FullProblem;
+use http::header::IF_NONE_MATCH;
 
 use super::Outgoing;
 use super::connection::Answer;
@@ -22,7 +23,8 @@ const EXCERPT_BYTES: usize = 200;
 /// Returns the response if it is a router's success.
 pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer: Answer) -> Result<Answer> {
     let from_router = answer.header(headers::NODE).or_else(|| answer.header(headers::SHARD)).is_some();
-    if from_router && (200..300).contains(&answer.status) {
+    let unchanged = answer.status == 304 && out.headers.iter().any(|(name, _)| *name == IF_NONE_MATCH);
+    if from_router && ((200..300).contains(&answer.status) || (unchanged && !out.write)) {
         return Ok(answer);
     }
     let own =
