@@ -20,15 +20,22 @@ from store import Store
 HERE = Path(__file__).resolve().parent
 # Most of a case's time is spent waiting.
 CASES_AT_ONCE = 24
+FULL_ONLY = ("python-httpx", "asyncio-httpx")
+# More would leave the cluster too little CPU. `--driver` selects the others.
+UNDER_LOAD = ("rust", "node-fetch", "python", "asyncio")
 
 
 def commands(rust_driver: Path) -> dict[str, list[str | Path]]:
     python: list[str | Path] = [sys.executable, "-B", HERE / "drivers/python.py"]
+    typescript: list[str | Path] = ["node", HERE / "build/typescript.js"]
     return {
         "rust": [rust_driver],
-        "typescript": ["node", HERE / "build/typescript.js"],
+        "typescript": typescript,
+        "node-fetch": [*typescript, "--node-fetch"],
         "python": python,
         "asyncio": [*python, "--asyncio"],
+        "python-httpx": [*python, "--httpx"],
+        "asyncio-httpx": [*python, "--asyncio", "--httpx"],
     }
 
 
@@ -80,13 +87,14 @@ async def check_load(store: Store, drivers: list[driver.Driver], directory: Path
 async def check(options: argparse.Namespace, store: Store, directory: Path) -> bool:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CASES_AT_ONCE))
     async with contextlib.AsyncExitStack() as stack:
-        chosen = options.driver or list(commands(options.rust_driver))
+        chosen = options.driver or [name for name in commands(Path()) if not (options.short and name in FULL_ONLY)]
         drivers = [await stack.enter_async_context(driver.start(n, commands(options.rust_driver)[n])) for n in chosen]
         start = time.monotonic()
         passed = options.only == "load" or await check_scenarios(store, drivers, options)
         middle = time.monotonic()
         if options.only in ("", "load"):
-            passed &= await check_load(store, drivers, directory, options.seed, options.seconds)
+            loaded = [used for used in drivers if options.driver or used.name in UNDER_LOAD]
+            passed &= await check_load(store, loaded, directory, options.seed, options.seconds)
         print(f"scenarios took {middle - start:.0f} s, and the load {time.monotonic() - middle:.0f} s")
         return passed
 

@@ -60,6 +60,10 @@ class Fault:
     retry_after: int | None = None
     # Runs before the request goes on.
     first: Callable[[], Awaitable[None]] | None = None
+    # Runs before the response goes back.
+    then: Callable[[], Awaitable[None]] | None = None
+    # Added to the response.
+    headers: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -68,8 +72,10 @@ class Exchange:
 
     request: Message
     fault: str
+    url: str
     time: float = field(default_factory=time.monotonic)
     session: str | None = None
+    status: int | None = None
 
 
 def problem(name: str) -> dict[str, Any]:
@@ -82,7 +88,7 @@ def response(status: int, kind: str, body: str, headers: dict[str, str]) -> Mess
 
 
 def refusal(fault: Fault) -> Message:
-    headers = ROUTER_HEADERS | ({"retry-after": str(fault.retry_after)} if fault.retry_after else {})
+    headers = ROUTER_HEADERS | ({"retry-after": str(fault.retry_after)} if fault.retry_after else {}) | fault.headers
     return response(PROBLEMS[fault.do][0], "application/problem+json", json.dumps(problem(fault.do)), headers)
 
 
@@ -110,6 +116,8 @@ def damaged(fault: Fault, reply: Message) -> tuple[bytes, bool]:
     match fault.do:
         case "pass" | "delay":
             pass
+        case "close":
+            return reply.head() + reply.body, False
         case "lose-reply":
             return b"", False
         case "cut-head":
@@ -186,7 +194,7 @@ class Proxy:
         """Handles one request, and returns whether the connection stays open."""
         request = await read_message(reader)
         fault = self.choose(request)
-        exchange = Exchange(request, fault.do)
+        exchange = Exchange(request, fault.do, f"http://127.0.0.1:{writer.get_extra_info('sockname')[1]}")
         self.log.append(exchange)
         if self.defect == "ignores-retry-after":
             fault = Fault(fault.do, None, fault.first)
@@ -212,6 +220,10 @@ class Proxy:
             case _:
                 reply = await self.forward(router, request)
                 exchange.session = reply.headers.get("borough-session")
+                exchange.status = int(reply.start.split()[1])
+                reply.headers |= fault.headers
+                if fault.then:
+                    await fault.then()
                 await asyncio.sleep(DELAY_SECONDS if fault.do == "delay" else 0)
                 data, stays_open = damaged(fault, reply)
                 writer.write(data)

@@ -1,5 +1,7 @@
 """Reads the scenarios and runs one of them with one driver. README.md describes their format."""
 
+import asyncio
+import functools
 import itertools
 import json
 import re
@@ -138,22 +140,19 @@ class Run:
 
     def rule(self, entry: Any, on: str) -> Rule:
         entry = {"do": entry} if isinstance(entry, str) else dict(entry)
-        steps = entry.pop("first", [])
-
-        async def first() -> None:
-            for step in steps:
-                await self.inspect(step)
-
+        first, then = (functools.partial(self.inspect_all, entry.pop(name, [])) for name in ("first", "then"))
         on, always = entry.pop("to", on), entry.pop("always", False)
-        return Rule(Fault(**entry, first=first), on, always)
+        return Rule(Fault(**entry, first=first, then=then), on, always)
 
     async def run(self, scenario: dict[str, Any]) -> None:
         if "schema" in scenario:
             await self.store.apply(self.expand(scenario["schema"]))
         proxy = Proxy(self.choose, self.defect)
-        routers = [self.store.router if state == "up" else None for state in scenario.get("routers", ["up"])]
-        async with proxy.listen(routers) as urls:
-            self.client = {"name": self.tag, "routers": urls, "deadline_ms": DEADLINE_MS}
+        states = self.expand(scenario.get("routers", ["up"]))
+        async with proxy.listen([None if state == "down" else self.store.router for state in states]) as urls:
+            listed = [url for url, state in zip(urls, states, strict=True) if state != "unlisted"]
+            self.client = {"name": self.tag, "routers": listed, "deadline_ms": DEADLINE_MS} | scenario.get("client", {})
+            self.variables = self.variables | {"router": {str(number): url for number, url in enumerate(urls)}}
             for number, template in enumerate(scenario["steps"], 1):
                 step = self.expand(template)
                 try:
@@ -174,10 +173,12 @@ class Run:
         within_ms: int = CALL_SECONDS * 1000,
         audited: bool = False,
         keep: str | None = None,
+        times: int = 1,
     ) -> None:
         self.rules = [self.rule(entry, faults_to) for entry in faults]
         proxy.log.clear()
-        result = await self.driver.call(self.client | (client or {}), call, within_ms / 1000)
+        for _ in range(times):
+            result = await self.driver.call(self.client | (client or {}), call, within_ms / 1000)
         await proxy.settle()
         if self.defect == "last-outcome":
             result = mapped(result, lambda text: "not-applied" if text == "unknown" else text)
@@ -190,6 +191,10 @@ class Run:
         if unused := [rule.fault.do for rule in self.rules if not rule.used]:
             raise Failure(f"no request met the faults {unused}; the result was {json.dumps(result)[:600]}")
         check_requests(proxy.log, **(requests or {}))
+
+    async def inspect_all(self, steps: list[dict[str, Any]]) -> None:
+        for step in steps:
+            await self.inspect(step)
 
     async def inspect(self, step: dict[str, Any]) -> None:
         for name, argument in step.items():
@@ -206,6 +211,10 @@ class Run:
                 case "changes":
                     for key, count in argument.items():
                         require(f"changes of {key}", count, len(await self.store.changes(f"partitions/{key}")))
+                case "meanwhile":
+                    await self.driver.call(self.client, argument)
+                case "wait_ms":
+                    await asyncio.sleep(argument / 1000)
                 case _:
                     raise ValueError(f"unknown step {name}")
 
@@ -216,7 +225,13 @@ def check_requests(
     at_most: int | None = None,
     pause_seconds: float = 0,
     headers: dict[str, str] | None = None,
+    last_status: int | None = None,
+    routers: list[str] | None = None,
 ) -> None:
+    if last_status is not None:
+        require("the router's last status", [last_status], [sent.status for sent in log[-1:]])
+    if routers is not None:
+        require("the routers", sorted(routers), sorted({sent.url for sent in log}))
     if count not in (None, len(log)) or len(log) > (at_most or len(log)):
         raise Failure(f"{len(log)} requests were sent")
     for earlier, later in itertools.pairwise(log):

@@ -34,6 +34,10 @@ struct Settings {
     token: Option<String>,
     /// A token to continue from, or empty for a new session.
     session: Option<String>,
+    #[serde(default)]
+    cache_bytes: usize,
+    #[serde(default)]
+    follow_leader: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -48,6 +52,7 @@ struct Call {
     if_match: Option<String>,
     if_absent: bool,
     ttl_ms: Option<u64>,
+    max_stale_seconds: Option<u64>,
     document: Value,
     merge: Option<Value>,
     field: String,
@@ -87,6 +92,8 @@ impl Handle {
     fn new(settings: &Settings) -> Result<Self, Box<dyn std::error::Error>> {
         let mut builder = Client::builder()
             .routers(&settings.routers)
+            .cache_bytes(settings.cache_bytes)
+            .follow_leader(settings.follow_leader)
             .deadline(Duration::from_millis(settings.deadline_ms));
         if let Some(token) = &settings.token {
             builder = builder.bearer_token(token);
@@ -130,7 +137,8 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
     Ok(match call.op.as_str() {
         "get" => {
             let get = sort.map_or_else(|| documents.get(id), |sort| items.get(id, sort));
-            with!(get, deadline: deadline).await?.map_or(Value::Null, found)
+            let bound = call.max_stale_seconds.map(Duration::from_secs);
+            with!(get, deadline: deadline, max_stale: bound).await?.map_or(Value::Null, found)
         }
         "put" => {
             let put = match sort {

@@ -1,7 +1,9 @@
 """Makes the scenarios' calls with the Python client: the synchronous one, or with `--asyncio` the other.
 
-README.md in the folder above describes the protocol. Both clients have the same methods, so one function makes the
-calls of either. For the synchronous client it runs in a thread of its own, and never has anything to await.
+`--httpx` selects that transport. README.md in the folder above describes the protocol.
+
+Both clients have the same methods, so one function makes the calls of either. For the synchronous client it runs in a
+thread of its own, and never has anything to await.
 """
 
 import asyncio
@@ -42,7 +44,9 @@ async def done(result: T | Awaitable[T]) -> T:
 def connect(text: str) -> Client:
     settings = json.loads(text)
     kind = borough.AsyncClient if IS_ASYNC else borough.Client
-    client = kind(settings["routers"], token=settings.get("token"), timeout=settings["deadline_ms"] / 1000)
+    options = {name: settings[name] for name in ("token", "cache_bytes", "follow_leader") if name in settings}
+    options["transport"] = "httpx" if "--httpx" in sys.argv else "socket"
+    client = kind(settings["routers"], timeout=settings["deadline_ms"] / 1000, **options)
     return client.session(settings["session"] or None) if "session" in settings else client
 
 
@@ -81,9 +85,10 @@ async def run(client: Client, call: Call) -> Any:
     keyed: dict[str, Any] = {"timeout": timeout, "idempotency_key": call.get("key")}
     match call["op"]:
         case "get":
-            return found(await done(documents.get(key, timeout=timeout)))
+            return found(await done(documents.get(key, max_stale=call.get("max_stale_seconds"), timeout=timeout)))
         case "put":
-            written = await done(documents.put(key, **arguments(call), **keyed))
+            ttl = call["ttl_ms"] / 1000 if "ttl_ms" in call else None
+            written = await done(documents.put(key, ttl=ttl, **arguments(call), **keyed))
             return {"created": written.created, "etag": written.etag}
         case "create":
             return {"id": (await done(documents.create(call["document"], **keyed))).id}

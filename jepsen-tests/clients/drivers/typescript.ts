@@ -4,12 +4,15 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as borough from "../../../client/typescript/dist/index.js";
 import type { Changes, Data, Filter, Op, Scalar } from "../../../client/typescript/dist/index.js";
+import { nodeFetch } from "../../../client/typescript/dist/node.js";
 
 interface Settings {
   routers: string[];
   deadline_ms: number;
   token?: string;
   session?: string;
+  cache_bytes?: number;
+  follow_leader?: boolean;
 }
 
 interface Call {
@@ -21,6 +24,8 @@ interface Call {
   key?: string;
   if_match?: string;
   if_absent?: boolean;
+  ttl_ms?: number;
+  max_stale_seconds?: number;
   document: Data;
   merge?: Data;
   field?: string;
@@ -50,7 +55,9 @@ function connect(settings: Settings): borough.Borough {
   let client = clients.get(name);
   if (!client) {
     const { routers: url, deadline_ms: timeoutMs, token, session } = settings;
-    client = new borough.Borough({ url, timeoutMs, token });
+    const { cache_bytes: cacheBytes, follow_leader: followLeader } = settings;
+    const fetch = process.argv.includes("--node-fetch") ? nodeFetch() : undefined;
+    client = new borough.Borough({ url, timeoutMs, token, fetch, cacheBytes, followLeader });
     if (session !== undefined) client = client.session(session);
     clients.set(name, client);
   }
@@ -98,14 +105,15 @@ function filter({ where = [] }: Call): Filter<Data> {
 async function run(client: borough.Borough, call: Call): Promise<unknown> {
   const { id = "", sort, field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
   const key = sort === undefined ? id : ([id, sort] as const);
+  const maxStaleMs = call.max_stale_seconds && call.max_stale_seconds * 1000;
   const keyed = { timeoutMs, idempotencyKey: call.key };
   const options = { ...keyed, ifMatch: call.if_match, ifAbsent: call.if_absent };
   const documents = client.collection(call.collection ?? "unused");
   switch (call.op) {
     case "get":
-      return found(await documents.get(key, { timeoutMs }));
+      return found(await documents.get(key, { timeoutMs, maxStaleMs }));
     case "put":
-      return documents.put(key, call.document, options);
+      return documents.put(key, call.document, { ...options, ttlMs: call.ttl_ms });
     case "create":
       return documents.create(call.document, keyed);
     case "patch":

@@ -109,3 +109,11 @@
       faults: [lose-reply, unavailable]
       expect: {ok: {created: true}}
       requests: {headers: {authorization: Bearer bo_secret}}
+
+- name: a write applies once although the router has closed the idle connection
+  steps:
+    - *given
+    - {call: *add, faults: [close], expect: {ok: {document: {n: 2}}}}
+    - {call: *add, faults: [close], expect: {ok: {document: {n: 3}}}}
+    - {call: *add, expect: {ok: {document: {n: 4}}}}
+    - {call: *add, faults: [lose-reply], expect: {ok: {document: {n: 5}}}}
