@@ -35,6 +35,7 @@ pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
 pub use migrate::{MigrateCommand, MigrationArgs};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
+pub(crate) use service::ServiceArgs;
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
 pub use watch::{SinkCommand, WatchArgs, WatchStart};
