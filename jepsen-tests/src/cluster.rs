@@ -128,9 +128,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until a cluster that started small has two shards for each node, evenly placed.
+    /// Waits until a cluster that started small has at least two shards for each node, equally wide and evenly placed.
     async fn wait_split(&self) -> anyhow::Result<()> {
-        for shards in 2..=2 * self.options.nodes {
+        for shards in 2..=(2 * self.options.nodes).next_power_of_two() {
             until(HEAL_LIMIT, "an automatic split", || async {
                 let found = self.status().await?.shards.len();
                 ensure!(found >= shards, "{found} shards");

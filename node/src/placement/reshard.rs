@@ -139,7 +139,7 @@ pub(crate) fn check_replicas(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Size,
-    /// The cluster has too few shards to spread the leaders evenly over its nodes.
+    /// The cluster's shards are too few or too wide to spread the load evenly over its nodes.
     IdleNodes,
     /// The shard is hot, or its leader saturated. It is split only if the load persists.
     Load,
@@ -184,10 +184,18 @@ pub fn due<'a>(
     }
     // While every node has a replica of every shard, more shards spread only the leaders' work.
     let nodes_for_one_shard = if is_small { map.replication_factor as usize } else { 1 };
-    if members.len() > nodes_for_one_shard && map.shards.len() < SHARDS_PER_NODE_MIN * members.len() {
-        return candidates()
-            .max_by_key(|info| info.last - info.first)
-            .map(|widest| (widest, Cause::IdleNodes));
+    let shards_min = SHARDS_PER_NODE_MIN * members.len();
+    let widest = candidates().max_by_key(|info| info.last - info.first);
+    if members.len() > nodes_for_one_shard && map.shards.len() < shards_min {
+        return widest.map(|widest| (widest, Cause::IdleNodes));
+    }
+    // Placement counts shards, not hashes, so a node that gets the wider ones would limit the cluster's throughput.
+    let is_too_wide = |info: &&wire::ShardInfo| {
+        members.len() > map.replication_factor as usize
+            && info.last - info.first > u64::MAX / shards_min as u64
+    };
+    if let Some(widest) = widest.filter(is_too_wide) {
+        return Some((widest, Cause::IdleNodes));
     }
     let load = |info: &wire::ShardInfo| {
         let leading = observed.leading(ShardId(info.id).into());

@@ -69,7 +69,22 @@ fn the_choice_is_recorded_from_format_4() {
 
 #[test]
 fn one_shard_is_enough_until_there_are_more_nodes_than_replicas() {
-    assert_eq!([1, 2, 3, 4, 5].map(|nodes| settled(small(nodes), Strain::default())), [1, 1, 1, 8, 10]);
+    assert_eq!([1, 2, 3, 4, 5].map(|nodes| settled(small(nodes), Strain::default())), [1, 1, 1, 8, 16]);
+}
+
+#[test]
+fn no_shard_stays_wider_than_half_of_a_nodes_share() {
+    let settled_from = |nodes, shards| {
+        let mut cluster = Cluster::of(nodes, wire::InitCatalog { shards, replicas: 3, ..Default::default() });
+        while let Some((shard, _)) = cluster.due(2, |_| (0, 0.0)) {
+            split(&mut cluster, shard);
+            assert!(cluster.ids().len() <= 32, "it splits without end");
+        }
+        cluster.ids().len()
+    };
+    assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, 8)), [8, 8, 16, 32]);
+    assert_eq!(settled_from(6, 12), 12, "they are equally wide already");
+    assert_eq!(settled_from(3, 3), 6, "every node has every shard");
 }
 
 #[test]
