@@ -5,7 +5,8 @@ import json
 import sys
 from xml.sax.saxutils import escape
 
-COLOURS = ("#2a6f97", "#61a5c2", "#e09f3e", "#9e2a2b", "#6a994e", "#5e548e")
+COLOURS = ("#2a6f97", "#61a5c2", "#e09f3e", "#9e2a2b", "#6a994e", "#5e548e", "#7f5539", "#d16ba5", "#888888")
+LEGEND_COLUMNS, LEGEND_WIDTH = 5, 170
 BAR, GAP, LABEL, ROOM, LEFT = 16, 14, 18, 360, 110
 PANELS = (("perSecond", "requests/s (more is better)", 0), ("p99Ms", "p99, ms (less is better)", 1))
 
@@ -27,9 +28,9 @@ def bar(row, figure, digits, scale, colour, x, y):
     ]
 
 
-def panel(rows, colours, figure, title, digits, x):
+def panel(rows, colours, figure, title, digits, x, top):
     """One figure of all loads; every load has a scale of its own, or the slowest could not be seen. Answers the height, too."""
-    parts, y = [text(x, 50, title, 'font-weight="bold"')], 62
+    parts, y = [text(x, top, title, 'font-weight="bold"')], top + 12
     for load in dict.fromkeys(row["load"] for row in rows):
         own = [row for row in rows if row["load"] == load]
         scale = (ROOM - 70) / max(max(row[figure]["max"] for row in own), 1e-9)
@@ -49,14 +50,15 @@ def draw(told):
     peers = list(dict.fromkeys(row["peer"] for row in rows))
     colours = {peer: COLOURS[index % len(COLOURS)] for index, peer in enumerate(peers)}
     parts, x, height = [], LEFT, 0
+    top = 50 + (len(peers) - 1) // LEGEND_COLUMNS * LABEL
     for figure, title, digits in PANELS:
-        drawn, bottom = panel(rows, colours, figure, title, digits, x)
+        drawn, bottom = panel(rows, colours, figure, title, digits, x, top)
         parts += drawn
         x, height = x + ROOM + LEFT, max(height, bottom)
     for index, peer in enumerate(peers):
-        left = LEFT + index * 150
-        parts.append(f'<rect x="{left}" y="14" width="12" height="12" fill="{colours[peer]}"/>')
-        parts.append(text(left + LABEL, 24, peer))
+        left, y = LEFT + index % LEGEND_COLUMNS * LEGEND_WIDTH, 14 + index // LEGEND_COLUMNS * LABEL
+        parts.append(f'<rect x="{left}" y="{y}" width="12" height="12" fill="{colours[peer]}"/>')
+        parts.append(text(left + LABEL, y + 10, peer))
     machine, options = told["machine"], told["options"]
     note = (f"{machine['cores']} cores, {options['connections']} connections, {options['value_bytes']} B, {options['keys']:,} keys; "
             f"medians of {options['rounds']} rounds of {options['seconds']:g} s, lines from least to most; a scale for each load")

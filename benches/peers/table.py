@@ -1,11 +1,25 @@
 """Samples summed up, and shown as one Markdown table: medians, ranges, ratios to the first peer."""
 
 import statistics
+from typing import NamedTuple
 
-FIGURES = ("perSecond", "p50Ms", "p99Ms", "cpuUs", "generatorCpuUs")
+
+class Column(NamedTuple):
+    figure: str
+    title: str
+    digits: int
+    ratio: bool = False
 
 
-def summary(samples, peers, loads):
+COLUMNS = (
+    Column("perSecond", "requests/s", 0, ratio=True),
+    Column("p50Ms", "p50, ms", 2),
+    Column("p99Ms", "p99, ms", 1, ratio=True),
+    Column("cpuUs", "server CPU, µs a request", 0, ratio=True),
+)
+
+
+def summary(samples, peers, loads, columns=COLUMNS):
     """A row for each load and peer: median, least and most of each figure, and ratios to the first peer that has this load."""
     rows = []
     for load in loads:
@@ -15,18 +29,25 @@ def summary(samples, peers, loads):
             if not own:
                 continue
             row = {"load": load, "peer": peer, "rounds": len(own)}
-            for figure in FIGURES:
+            base = base or own
+            row["ratio"] = {}
+            for figure, *_ in columns:
                 values = [one[figure] for one in own]
                 row[figure] = {"median": statistics.median(values), "min": min(values), "max": max(values)}
-            base = base or row
-            row["ratio"] = {figure: divided(row[figure]["median"], base[figure]["median"]) for figure in FIGURES}
+                row["ratio"][figure] = ratio_of(values, [one[figure] for one in base])
             rows.append(row)
     return rows
 
 
-def divided(value, base):
-    """None where there is nothing to divide by."""
-    return value / base if base else None
+def ratio_of(values, base):
+    """The ratio of the medians, and the least and most of the rounds' own ratios if both have all rounds. None without a base."""
+    if not all(base):
+        return None
+    ratio = {"median": statistics.median(values) / statistics.median(base)}
+    if len(values) == len(base):
+        rounds = [value / other for value, other in zip(values, base)]
+        ratio |= {"min": min(rounds), "max": max(rounds)}
+    return ratio
 
 
 def shown(figure, digits):
@@ -36,7 +57,9 @@ def shown(figure, digits):
 
 
 def times(ratio):
-    return "" if ratio is None else f"{ratio:.2f}"
+    if ratio is None:
+        return ""
+    return shown(ratio, 2) if ratio.get("min") != ratio.get("max") else f"{ratio['median']:.2f}"
 
 
 def loop(options):
@@ -45,7 +68,7 @@ def loop(options):
     return "closed loop" if rate is None else f"open loop, {rate:g} requests due a second"
 
 
-def markdown(told):
+def markdown(told, columns=COLUMNS):
     """Facts, table, and what is missing from it."""
     machine, options = told["machine"], told["options"]
     lines = [
@@ -58,27 +81,26 @@ def markdown(told):
         f"{options['connections']} connections, {loop(options)}, {options['keys']:,} keys, uniform, {options['value_bytes']} bytes; "
         f"{options['rounds']} rounds of {options['seconds']:g} s each; median (least–most).",
         "",
-        *lines_of(told["rows"], options["batch"]),
+        *lines_of(told["rows"], options["batch"], columns),
     ]
     for name, missing in told["skipped"].items():
-        lines.append(f"| | {name} | skipped: {'; '.join(missing)} is missing | | | | | | |")
+        lines.append(f"| | {name} | skipped: {'; '.join(missing)} is missing |" + " |" * (len(titles(columns)) - 1))
     lines += [f"\nFAILED: {text}" for text in told["failures"]]
     return "\n".join(lines)
 
 
-def lines_of(rows, batch):
+def titles(columns):
+    return [title for column in columns for title in [column.title, "×"][:1 + column.ratio]]
+
+
+def lines_of(rows, batch, columns=COLUMNS):
     """The table itself."""
-    lines = [
-        "| load | peer | requests/s | × | p50, ms | p99, ms | × | server CPU, µs a request | × |",
-        "|---|---|---|---|---|---|---|---|---|",
-    ]
+    head = ["load", "peer", *titles(columns)]
+    lines = [f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
     for row in rows:
-        ratio = row["ratio"]
-        name = f"batchGet of {batch}" if row["load"] == "batchGet" else row["load"]
-        fields = [
-            name, row["peer"], shown(row["perSecond"], 0), times(ratio["perSecond"]), shown(row["p50Ms"], 1),
-            shown(row["p99Ms"], 1), times(ratio["p99Ms"]), shown(row["cpuUs"], 0), times(ratio["cpuUs"]),
-        ]
+        fields = [f"batchGet of {batch}" if row["load"] == "batchGet" else row["load"], row["peer"]]
+        for figure, _, digits, has_ratio in columns:
+            fields += [shown(row[figure], digits), times(row["ratio"][figure])][:1 + has_ratio]
         lines.append(f"| {' | '.join(fields)} |")
     return lines
 

@@ -37,7 +37,11 @@ class Tables(unittest.TestCase):
         rows = table.summary(self.SAMPLES, ["a", "b"], ["get", "batchGet"])
         self.assertEqual([(row["load"], row["peer"], row["rounds"]) for row in rows], [("get", "a", 3), ("get", "b", 1), ("batchGet", "b", 1)])
         self.assertEqual(rows[0]["perSecond"], {"median": 200, "min": 100, "max": 900})
-        self.assertEqual([row["ratio"]["perSecond"] for row in rows], [1, 0.25, 1])
+        self.assertEqual([row["ratio"]["perSecond"]["median"] for row in rows], [1, 0.25, 1])
+
+    def test_the_range_of_a_ratio_compares_each_round_with_the_same_round(self):
+        samples = [sample(peer, "get", value) for peer, values in (("a", (100, 400, 200)), ("b", (200, 400, 300))) for value in values]
+        self.assertIn("| get | b | 300 (200–400) | 1.50 (1.00–2.00) |", table.markdown(told(samples, ["a", "b"])))
 
     def test_the_table_has_a_line_for_each_row_and_for_what_is_missing(self):
         text = table.markdown(told(self.SAMPLES, ["a", "b"]))

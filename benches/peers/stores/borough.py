@@ -1,12 +1,13 @@
-"""Borough: three nodes and a router, called over HTTP."""
+"""Borough: the cluster of `borough dev`, called over HTTP."""
 
 import json
 import subprocess
+from collections.abc import Iterable
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import peers
-from cluster import environment
+from cluster import call, environment
 from processes import Failed, Servers
 from stores.store import PAGE, Call, Data, Document, Session, Store
 
@@ -41,34 +42,46 @@ class Http(Session):
         ]
         return self.call("POST /v1:transact", b"200", json.dumps({"ops": ops}))
 
-    def latest(self, author: str) -> Call:
+    def latest(self, author: str, collection: str = "posts") -> Call:
         query = f"author={author}&orderBy=created%20desc&pageSize={PAGE}"
-        return self.call(f"GET /v1/posts?{query}", b"200", documents=PAGE)
+        return self.call(f"GET /v1/{collection}?{query}", b"200", documents=PAGE)
 
 
 class Borough(Store):
     def __init__(self, binary: str, engine: str, scope: str = "collection", shards: int | None = None) -> None:
         self.binary, self.engine, self.scope, self.shards = binary, engine, scope, shards
+        self.flags = [] if shards is None else ["--shards", str(shards)]
+        self.settings: dict[str, str] = {}
         self.url = ""
 
     def missing(self) -> list[str]:
         return [] if peers.runs(self.binary) else ["borough (cargo build --release, or --borough)"]
 
     def version(self) -> str:
-        return f"{peers.output(self.binary, '--version')}, {self.engine}, posts indexed with {self.scope} scope"
+        shards = len(call(f"{self.url}/admin/v1/cluster").json()["shards"])
+        layout = f"{self.engine}, {shards} shard{'s' * (shards > 1)}"
+        return f"{peers.output(self.binary, '--version')}, {layout}, posts indexed with {self.scope} scope"
 
     def start(self, servers: Servers, data: Data) -> None:
-        flags = [] if self.shards is None else ["--shards", str(self.shards)]
-        [self.url] = peers.Borough(SimpleNamespace(borough=self.binary), self.engine).start(servers, *flags)
+        cluster = peers.Borough(SimpleNamespace(borough=self.binary), self.engine, self.settings)
+        [self.url] = cluster.start(servers, *self.flags)
+        self.fill(servers, data)
+
+    def fill(self, servers: Servers, data: Data) -> None:
         for name in ("wallets", "posts", "accounts"):
             self.command("collection", "create", name)
         self.command("index", "create", "accounts", "byEmail", "--field", "email", "--unique", "--wait")
         for name, rows in data.tables().items():
-            lines = "".join(f"{json.dumps({'id': key, **document})}\n" for key, document in rows)
-            if lines:
-                self.command("import", name, "-", lines=lines)
+            self.store(name, rows)
+        self.index_posts("posts", self.scope)
+
+    def store(self, collection: str, rows: Iterable[tuple[str, Document]], *flags: str) -> None:
+        if lines := "".join(f"{json.dumps({'id': key, **document})}\n" for key, document in rows):
+            self.command("import", collection, "-", *flags, lines=lines)
+
+    def index_posts(self, collection: str, scope: str) -> None:
         fields = ["--field", "author", "--field", "created:number"]
-        self.command("index", "create", "posts", "byAuthor", *fields, "--scope", self.scope, "--wait")
+        self.command("index", "create", collection, "byAuthor", *fields, "--scope", scope, "--wait")
 
     def command(self, *words: str, lines: str = "") -> None:
         command = [self.binary, *words, "--router", self.url]
@@ -76,5 +89,24 @@ class Borough(Store):
         if done.returncode != 0:
             raise Failed(f"borough {' '.join(words)}: {done.stderr[-1000:]}")
 
+    def address(self) -> str:
+        return self.url
+
     def connect(self) -> Session:
-        return Http(urlsplit(self.url).port or 80)
+        return Http(urlsplit(self.address()).port or 80)
+
+
+class BestBorough(Borough):
+    """The fastest settings: fjall, one shard, embedded routers and leases. All load goes to the leader's router."""
+
+    def __init__(self, binary: str) -> None:
+        super().__init__(binary, "fjall")
+        self.flags += ["--start-small", "--embedded-router"]
+        self.settings |= {"BOROUGH_RAFT__LEASE_READS": "true"}
+
+    def version(self) -> str:
+        return f"{super().version()}, {' '.join(self.flags)}, raft.lease-reads, all load on the leader's router"
+
+    def address(self) -> str:
+        # The header is absent if this router's own node leads.
+        return call(f"{self.url}/v1/users/u0").headers.get("borough-leader", self.url)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from processes import Failed
-from stores.store import Call, Data, Session, user
+from stores.store import CACHED_USERS, Call, Data, Session, user
 
 STALL_SECONDS = 30
 
@@ -17,6 +17,10 @@ Request = Callable[[Session, Data, random.Random], Call]
 
 def get(session: Session, data: Data, rng: random.Random) -> Call:
     return session.get(f"u{int(rng.random() * data.users)}")
+
+
+def cached_get(session: Session, data: Data, rng: random.Random) -> Call:
+    return session.get(f"u{int(rng.random() * min(data.users, CACHED_USERS))}")
 
 
 def put(session: Session, data: Data, rng: random.Random) -> Call:

@@ -134,5 +134,8 @@ class MongoDB(Store):
         session.run({"fsync": 1, "$db": "admin"})
         session.socket.close()
 
+    def address(self) -> str:
+        return f"mongodb://127.0.0.1:{self.port}"
+
     def connect(self) -> Session:
         return Wire(self.port)

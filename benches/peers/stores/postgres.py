@@ -34,20 +34,25 @@ SYNC = message(b"S", b"")
 READY = message(b"Z", b"I")
 
 
+def execute(name: str, *values: str) -> bytes:
+    """The messages that run a prepared statement."""
+    parameters = b"".join(struct.pack("!i", len(value)) + value.encode() for value in values)
+    return message(b"B", b"\0" + name.encode() + struct.pack("!xhh", 0, len(values)) + parameters + bytes(2)) + EXECUTE
+
+
 class Wire(Session):
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, statements: dict[str, str]) -> None:
         super().__init__(port)
         self.exchange(message(b"", struct.pack("!i", PROTOCOL_3) + b"user\0postgres\0\0"))
-        parse = (message(b"P", f"{name}\0{sql}\0\0\0".encode()) for name, sql in STATEMENTS.items())
+        parse = (message(b"P", f"{name}\0{sql}\0\0\0".encode()) for name, sql in statements.items())
         self.exchange(b"".join(parse) + SYNC)
 
     def is_complete(self, reply: bytes) -> bool:
-        return reply.endswith(READY)
+        # The last byte differs after an error within a transaction.
+        return reply.endswith(READY[:-1], 0, -1)
 
     def call(self, name: str, tag: str, *values: str) -> Call:
-        parameters = b"".join(struct.pack("!i", len(value)) + value.encode() for value in values)
-        bind = message(b"B", b"\0" + name.encode() + struct.pack("!xhh", 0, len(values)) + parameters + bytes(2))
-        reply = yield bind + EXECUTE + SYNC
+        reply = yield execute(name, *values) + SYNC
         if not reply.endswith(tag.encode() + b"\0" + READY):
             raise Failed(f"{name}: {reply[-1000:]!r}")
 
@@ -67,6 +72,27 @@ class Wire(Session):
         return self.call("latest", f"SELECT {PAGE}", author)
 
 
+def replicated(servers: Servers, *settings: str) -> postgres.Server:
+    """Starts a primary and its two standbys, and returns the primary."""
+    quorum = "synchronous_standby_names = 'ANY 1 (*)'"
+    primary: postgres.Server = servers.enter(
+        postgres.Server(quorum, *settings, parent=servers.directory, spawn=servers.spawn)
+    )
+    for _ in range(2):
+        servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
+    standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+    servers.wait("both standbys", lambda: primary.sql(standbys) == "2")
+    return primary
+
+
+def fill(server: postgres.Server, data: Data) -> None:
+    for name, rows in data.tables().items():
+        columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
+        server.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
+    server.sql("VACUUM ANALYZE users, wallets, posts, accounts")
+    server.sql("CHECKPOINT")
+
+
 class Postgres(Store):
     def __init__(self) -> None:
         self.port = 0
@@ -78,19 +104,13 @@ class Postgres(Store):
         return f"{peers.output(postgres.programs() / 'postgres', '--version')}, two standbys with ANY 1"
 
     def start(self, servers: Servers, data: Data) -> None:
-        quorum = "synchronous_standby_names = 'ANY 1 (*)'"
-        primary = servers.enter(postgres.Server(quorum, parent=servers.directory, spawn=servers.spawn))
+        primary = replicated(servers)
         self.port = primary.port
-        for _ in range(2):
-            servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
-        standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
-        servers.wait("both standbys", lambda: primary.sql(standbys) == "2")
         primary.sql(SCHEMA)
-        for name, rows in data.tables().items():
-            columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
-            primary.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
-        primary.sql("VACUUM ANALYZE")
-        primary.sql("CHECKPOINT")
+        fill(primary, data)
+
+    def address(self) -> str:
+        return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 
     def connect(self) -> Session:
-        return Wire(self.port)
+        return Wire(self.port, STATEMENTS)

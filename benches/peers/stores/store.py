@@ -11,6 +11,8 @@ from processes import Servers
 
 POSTS_PER_AUTHOR = 100
 PAGE = 20
+# So few users stay in every store's cache.
+CACHED_USERS = 1000
 BALANCE = 1_000_000
 DOCUMENT_BYTES = 300
 # Texts are slices of this, so that they differ and compress no better than random letters.
@@ -37,6 +39,7 @@ class Data:
     users: int
     wallets: int
     authors: int
+    posts_per_author: int = POSTS_PER_AUTHOR
 
     def tables(self) -> dict[str, Iterator[tuple[str, Document]]]:
         rng = random.Random(2)
@@ -45,7 +48,7 @@ class Data:
             "wallets": ((f"w{n}", {"balance": BALANCE}) for n in range(self.wallets)),
             "posts": (
                 (f"p{n}", {"author": f"a{n % self.authors}", "created": n, "text": text(rng, 250)})
-                for n in range(self.authors * POSTS_PER_AUTHOR)
+                for n in range(self.authors * self.posts_per_author)
             ),
         }
 
@@ -93,8 +96,8 @@ class Session(ABC):
         """Reads the author's latest posts."""
 
 
-class Store(ABC):
-    """Three durable copies of the data. A write is acknowledged once two of them have synced it."""
+class Peer(ABC):
+    """The servers of one system."""
 
     @abstractmethod
     def missing(self) -> list[str]:
@@ -106,6 +109,14 @@ class Store(ABC):
     @abstractmethod
     def start(self, servers: Servers, data: Data) -> None:
         """Starts the servers and stores the data."""
+
+    @abstractmethod
+    def address(self) -> str:
+        """The URL for a client library."""
+
+
+class Store(Peer):
+    """Three durable copies of the data. A write is acknowledged once two of them have synced it."""
 
     @abstractmethod
     def connect(self) -> Session: ...
