@@ -288,7 +288,10 @@ impl Node {
         }
         // Only now: after a rollback, an older version would forget a promise.
         if self.config.raft.lease_reads && self.registry.format() >= borough_proto::format::V4 {
-            self.groups.allow_leases();
+            match self.registry.record_leases(&self.dir) {
+                Ok(()) => self.groups.allow_leases(),
+                Err(error) => tracing::warn!(%error, "leases stay off until the cluster map changes"),
+            }
         }
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
     }

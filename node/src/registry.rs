@@ -8,6 +8,7 @@
 //! Damaged replicas stay held, and are listed in a second file. Earlier releases ignore it and find the damage again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use borough_proto::{ClusterMap, ReplicaId, format};
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ use crate::identity::{DataDir, DataDirError, REPLACE_NODE};
 /// File in the data directory.
 const FILE: &str = "replicas.json";
 const DAMAGED_FILE: &str = "damaged.json";
+/// Exists once the replicas were allowed to promise leases.
+const LEASES_FILE: &str = "leases";
 /// Removed replicas that are remembered. Ids are never given out again; this only guards against maps from the past.
 const REMOVED_MAX: usize = 10_000;
 
@@ -25,6 +28,7 @@ const REMOVED_MAX: usize = 10_000;
 pub struct Registry {
     held: Mutex<BTreeMap<u64, Held>>,
     damaged: Mutex<BTreeMap<u64, Damaged>>,
+    has_had_leases: AtomicBool,
 }
 
 /// The record of a damaged replica.
@@ -83,7 +87,24 @@ impl Registry {
         let damaged = dir.read(DAMAGED_FILE)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let mut damaged: BTreeMap<u64, Damaged> = damaged.unwrap_or_default();
         damaged.retain(|id, _| held.get(id).is_none_or(|held| !held.removed));
-        Ok(Self { held: Mutex::new(held), damaged: Mutex::new(damaged) })
+        let has_had_leases = AtomicBool::new(dir.read(LEASES_FILE)?.is_some());
+        Ok(Self { held: Mutex::new(held), damaged: Mutex::new(damaged), has_had_leases })
+    }
+
+    pub(crate) fn has_had_leases(&self) -> bool {
+        self.has_had_leases.load(Ordering::Relaxed)
+    }
+
+    /// Durably records that the replicas may promise leases. Call it before they do (I19).
+    ///
+    /// # Errors
+    /// [`DataDirError`] when it cannot be written.
+    pub(crate) fn record_leases(&self, dir: &DataDir) -> Result<(), DataDirError> {
+        if !self.has_had_leases() {
+            dir.write(LEASES_FILE, b"This node has run with raft.lease-reads.\n")?;
+            self.has_had_leases.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// The damaged replicas whose data is kept.

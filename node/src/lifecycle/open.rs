@@ -158,6 +158,9 @@ fn assemble(
     let peers = Peers::new(Arc::clone(&addresses) as _, channel, tasks.clone(), stop.clone());
     let groups = Groups::new(&config, wal.clone(), Arc::clone(&engine) as _, Arc::clone(&peers))
         .map_err(RunError::Config)?;
+    if registry.has_had_leases() {
+        groups.keep_earlier_promises();
+    }
     Ok(Arc::new(Node {
         cache: Arc::new(Cache::new(config.effective_cache_bytes())),
         catalog: CatalogMachine::new(map.clone()),

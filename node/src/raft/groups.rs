@@ -4,6 +4,7 @@ mod set_aside;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -86,6 +87,8 @@ pub struct Groups {
     engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
+    /// Whether a replica that opens may have promised a lease before it stopped.
+    may_have_promised: AtomicBool,
     pub receiver: SnapshotReceiver,
     pub(crate) reserve: Reserve,
     sender: Arc<SnapshotSender>,
@@ -153,6 +156,7 @@ impl Groups {
             wal,
             engine,
             confirmer: Confirmer::new(Arc::clone(&peers), peers.tasks()),
+            may_have_promised: AtomicBool::new(config.raft.lease_reads),
             peers,
             receiver: SnapshotReceiver::default(),
             reserve: Reserve::new(config.limits.disk_free_bytes_min),
@@ -276,6 +280,9 @@ impl Groups {
 
     async fn start(&self, state: Arc<ReplicaState>) -> Result<Arc<Group>, OpenError> {
         let replica = state.id;
+        if self.may_have_promised.load(Ordering::Relaxed) {
+            state.promise.assume_made(replica);
+        }
         let network = NetworkFactory {
             peers: Arc::clone(&self.peers),
             state: Arc::clone(&state),
@@ -309,6 +316,11 @@ impl Groups {
         };
         let promised = if self.confirmer.allows_leases() { ask(Group::promise) } else { Vec::new() };
         wire::ConfirmReply { holds: ask(Group::holds), promised }
+    }
+
+    /// An earlier run had leases, so replicas that open keep its promises, whatever the setting is now (I19).
+    pub(crate) fn keep_earlier_promises(&self) {
+        self.may_have_promised.store(true, Ordering::Relaxed);
     }
 
     /// From now on the replicas ask for leases as leaders, and promise them as voters.

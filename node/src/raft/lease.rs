@@ -14,7 +14,7 @@ use super::types::LogId;
 use crate::fault::defect::{self, Defect};
 use crate::wal::VoteRecord;
 
-/// How long a promise lasts. A replica that opens waits this long too, so no later release may promise more.
+/// How long a promise lasts. A replica that opens may wait this long too, so no later release may promise more.
 pub(super) const PROMISE_MS: u32 = 500;
 const PROMISE: Duration = Duration::from_millis(PROMISE_MS as u64);
 const LEASE: Duration = Duration::from_millis(450);
@@ -34,12 +34,23 @@ struct Promised {
 }
 
 impl Promise {
-    /// For the replica `own`, which opens with `vote` in its log. It may have made a promise just before it stopped,
-    /// whatever the settings are now.
-    pub(super) fn new(own: ReplicaId, vote: Option<VoteRecord>) -> Self {
-        let followed = vote.filter(|vote| vote.voted_for != own.get() && !defect::has(Defect::ForgetPromise));
-        let until = followed.map(|vote| (vote.term, Instant::now() + PROMISE));
-        Self(Mutex::new(Promised { vote, until }))
+    /// For a replica that opens with `vote` in its log.
+    pub(super) fn new(vote: Option<VoteRecord>) -> Self {
+        Self(Mutex::new(Promised { vote, until: None }))
+    }
+
+    /// Assumes that the replica `own` made a promise just before it stopped. Call it before Raft starts.
+    pub(super) fn assume_made(&self, own: ReplicaId) {
+        let mut promised = self.0.lock();
+        let followed =
+            promised.vote.filter(|vote| vote.voted_for != own.get() && !defect::has(Defect::ForgetPromise));
+        promised.until = followed.map(|vote| (vote.term, Instant::now() + PROMISE));
+    }
+
+    /// Whether there is a promise, also one that has ended.
+    #[cfg(test)]
+    pub(super) fn was_made(&self) -> bool {
+        self.0.lock().until.is_some()
     }
 
     /// Promises to cast no other vote for `ms`, if the durable vote is for `leader` in `term`.
@@ -149,7 +160,7 @@ mod tests {
 
     /// A voter that has just promised.
     fn promised() -> Promise {
-        let promise = Promise::new(OWN, None);
+        let promise = Promise::new(None);
         assert!(!promise.make(LEADER, 7, PROMISE_MS), "the vote is not durable yet");
         promise.after_vote(FOLLOWING);
         assert!(promise.make(LEADER, 7, PROMISE_MS));
@@ -183,9 +194,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_replica_that_opens_waits_only_if_it_may_have_promised() {
-        assert!(delay(&Promise::new(OWN, Some(FOLLOWING)), CAMPAIGN).await >= PROMISE);
+        let assumed = |vote| {
+            let promise = Promise::new(vote);
+            promise.assume_made(OWN);
+            promise
+        };
+        assert_eq!(delay(&Promise::new(Some(FOLLOWING)), CAMPAIGN).await, Duration::ZERO);
+        assert!(delay(&assumed(Some(FOLLOWING)), CAMPAIGN).await >= PROMISE);
         for vote in [None, Some(VoteRecord { voted_for: OWN.get(), ..FOLLOWING })] {
-            assert_eq!(delay(&Promise::new(OWN, vote), CAMPAIGN).await, Duration::ZERO);
+            assert_eq!(delay(&assumed(vote), CAMPAIGN).await, Duration::ZERO);
         }
     }
 

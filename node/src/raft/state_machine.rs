@@ -204,7 +204,7 @@ impl ReplicaState {
             let detail = format!("engine is at index {applied}, but the log was purged through {purged}");
             return Err(StoreError::Damaged { space: id.to_string(), detail });
         }
-        let promise = Promise::new(id, log.vote());
+        let promise = Promise::new(log.vote());
         Ok(Arc::new(Self {
             id,
             group,

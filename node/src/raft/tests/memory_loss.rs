@@ -15,8 +15,10 @@ use crate::config::Config;
 use crate::identity::{DataDir, Identity};
 use crate::lifecycle;
 use crate::node::Node;
+use crate::raft::log_storage::durable;
 use crate::raft::types::encode_payload;
 use crate::registry::Standing;
+use crate::wal::VoteRecord;
 
 const REPLICA: ReplicaId = ReplicaId(5);
 
@@ -146,6 +148,35 @@ fn a_removal_that_was_interrupted_is_finished_by_the_next_start() {
         assert_eq!(again.wal.groups(), []);
         assert_eq!(generations(dir.path()), [""; 0], "its space is gone");
         end(&again).await;
+    }));
+}
+
+#[test]
+fn a_follower_that_opens_assumes_a_promise_only_once_its_directory_has_had_leases() {
+    runtime().block_on(boxed(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut current = map(5, Some(REPLICA)).wire().clone();
+        current.format = borough_proto::format::V4;
+        let current = ClusterMap::try_from(current).unwrap();
+        for (lease_reads, expected) in [(false, false), (false, false), (true, true), (false, true)] {
+            let mut config = config(dir.path(), EngineKind::Sled, &[]);
+            config.raft.lease_reads = lease_reads;
+            let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+            let environment = Environment { engine: Some(engine), ..Environment::default() };
+            let building = lifecycle::build(config, DataDir::open(dir.path()).unwrap(), environment);
+            let node = Box::pin(building).await.unwrap();
+            node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+            node.groups.prepare(GROUP, REPLICA).await.unwrap();
+            let (done, saved) = durable();
+            let vote = VoteRecord { term: 7, voted_for: 2, committed: true };
+            node.wal.group(REPLICA).unwrap().save_vote(vote, done);
+            saved.await.unwrap();
+            node.open(GROUP, REPLICA, None, 1).await.unwrap();
+            let assumed = node.groups.replica(REPLICA).unwrap().state.promise.was_made();
+            assert_eq!(assumed, expected, "with lease-reads = {lease_reads}");
+            node.reconcile(&current).await.unwrap();
+            end(&node).await;
+        }
     }));
 }
 
