@@ -4,7 +4,7 @@
 //! [`LocalCluster`] adds a directory that can be started again: `node-1`, `node-2`, … with their logs, and `layout.json`
 //! with the ports. Dropping a cluster kills whatever is still running.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -122,13 +122,15 @@ pub struct LocalCluster {
     /// Whether a new cluster starts with one shard, whatever [`Options::shards`] says. Set it between
     /// [`Self::prepare`] and [`Self::start_all`].
     pub start_small: bool,
-    /// Whether every node runs a router, and no separate one starts. Set it between [`Self::prepare`] and
+    /// Whether every node runs a router, in place of the separate ones. Set it between [`Self::prepare`] and
     /// [`Self::start_all`]. The first node then serves [`Self::router_url`]; see [`Self::router_urls`] for all.
     pub embedded_router: bool,
     /// In the second and later zones.
     more_routers: Vec<Server>,
     /// Keeps the ports of embedded routers reserved.
     embedded_ports: Vec<Port>,
+    /// The addresses of the separate routers that run beside embedded ones, in place of removed nodes.
+    stand_ins: BTreeSet<String>,
     network: Option<Network>,
     options: Options,
     layout: Layout,
@@ -189,6 +191,7 @@ impl LocalCluster {
             embedded_router: false,
             more_routers,
             embedded_ports: Vec::new(),
+            stand_ins: BTreeSet::new(),
             network,
             options,
             layout,
@@ -246,9 +249,7 @@ impl LocalCluster {
 
     /// Gives each node a router. The first node of a zone takes the address of that zone's separate router.
     fn embed_routers(&mut self) -> Result<()> {
-        let mut separate: Vec<Option<String>> = (self.separate_routers())
-            .map(|router| self.serving(router).embedded_router.is_none().then(|| router.addr.clone()))
-            .collect();
+        let mut separate = self.unserved();
         let zones = separate.len();
         for (number, ports) in (1_usize..).zip(&mut self.layout.nodes) {
             let node = self.nodes.get_mut(&number).filter(|node| node.embedded_router.is_none());
@@ -267,6 +268,24 @@ impl LocalCluster {
         Ok(())
     }
 
+    /// For each separate router, its address if neither a node nor a stand-in serves that.
+    fn unserved(&self) -> Vec<Option<String>> {
+        let is_free = |router: &Server| {
+            self.serving(router).embedded_router.is_none() && !self.stand_ins.contains(&router.addr)
+        };
+        self.separate_routers().map(|router| is_free(router).then(|| router.addr.clone())).collect()
+    }
+
+    /// The separate routers that must start now, because the nodes that would have their addresses were removed.
+    fn new_stand_ins(&mut self) -> Vec<&mut Server> {
+        if !self.embedded_router {
+            return Vec::new();
+        }
+        let unserved: Vec<String> = self.unserved().into_iter().flatten().collect();
+        self.stand_ins.extend(unserved.iter().cloned());
+        self.servers().filter(|server| unserved.contains(&server.addr)).collect()
+    }
+
     /// Starts the servers of a prepared cluster.
     pub async fn start_all(&mut self) -> Result<()> {
         if self.embedded_router {
@@ -282,9 +301,11 @@ impl LocalCluster {
 
     /// The nodes, then the separate routers.
     pub fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
-        let are_used = !self.embedded_router;
+        let (are_used, stand_ins) = (!self.embedded_router, &self.stand_ins);
         let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers);
-        self.nodes.values_mut().chain(routers.filter(move |_| are_used))
+        self.nodes
+            .values_mut()
+            .chain(routers.filter(move |router| are_used || stand_ins.contains(&router.addr)))
     }
 
     pub fn zones(&self) -> Option<Zones> {
@@ -390,6 +411,10 @@ impl LocalCluster {
     /// Why the cluster is not ready yet, or an error if a server has failed.
     pub async fn missing(&mut self) -> Result<Option<String>> {
         self.take_removed();
+        // Only now, because a node may learn of its removal as it starts.
+        for router in self.new_stand_ins() {
+            router.start().await?;
+        }
         self.servers().try_for_each(Server::check_startup)?;
         let article = if self.embedded_router { "" } else { "the " };
         for router in self.routers() {

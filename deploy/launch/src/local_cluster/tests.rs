@@ -59,6 +59,34 @@ async fn a_later_start_keeps_the_engine_and_all_nodes_and_replaces_taken_ports()
     assert_eq!(Layout::load(dir.path()).unwrap(), second.layout);
 }
 
+#[tokio::test]
+async fn a_separate_router_stands_in_for_the_embedded_ones_of_removed_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let zones = Zones::new(2, Duration::ZERO).unwrap();
+    let mut cluster = LocalCluster::prepare_in(Options::new("borough", dir.path()), Some(zones)).unwrap();
+    assert!(cluster.new_stand_ins().is_empty());
+    cluster.embedded_router = true;
+    cluster.apply_layout().unwrap();
+    assert!(cluster.new_stand_ins().is_empty());
+
+    // All of zone a.
+    for number in [1, 3] {
+        cluster.nodes.remove(&number);
+        cluster.layout.nodes[number - 1].removed = true;
+    }
+    let started: Vec<_> = cluster.new_stand_ins().into_iter().map(|router| router.url()).collect();
+    assert_eq!(started, [cluster.router_url()]);
+    assert!(cluster.router.seeds.contains(&cluster.nodes[&2].addr));
+    assert!(cluster.new_stand_ins().is_empty(), "it starts once");
+    let names: Vec<_> = cluster.servers().map(|server| server.name().to_owned()).collect();
+    assert_eq!(names, ["node-2", "router"]);
+
+    cluster.layout.add_node();
+    cluster.layout.add_node();
+    cluster.apply_layout().unwrap();
+    assert_ne!(cluster.nodes[&5].url(), cluster.router_url(), "a new node of zone a leaves it the address");
+}
+
 #[test]
 fn a_node_added_by_hand_beside_the_others_is_counted() {
     let dir = tempfile::tempdir().unwrap();
