@@ -93,7 +93,10 @@ pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result
 /// The variables that only a router knows, such as `BOROUGH_AUTH__JWT`. Ignoring them would leave it open.
 fn router_variables(environment: &[(OsString, OsString)], defaults: &Dict) -> Vec<Leaf> {
     let Some(section) = defaults.get(SECTION).and_then(Value::as_dict) else { return Vec::new() };
-    let mut known = Vec::new();
+    // A variable can also set a whole section, as `BOROUGH_AUTH` does. Those of its keys come later, and override it.
+    let whole = |key: &String| Leaf { key: key.clone(), readings: Vec::new(), origin: String::new() };
+    let mut known: Vec<Leaf> =
+        section.iter().filter(|(_, value)| value.as_dict().is_some()).map(|(key, _)| whole(key)).collect();
     flatten("", section.clone(), section, "", &mut known);
     let value_of = |name: &str| environment.iter().find(|(set, _)| set == name).map(|(_, value)| value);
     let given = |Leaf { key, .. }: Leaf| {

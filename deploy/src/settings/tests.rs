@@ -332,6 +332,23 @@ fn the_section_router_configures_an_embedded_router() {
 }
 
 #[test]
+fn a_variable_for_a_whole_section_protects_an_embedded_router_like_a_separate_one() {
+    let auth = format!(r#"{{tokens=[{{name="ci",sha256="{}",rights=["read"]}}]}}"#, "a".repeat(64));
+    let with = |flags, other| Sources {
+        file: None,
+        environment: environment(&[("BOROUGH_AUTH", auth.as_str())]),
+        others: vec![other],
+        flags,
+    };
+    let separate = with(vec![flag("nodes", "127.0.0.1:7070")], node_defaults());
+    let separate: borough_router::Config = load(&separate).unwrap();
+    assert_eq!(separate.auth.tokens.len(), 1);
+    let flags = vec![flag("data-dir", "/d"), flag("router.listen", "127.0.0.1:9")];
+    let embedded = load_node(&with(flags, defaults::<borough_router::Config>())).unwrap().router.unwrap();
+    assert_eq!(embedded.auth, separate.auth);
+}
+
+#[test]
 fn faults_of_a_node_and_its_router_are_reported_together() {
     let sources = Sources {
         environment: environment(&[("BOROUGH_ROUTER__LISTN", "a:1")]),
