@@ -190,8 +190,10 @@ pub fn due<'a>(
         return widest.map(|widest| (widest, Cause::IdleNodes));
     }
     // Placement counts shards, not hashes, so a node that gets the wider ones would limit the cluster's throughput.
+    // Other clusters may have settled under an older release, and an upgrade must not start splits.
     let is_too_wide = |info: &&wire::ShardInfo| {
-        members.len() > map.replication_factor as usize
+        is_small
+            && members.len() > map.replication_factor as usize
             && info.last - info.first > u64::MAX / shards_min as u64
     };
     if let Some(widest) = widest.filter(is_too_wide) {

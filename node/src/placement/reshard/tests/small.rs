@@ -73,18 +73,20 @@ fn one_shard_is_enough_until_there_are_more_nodes_than_replicas() {
 }
 
 #[test]
-fn no_shard_stays_wider_than_half_of_a_nodes_share() {
-    let settled_from = |nodes, shards| {
-        let mut cluster = Cluster::of(nodes, wire::InitCatalog { shards, replicas: 3, ..Default::default() });
+fn only_a_cluster_that_started_small_evens_out_its_shards() {
+    let settled_from = |nodes, init| {
+        let mut cluster = Cluster::of(nodes, init);
         while let Some((shard, _)) = cluster.due(2, |_| (0, 0.0)) {
             split(&mut cluster, shard);
             assert!(cluster.ids().len() <= 32, "it splits without end");
         }
         cluster.ids().len()
     };
-    assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, 8)), [8, 8, 16, 32]);
-    assert_eq!(settled_from(6, 12), 12, "they are equally wide already");
-    assert_eq!(settled_from(3, 3), 6, "every node has every shard");
+    assert_eq!([6, 12].map(|nodes| settled_from(nodes, init(format::V4))), [16, 32]);
+    for format in [format::V3, format::V4] {
+        let usual = wire::InitCatalog { shards: 8, start_small: false, ..init(format) };
+        assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, usual.clone())), [8, 8, 12, 24]);
+    }
 }
 
 #[test]
