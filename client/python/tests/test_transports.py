@@ -1,5 +1,6 @@
 """Both transports read what proxies may send, reuse only healthy connections, and fail with the same causes."""
 
+import functools
 import gzip
 import socket
 import threading
@@ -7,11 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
+import httpcore
 import httpx
 import pytest
 
 import borough
 from blocking import Connect, Docs, until
+from borough._http import needs_httpx
 from proxy import Exchange
 
 HEAD = b'HTTP/1.1 200 OK\r\nBorough-Node: 1\r\nETag: "1" \r\n'
@@ -117,6 +120,33 @@ def test_surplus_bytes_are_no_response_to_the_next_request(connect: Connect, ser
     docs = connect(server.url).collection("docs")
     server.reply = OK + OK.replace(BODY, b'{"n":2}')
     assert [docs.get("a").data["n"] for _ in range(2)] == [1, 1]
+
+
+@pytest.mark.parametrize(
+    "owners", [(httpx.HTTPTransport, httpx.AsyncHTTPTransport), (httpcore.ConnectionPool, httpcore.AsyncConnectionPool)]
+)
+def test_a_tool_that_patches_httpx_sees_the_requests(
+    connect: Connect, server: Server, owners: tuple[type, type]
+) -> None:
+    seen = []
+
+    def traced(original: Callable[..., object]) -> Callable[..., object]:
+        @functools.wraps(original)
+        def method(self: object, request: object) -> object:
+            seen.append(request)
+            return original(self, request)
+
+        return method
+
+    docs, direct = (connect(server.url, **options).collection("docs") for options in ({}, {"transport": "socket"}))
+    docs.get("a")
+    with pytest.MonkeyPatch.context() as patch:
+        for owner, name in zip(owners, ("handle_request", "handle_async_request"), strict=True):
+            patch.setattr(owner, name, traced(getattr(owner, name)))
+        docs.get("a")
+        direct.get("a")
+    assert (len(seen), len(server.seen)) == (1, 3)
+    assert not needs_httpx(None)
 
 
 def test_what_http_cannot_carry_is_refused(connect: Connect, server: Server) -> None:

@@ -14,7 +14,6 @@ from .. import _wire as wire
 from .._cache import Cache
 from .._call import Settings
 from .._errors import InvalidRequest
-from .._http import HAS_PARSER
 from .._json import PLAIN, Codec, Json, parser
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
@@ -22,7 +21,6 @@ from .._routers import Ca, Routers
 from .._session import Session
 from .._wire import Duration
 from .collection import AsyncCollection
-from .connection import HttpxConnection, SocketConnection
 from .runtime import Connections
 from .sender import Sender, Token
 from .subscription import AsyncSubscription
@@ -50,7 +48,7 @@ class AsyncClient:
         cache_bytes: int = 0,
         cache_entries: int = 10_000,
         follow_leader: bool = False,
-        transport: Literal["socket", "httpx"] = "socket",
+        transport: Literal["socket", "httpx"] | None = None,
     ) -> None:
         """
         Args:
@@ -64,7 +62,7 @@ class AsyncClient:
             cache_bytes: Keeps up to this many bytes of documents, for `get` with `max_stale`. Zero keeps none.
             cache_entries: Keeps no more than this many documents.
             follow_leader: Prefers the one of `routers` that runs inside the leader's node.
-            transport: `httpx` takes several times the CPU, but tools that mock or trace httpx see its requests.
+            transport: By default `socket`, or the slower `httpx` while a tool mocks or traces that library.
         """
         if routers is None:
             routers = os.environ.get("BOROUGH_ROUTER") or "http://127.0.0.1:8080"
@@ -74,7 +72,7 @@ class AsyncClient:
             raise InvalidRequest("`max_connections` must be at least 1")
         if cache_bytes < 0 or cache_entries < 1:
             raise InvalidRequest("`cache_bytes` must not be below zero, and `cache_entries` must be at least 1")
-        if transport not in ("socket", "httpx"):
+        if transport not in (None, "socket", "httpx"):
             raise InvalidRequest('`transport` must be "socket" or "httpx"')
         extra = {wire.header_name(name): wire.header_value(name, value) for name, value in (headers or {}).items()}
         settings = Settings(
@@ -84,8 +82,7 @@ class AsyncClient:
             parser(Decimal if decimals else float),
             Cache(cache_bytes, cache_entries) if cache_bytes else None,
         )
-        kind = SocketConnection if transport == "socket" and HAS_PARSER else HttpxConnection
-        self._sender = Sender(settings, Connections(kind, settings.routers.tls(ca), max_connections), token)
+        self._sender = Sender(settings, Connections(transport, settings.routers.tls(ca), max_connections), token)
 
     @overload
     def collection(self, name: str) -> AsyncCollection[Json]: ...

@@ -13,8 +13,8 @@ from typing import Any, TypeAlias, TypeVar
 import anyio
 
 from .._call import Broken
-from .._http import Incoming, Outgoing
-from .connection import Connection
+from .._http import Incoming, Outgoing, needs_httpx
+from .connection import Connection, HttpxConnection, SocketConnection
 
 T = TypeVar("T")
 Deferred: TypeAlias = Awaitable[T] | T
@@ -60,7 +60,7 @@ class Tasks:
 
 class _Pool:
     def __init__(self, most: int) -> None:
-        self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
+        self.idle: defaultdict[tuple[str, type[Connection]], list[Connection]] = defaultdict(list)
         self.slots = asyncio.Semaphore(most)
 
     async def acquire(self, deadline: float) -> bool:
@@ -72,8 +72,8 @@ class _Pool:
 
 
 class Connections:
-    def __init__(self, kind: type[Connection], tls: ssl.SSLContext, most: int) -> None:
-        self._kind, self._tls, self._most = kind, tls, most
+    def __init__(self, transport: str | None, tls: ssl.SSLContext, most: int) -> None:
+        self._transport, self._tls, self._most = transport, tls, most
         # A connection works only in the event loop that opened it.
         self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
 
@@ -91,8 +91,9 @@ class Connections:
         if not background and not await pool.acquire(deadline):
             raise Broken(None, sent=False)
         try:
-            idle = pool.idle[router]
-            connection = idle.pop() if idle else self._kind(router, self._tls)
+            kind = HttpxConnection if needs_httpx(self._transport) else SocketConnection
+            idle = pool.idle[router, kind]
+            connection = idle.pop() if idle else kind(router, self._tls)
             result = await connection.send(request, deadline)
             if len(idle) < self._most and pool in self._pools.values():
                 idle.append(connection)

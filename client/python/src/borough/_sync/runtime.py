@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Any, TypeVar
 
 from .._call import Broken
-from .._http import Incoming, Outgoing
-from .connection import Connection
+from .._http import Incoming, Outgoing, needs_httpx
+from .connection import Connection, HttpxConnection, SocketConnection
 
 T = TypeVar("T")
 Deferred = Annotated[T, "the result of a callback"]
@@ -53,13 +53,13 @@ class Tasks:
 class _Pool:
     def __init__(self, most: int) -> None:
         self.pid = os.getpid()
-        self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
+        self.idle: defaultdict[tuple[str, type[Connection]], list[Connection]] = defaultdict(list)
         self.slots = threading.Semaphore(most)
 
 
 class Connections:
-    def __init__(self, kind: type[Connection], tls: ssl.SSLContext, most: int) -> None:
-        self._kind, self._tls, self._most = kind, tls, most
+    def __init__(self, transport: str | None, tls: ssl.SSLContext, most: int) -> None:
+        self._transport, self._tls, self._most = transport, tls, most
         self._pool = _Pool(most)
 
     def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
@@ -70,8 +70,9 @@ class Connections:
         if not background and not pool.slots.acquire(timeout=max(deadline - time.monotonic(), 0)):
             raise Broken(None, sent=False)
         try:
-            idle = pool.idle[router]
-            connection = _take(idle) or self._kind(router, self._tls)
+            kind = HttpxConnection if needs_httpx(self._transport) else SocketConnection
+            idle = pool.idle[router, kind]
+            connection = _take(idle) or kind(router, self._tls)
             result = connection.send(request, deadline)
             if len(idle) < self._most and pool is self._pool:
                 idle.append(connection)
