@@ -23,8 +23,9 @@ mod tests;
 pub const LOAD_MIN: usize = 64;
 /// A client is light while it has at most this fraction of the average client's weight in flight.
 const AVERAGE_PARTS: usize = 4;
-/// How long the window stays on after a light client's request, so that its next one finds no queue.
-const LINGER: Duration = Duration::from_secs(10);
+/// How long the window stays on after a light client's request, so that its next one finds no queue. Scheduled jobs
+/// and probes often come once a minute.
+const LINGER: Duration = Duration::from_secs(150);
 const SWEEP_EVERY: Duration = Duration::from_millis(10);
 
 /// The window of one router.

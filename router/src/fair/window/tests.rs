@@ -87,6 +87,17 @@ async fn a_light_client_passes_the_parked_requests_of_a_heavy_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_comes_once_a_minute_finds_the_flood_parked() {
+    let window = turned_on(1000);
+    for _ in 0..5 {
+        advance(Duration::from_secs(61)).await;
+        let mut heavy = send_many(&window, HEAVY, 100);
+        assert_eq!(forwarded(&mut heavy), SIZE_MIN);
+        assert!(send(&window, LIGHT, 1).is_forwarded());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_batch_can_fill_the_window_but_never_keeps_a_light_client_out() {
     let window = turned_on(1000);
     let mut sent = [HEAVY, HEAVY, LIGHT].map(|client| send(&window, client, 4 * SIZE_MIN));
