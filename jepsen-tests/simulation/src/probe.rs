@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::document::DOCUMENT_ADD_ID;
 use borough_proto::exchange::channel::data_client;
 use borough_proto::wire::{self, data_reply::Result as Answer, data_request::Op};
 use bytes::Bytes;
@@ -25,7 +26,7 @@ impl Document {
     }
 
     pub fn write(self) -> wire::DataRequest {
-        let put = wire::Put { document: Bytes::from_static(br#"{"n":1}"#), flags: 0 };
+        let put = wire::Put { document: Bytes::from_static(br#"{"n":1}"#), flags: DOCUMENT_ADD_ID };
         let (collection, action) = (self.collection, Some(wire::op::Action::Put(put)));
         let ops = vec![wire::Op { collection, id: ID.to_owned(), action, ..Default::default() }];
         let units = vec![wire::Unit { ops, ..Default::default() }];
