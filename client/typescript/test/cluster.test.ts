@@ -84,6 +84,18 @@ test("the executable is the option, BOROUGH_BIN, the package borough-server, or 
   await assert.rejects(startCluster(), /from-path/);
   plant("node_modules/borough-server/bin", "from-package");
   await assert.rejects(startCluster(), /from-package/);
+
+  const builtFor = (platform: string) =>
+    writeFileSync("node_modules/borough-server/package.json", JSON.stringify({ builtFor: platform }));
+  builtFor(`${process.platform}-${process.arch}`);
+  await assert.rejects(startCluster(), /from-package/);
+  builtFor("aix-ppc64");
+  const links = dirname(plant("node_modules/.bin", "from-link"));
+  process.env.PATH = `${links}:${process.env.PATH}`;
+  await assert.rejects(startCluster(), /from-path/);
+  process.env.PATH = links;
+  await assert.rejects(startCluster(), /borough-server is for aix-ppc64, not .*BOROUGH_BIN/);
+
   process.env.BOROUGH_BIN = plant("variable", "from-variable");
   await assert.rejects(startCluster(), /from-variable/);
   await assert.rejects(startCluster({ binary: plant("option", "from-option") }), /from-option/);

@@ -2,10 +2,10 @@
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { createRequire } from "node:module";
 import type { Socket } from "node:net";
-import { join, resolve } from "node:path";
+import { delimiter, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { Borough, type ClientOptions } from "../index.js";
@@ -14,7 +14,7 @@ import { nodeFetch } from "../node.js";
 export interface ClusterOptions {
   /** A file for `borough apply`. */
   schema?: string | URL;
-  /** Default: `BOROUGH_BIN`, then the package `borough-server`, then `borough` on the `PATH`. */
+  /** Default: `BOROUGH_BIN`, then the package `borough-server` if it is for this platform, then `borough` on the `PATH`. */
   binary?: string;
   /** Default: 1. */
   nodes?: number;
@@ -41,15 +41,32 @@ export interface TestCluster {
   stop(): Promise<void>;
 }
 
+/** As `builtFor` in the manifest of `borough-server` spells it. */
+function thisPlatform(): string {
+  const { platform, arch } = process;
+  const musl = existsSync("/proc/self/maps") && readFileSync("/proc/self/maps", "utf8").includes("/ld-musl-");
+  return `${platform}-${arch}${musl ? "-musl" : ""}`;
+}
+
 function findBinary(): string {
   if (process.env.BOROUGH_BIN) return process.env.BOROUGH_BIN;
-  for (const from of [resolve("package.json"), import.meta.url]) {
+  const server = [resolve("package.json"), import.meta.url]
     // Unlike `require.resolve`, this does not depend on what the package exports.
-    const folders = createRequire(from).resolve.paths("borough-server") ?? [];
-    const found = folders.map((folder) => join(folder, "borough-server/bin/borough")).find(existsSync);
-    if (found) return found;
-  }
-  return "borough";
+    .flatMap((from) => createRequire(from).resolve.paths("borough-server") ?? [])
+    .map((folder) => join(folder, "borough-server"))
+    .find((folder) => existsSync(join(folder, "bin/borough")));
+  if (!server) return "borough";
+  const manifest = join(server, "package.json");
+  const { builtFor } = (existsSync(manifest) ? JSON.parse(readFileSync(manifest, "utf8")) : {}) as { builtFor?: string };
+  if (!builtFor || builtFor === thisPlatform()) return join(server, "bin/borough");
+  const onPath = (process.env.PATH ?? "")
+    .split(delimiter)
+    // `npm test` puts a link to the package's program first.
+    .filter((folder) => !folder.endsWith(join("node_modules", ".bin")))
+    .map((folder) => resolve(folder, "borough"))
+    .find((path) => existsSync(path) && statSync(path).isFile());
+  if (onPath) return onPath;
+  throw new Error(`borough-server is for ${builtFor}, not ${thisPlatform()}. Put borough on the PATH, or set BOROUGH_BIN.`);
 }
 
 /** The developer's own settings must not reach the cluster, nor send commands to another one. */
