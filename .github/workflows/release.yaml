@@ -45,7 +45,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
         with: {node-version: 22}
-      - run: deploy/package/build-clients dist
+      - run: deploy/package/build-clients dist typescript python
       - uses: actions/upload-artifact@v5
         with: {name: clients, path: dist}
 

@@ -25,6 +25,8 @@ REPOSITORY = HERE.parents[1]
 COMMAND_SECONDS = 600
 BROWSER_SECONDS = 120
 TOOLS = ("node", "npm", "git", "sh", "env", "uname")
+PROJECT_PACKAGES = ("jest@29.7.0", "@types/node@20.19.43", "@types/express-session@1.19.0", "express-rate-limit@8.7.6")
+MODULE_SETTINGS = (("commonjs", "node10"), ("node16", "node16"), ("nodenext", "nodenext"), ("esnext", "bundler"))
 
 NODE_FIXTURE = """
 import { startCluster } from "borough-client/testing";
@@ -33,6 +35,39 @@ process.env.BOROUGH_ROUTER = cluster.url;
 await import("./first-write.mjs");
 console.log(await cluster.run("get", "users", "42"));
 await cluster.stop();
+"""
+JEST_TEST = """
+const { BoroughError, gte } = require("borough-client");
+const { nodeFetch } = require("borough-client/node");
+const { startCluster } = require("borough-client/testing");
+test("writes, queries and fails", async () => {
+  const cluster = await startCluster();
+  const users = cluster.client.collection("users");
+  await users.update("42", (user) => ({ ...user, age: 36 }), { orCreate: { name: "Ada", tags: [{ at: new Date(0) }] } });
+  await users.update("42", (user) => ({ ...user, age: user.age + 1 }));
+  const found = await users.query({ where: { age: gte(37) }, scan: true }).toArray();
+  expect(found.map(({ data }) => data.name)).toEqual(["Ada"]);
+  await expect(users.put("42", {}, { ifAbsent: true })).rejects.toBeInstanceOf(BoroughError);
+  await expect(users.put("43", { tags: new Set() })).rejects.toMatchObject({ code: "invalid-argument" });
+  expect((await nodeFetch()(`${cluster.url}/v1/users/42`, { method: "GET", headers: {} })).status).toBe(200);
+  await cluster.stop();
+}, 300_000);
+"""
+TYPED_LIBRARY = """
+import { Borough } from "borough-client";
+import { BoroughRateLimitStore } from "borough-client/express-rate-limit";
+import { BoroughSessionStore } from "borough-client/express-session";
+import { nodeFetch } from "borough-client/node";
+import type { TestCluster } from "borough-client/testing";
+export const client: TestCluster["client"] = new Borough({ fetch: nodeFetch() });
+export const users = client.collection<{ name: string }>("users");
+export const stores = [new BoroughSessionStore({ client }).on("connect", () => {}), new BoroughRateLimitStore({ client })];
+"""
+TYPED_MODULE = """
+import type { Borough } from "borough-client";
+import { client } from "./library.js";
+export const shared: Borough = client;
+export const posts = shared.collection<{ title: string }>("posts");
 """
 PYTHON_FIXTURE = """
 import os, runpy
@@ -103,6 +138,43 @@ def check_node(app: Path, packages: Path, env: dict[str, str]) -> None:
     require("the npm packages' versions", program.split(), ["borough", version])
 
 
+def check_project(app: Path, packages: Path, env: dict[str, str]) -> None:
+    """A CommonJS project, with Jest's default settings and a teammate on a Mac."""
+    app.mkdir()
+    files = {
+        "package.json": "{}",
+        "client.test.js": JEST_TEST,
+        "library.ts": TYPED_LIBRARY,
+        "module.mts": TYPED_MODULE,
+        "mac.cjs": 'Object.defineProperty(process, "platform", { value: "darwin" });',
+    }
+    for name, text in files.items():
+        (app / name).write_text(text)
+    options = ["--prefer-offline", "--no-audit", "--no-fund", "--ignore-scripts"]
+    run("npm", "install", "--save-dev", *options, *packages.glob("*.tgz"), *PROJECT_PACKAGES, cwd=app, env=env)
+    run(app / "node_modules/.bin/jest", "--runInBand", cwd=app, env=env)
+    print("Jest: ok", flush=True)
+    tsc = REPOSITORY / "client/typescript/node_modules/.bin/tsc"
+    common = ["--strict", "--skipLibCheck", "--esModuleInterop", "--declaration", "--target", "es2022", "--types", "node"]
+    for module, resolution in MODULE_SETTINGS:
+        run(tsc, *common, "--outDir", "out", "--module", module, "--moduleResolution", resolution, "module.mts", cwd=app)
+        print(f"tsc --module {module}: ok", flush=True)
+    run("npm", "ci", *options, cwd=app, env=env | {"NODE_OPTIONS": f"--require {app / 'mac.cjs'}"})
+    print("npm ci on another platform: ok", flush=True)
+
+
+def check_one_client(work: Path) -> None:
+    """A broken tool of one language does not hold back the other's package."""
+    for broken, expected in (("npm", ".whl"), ("python3", ".tgz")):
+        tools, packages = work / broken, work / broken / "packages"
+        tools.mkdir(parents=True)
+        (tools / broken).symlink_to("/bin/false")
+        env = environment(PATH=f"{tools}{os.pathsep}{os.environ['PATH']}")
+        command = [REPOSITORY / "deploy/package/build-clients", packages]
+        subprocess.run(command, env=env, capture_output=True, timeout=COMMAND_SECONDS, check=False)
+        require(f"the packages without {broken}", {file.suffix for file in packages.iterdir()}, {expected, ".sha256"})
+
+
 def check_python(what: str, app: Path, requirements: list[str | Path], env: dict[str, str]) -> None:
     python = app / "venv/bin/python"
     run(sys.executable, "-m", "venv", "--without-pip", app / "venv")
@@ -171,6 +243,8 @@ def main() -> None:
         packages, env = work / "packages", bare_environment(work / "bin")
         run(REPOSITORY / "deploy/package/build", options.borough.resolve(), packages, "wheel", "npm", "clients")
         check_node(work / "node", packages, env)
+        check_project(work / "project", packages, env)
+        check_one_client(work / "one")
         check_python("the wheels", work / "wheels", [*packages.glob("*.whl")], env)
         from_git = f"git+{REPOSITORY.as_uri()}#subdirectory=client/python"
         check_python("the last commit's Git URL", work / "git", [from_git, *packages.glob("borough_server*.whl")], env)

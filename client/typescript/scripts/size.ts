@@ -1,12 +1,11 @@
 /** The size of the client as a web page loads it. Bundling also fails if it imports anything of Node's. */
 
-import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { buildSync } from "esbuild";
 
 export function gzippedBytes(): number {
   const { outputFiles } = buildSync({
-    entryPoints: [fileURLToPath(import.meta.resolve("borough-client"))],
+    entryPoints: ["borough-client"],
     bundle: true,
     minify: true,
     platform: "browser",
