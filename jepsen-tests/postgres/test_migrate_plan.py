@@ -1,6 +1,9 @@
 """What `plan` reports, and what `run` refuses before it creates anything."""
 
 import re
+import tomllib
+
+import pytest
 
 from migration import ITEMS, PARTITIONED, Migration
 from servers import PASSWORD, Borough, Database
@@ -63,6 +66,67 @@ def test_the_plan_lists_losses_and_failures(migration: Migration) -> None:
     for text in ["by_score cannot hold NaN", '1 MiB (1 of 4 rows, such as "big")', "1024 (2 of 4 rows", "A to Z only",
                  'strings = ["id"]', "id is not the key", "ignoreCase = true", "SET max_slot_wal_keep_size"]:
         assert text in plan
+
+
+def test_the_plan_names_rules_wherever_they_are(migration: Migration) -> None:
+    plan = migration.plan(f"""{PARTITIONED} CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('fine');
+        CREATE UNIQUE INDEX only_low ON low (n); ALTER TABLE high ADD CONSTRAINT only_high CHECK (n > 0);
+        CREATE INDEX everywhere ON parts (n); ALTER TABLE parts ADD CONSTRAINT odd CHECK (n % 2 = 1) NOT VALID;
+        CREATE TABLE t (code citext PRIMARY KEY, name varchar(9) NOT NULL, mood mood, part int REFERENCES parts);
+        CREATE FUNCTION one() RETURNS int RETURN 1; CREATE PUBLICATION outbound FOR TABLE t""")
+    for feature in ["unique index only_low of partition", "check only_high of partition", "NOT NULL of name",
+                    "the limits of name character varying(9), mood", "foreign key t_part_fkey of public.t",
+                    "function public.one", "extension citext", "publication outbound"]:
+        assert plan.count(f"Not carried over: {feature}") == 1, plan
+    assert plan.count("odd is NOT VALID") == plan.count("Not carried over: function") == 1
+    assert "Not carried over: index" not in plan
+    assert "column code: keys are case-sensitive" in plan
+
+
+def test_indexes_follow_their_collation_and_have_no_twins(migration: Migration) -> None:
+    plan = migration.plan("""
+        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE COLLATION cased (provider = icu, locale = 'und', deterministic = false);
+        CREATE TABLE t (id int PRIMARY KEY, email text COLLATE caseless UNIQUE, name text COLLATE cased UNIQUE,
+                        nick text, slug text UNIQUE, tag text);
+        CREATE UNIQUE INDEX nick ON t (nick COLLATE caseless); CREATE INDEX tag ON t (tag);
+        CREATE INDEX slug_like ON t (slug text_pattern_ops); CREATE INDEX tag_like ON t (tag text_pattern_ops)""")
+    indexes = tomllib.loads(plan)["collections"]["t"]["indexes"]
+    assert {name: index["fields"][0].get("ignoreCase", False) for name, index in indexes.items()} == {
+        "t_email_key": True, "t_name_key": False, "nick": True, "t_slug_key": False, "tag": False,
+    }
+    assert re.findall(r"does not compare the column (\w+) by its collation", plan) == ["email", "name", "nick"]
+
+
+def test_keys_of_postgresql_18_come_with_a_remedy(migration: Migration, database: Database) -> None:
+    if int(database.value("SHOW server_version_num")) < 180000:
+        pytest.skip("needs PostgreSQL 18")
+    plan = migration.plan("""
+        CREATE TABLE stays (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS));
+        INSERT INTO stays VALUES ('[1,2)', '[2026-01-01,2026-01-05)');
+        CREATE TABLE late (id int UNIQUE); INSERT INTO late VALUES (1), (NULL); ALTER TABLE late REPLICA IDENTITY FULL;
+        ALTER TABLE late ADD CONSTRAINT filled NOT NULL id NOT VALID""")
+    assert "Left out: public.stays: its primary key is WITHOUT OVERLAPS" in plan
+    assert "Left out: public.late" in plan
+    assert "filled is NOT VALID, so its column cannot be in a key" in plan
+    database.sql("DELETE FROM late WHERE id IS NULL")
+    apply_remedies(database, plan)
+    plan = migration.plan()
+    assert "Left out" not in plan
+    assert "Not carried over: WITHOUT OVERLAPS of stays_pkey" in plan
+    migration.follow()
+    database.sql("UPDATE stays SET during = '[2026-01-02,2026-01-05)'")
+    migration.switch()
+
+
+@pytest.mark.parametrize(("tables", "cause"), [
+    (0, "the plan has no collections"),
+    pytest.param(257, "way-back allows at most 256 collections", marks=pytest.mark.slow),
+])
+def test_a_plan_that_would_be_refused_says_so(migration: Migration, tables: int, cause: str) -> None:
+    plan = migration.plan("".join(f"CREATE TABLE t{n} (id int PRIMARY KEY);" for n in range(tables)))
+    assert f"Will fail: {cause}" in plan
+    assert cause in migration.refused("status")
 
 
 def test_an_edited_plan_is_checked_and_followed(migration: Migration, database: Database, borough: Borough) -> None:

@@ -1,4 +1,7 @@
 //! Connects to PostgreSQL with libpq's settings. No message contains a password.
+//!
+//! A pooler can pass a session on to the application, so settings end with their transaction. Only
+//! [`Database::connect`] makes them for a session, once it has found that nobody shares that.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -8,9 +11,10 @@ use std::{fmt, io};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::DbError;
-use tokio_postgres::{Client, Config};
+use tokio_postgres::{Client, Config, SimpleQueryMessage};
 
 mod password;
+pub(crate) mod pooler;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -20,9 +24,45 @@ use settings::Settings;
 
 /// The text of a value must not depend on the defaults of the server or role. With `row_security` off, a policy that
 /// would hide rows raises an error.
-const SESSION: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = 'iso_8601';
-    SET extra_float_digits = 3; SET bytea_output = 'hex'; SET standard_conforming_strings = on;
-    SET row_security = off; SET default_transaction_isolation = 'read committed'";
+const SETTINGS: &[&str] = &[
+    "TimeZone = 'UTC'",
+    "DateStyle = 'ISO, YMD'",
+    "IntervalStyle = 'iso_8601'",
+    "extra_float_digits = 3",
+    "bytea_output = 'hex'",
+    "standard_conforming_strings = on",
+    "row_security = off",
+];
+
+/// How long a setting lasts.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Scope {
+    Transaction,
+    Session,
+}
+
+impl Scope {
+    /// The statements for settings of the form `name = value`.
+    pub(crate) fn set(self, settings: &[&str]) -> String {
+        let command = if self == Self::Transaction { "SET LOCAL" } else { "SET" };
+        settings.iter().map(|setting| format!("{command} {setting};")).collect()
+    }
+}
+
+/// The statements that start a transaction after [`Database::log_in`]. They end with a semicolon.
+pub fn begin() -> String {
+    format!("BEGIN ISOLATION LEVEL READ COMMITTED; {}", Scope::Transaction.set(SETTINGS))
+}
+
+/// The first value of a query's result. It prepares no statement, so it works through any pooler without a transaction.
+pub(crate) async fn value(client: &Client, query: &str) -> Result<Option<String>> {
+    for message in client.simple_query(query).await? {
+        if let SimpleQueryMessage::Row(row) = message {
+            return Ok(row.try_get(0_usize)?.map(str::to_owned));
+        }
+    }
+    Ok(None)
+}
 
 /// Where a database is and how to log in. It prints as a URL without the password.
 #[derive(Clone)]
@@ -59,11 +99,24 @@ impl Database {
         self
     }
 
-    /// Opens a session, which ends when the client is dropped. Reads the password file and certificates anew.
+    /// Opens a session that nobody shares. It has the settings of [`begin`], and ends when the client is dropped.
+    ///
+    /// # Errors
+    /// Why each attempt failed, or that a pooler shares its sessions.
+    pub async fn connect(&self) -> Result<Client> {
+        let client = self.log_in().await?;
+        ensure!(!pooler::shares_sessions(self, &client).await?, "cannot use {self}: {}", pooler::EXPLANATION);
+        let settings = [SETTINGS, &["default_transaction_isolation = 'read committed'"]].concat();
+        client.batch_execute(&Scope::Session.set(&settings)).await?;
+        Ok(client)
+    }
+
+    /// Opens a connection without any settings. It may go through a pooler, so use it only in transactions that start
+    /// with [`begin`]. Reads the password file and certificates anew.
     ///
     /// # Errors
     /// Why each attempt failed.
-    pub async fn connect(&self) -> Result<Client> {
+    pub async fn log_in(&self) -> Result<Client> {
         let (mut causes, mut may_need_password) = (Vec::new(), false);
         for server in &self.servers {
             let config = self.config_with_password(server);
@@ -113,7 +166,6 @@ impl Database {
             reason = "the client owns the task: it gets its errors and ends it"
         )]
         tokio::spawn(connection);
-        client.batch_execute(SESSION).await?;
         Ok(client)
     }
 }

@@ -5,6 +5,7 @@
 
 mod catalog;
 pub mod fence;
+mod omissions;
 mod pgoutput;
 pub mod plan;
 pub mod propose;

@@ -5,7 +5,9 @@ SELECT (SELECT json_build_object(
   'inherits', EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid OR (inhparent = c.oid AND c.relkind = 'r')),
   'columns', ARRAY(
     SELECT json_build_object(
-      'name', a.attname, 'number', a.attnum, 'generated', a.attgenerated <> '', 'required', a.attnotnull,
+      'name', a.attname, 'number', a.attnum, 'generated', a.attgenerated <> '',
+      'required', a.attnotnull AND (a.attrelid, a.attnum) NOT IN (
+        SELECT conrelid, conkey[1] FROM pg_constraint WHERE contype = 'n' AND NOT convalidated),
       'kind', format_type(base.oid, -1), 'category', base.typcategory)
     FROM pg_attribute a, LATERAL (
       WITH RECURSIVE types AS (

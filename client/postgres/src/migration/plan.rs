@@ -53,8 +53,10 @@ impl Plan {
         ensure!(!plan.collections.is_empty(), "the plan has no collections");
         ensure!(
             !plan.way_back || plan.collections.len() <= limits::SUBSCRIPTIONS_MAX,
-            "way-back allows at most {} collections",
-            limits::SUBSCRIPTIONS_MAX
+            "way-back allows at most {} collections, because each needs a subscription, and the plan has {}. \
+             Remove some, or set way-back = false",
+            limits::SUBSCRIPTIONS_MAX,
+            plan.collections.len()
         );
         let mut tables = BTreeSet::new();
         for (name, mapping) in &plan.collections {

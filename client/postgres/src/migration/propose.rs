@@ -1,44 +1,25 @@
-//! Proposes a plan from a database's schema and rows, in a read-only session.
+//! Proposes a plan from a database's schema and rows, in short read-only transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::{FieldType, IndexDefinition, IndexField};
 use borough_proto::index::row;
 use borough_proto::{limits, wire};
 use serde_json::value::RawValue;
 
 use super::catalog::{Index, Shape, shapes};
-use super::plan::{Mapping, NAME_BYTES_MAX, collection_bytes_max};
+use super::omissions::{Omissions, Remark};
+use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
 use super::sequences::Sequence;
 use super::source::Source;
 use super::table::{Table, list};
-use crate::connection::Database;
+use crate::connection::{self, Database, pooler};
 use crate::key::Key;
-use crate::sql::TableName;
+use crate::sql::{TableName, quote_identifier};
 
 /// A double keeps this many digits of any number.
 const DOUBLE_DIGITS: usize = 15;
-
-const TABLE_FEATURES: &str = "SELECT format('%s %I', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'c' THEN \
-    'check' ELSE 'exclusion' END, conname)
-        FROM pg_constraint WHERE conrelid = $1 AND contype IN ('f', 'c', 'x')
-    UNION SELECT format('%s of %I', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname)
-        FROM pg_attribute WHERE attrelid = $1 AND (atthasdef OR attidentity <> '') AND NOT attisdropped
-    UNION SELECT format('trigger %I', tgname) FROM pg_trigger WHERE tgrelid = $1 AND NOT tgisinternal
-    UNION SELECT format('policy %I', polname) FROM pg_policy WHERE polrelid = $1
-    UNION SELECT format('rule %I', rulename) FROM pg_rewrite WHERE ev_class = $1
-    UNION SELECT format('NULLS NOT DISTINCT of %s', indexrelid::regclass) FROM pg_index i
-        WHERE indrelid = $1 AND to_json(i) ->> 'indnullsnotdistinct' = 'true' ORDER BY 1";
-/// The other tables whose changes a foreign key passes on to this one.
-const CASCADES: &str = "SELECT DISTINCT confrelid::regclass::text FROM pg_constraint
-    WHERE conrelid = $1 AND confrelid <> $1 AND conparentid = 0
-      AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')) ORDER BY 1";
-const DATABASE_FEATURES: &str =
-    "SELECT format('%s %s', CASE relkind WHEN 'f' THEN 'foreign table' ELSE 'view' END, oid::regclass)
-        FROM pg_class WHERE relkind IN ('v', 'm', 'f') AND oid >= 16384
-    UNION SELECT 'large objects' FROM pg_largeobject_metadata
-    UNION SELECT 'column types, NOT NULL, collations, grants and functions' ORDER BY 1";
 
 #[derive(Default)]
 #[non_exhaustive]
@@ -51,11 +32,11 @@ pub struct Proposal {
 
 /// Tests up to `rows_max` rows of each table against Borough's limits.
 pub async fn propose(database: &Database, name: Option<String>, rows_max: usize) -> Result<Proposal> {
-    let own_name: String =
-        database.connect().await?.query_one("SELECT current_database()", &[]).await?.get(0);
+    let client = database.log_in().await?;
+    let is_pooled = pooler::shares_sessions(database, &client).await?;
+    let own_name = connection::value(&client, "SELECT current_database()").await?.unwrap_or_default();
     let name = name.unwrap_or_else(|| free_name(&own_name, NAME_BYTES_MAX, |_| false));
-    let source = Source::connect(database, &name).await?;
-    source.client.batch_execute("SET default_transaction_read_only = on").await?;
+    let source = Source::read_only(client, &name).await?;
     let from = toml::Value::from(database.to_string());
     let text = format!(
         "name = \"{name}\"\n# The password comes from PGPASSWORD or ~/.pgpass.\nfrom = {from}\n\
@@ -63,14 +44,20 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
          # or Borough refuses writes once a backlog is full.\nway-back = true\n\n"
     );
     let mut proposal = Proposal { text, warnings: Vec::new() };
+    if is_pooled {
+        proposal.warn(format!("Will fail: {}", pooler::EXPLANATION));
+    }
     source.problems().await?.iter().for_each(|problem| proposal.warn(format!("Will fail: {problem}")));
     source.warning().await?.iter().for_each(|warning| proposal.warn(format!("Warning: {warning}")));
-    source.client.query(DATABASE_FEATURES, &[]).await?.iter().for_each(|row| proposal.omit(row.get(0)));
     let (names, mut taken) = (source.tables().await?, BTreeSet::from(["partitions".to_owned()]));
     for problem in source.way_back_problems(names.iter()).await? {
         proposal.warn(format!("Will fail: {problem}"));
     }
-    for (table, shape) in names.iter().zip(shapes(&source.client, &names).await?) {
+    source.next_transaction().await?;
+    let shapes = shapes(&source.client, &names).await?;
+    let omissions = Omissions::read(&source, &shapes).await?;
+    proposal.remark(omissions.remarks(None));
+    for (table, shape) in names.iter().zip(shapes) {
         let wish = if table.schema == "public" {
             table.name.clone()
         } else {
@@ -79,10 +66,16 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
         let collection = free_name(&wish, collection_bytes_max(&name), |name| taken.contains(name));
         proposal.text.push('\n');
         match mapping(table, &shape).and_then(|mapping| Table::new(&collection, &mapping, shape)) {
-            Ok(table) => proposal.add(&source, table, rows_max).await?,
+            Ok(table) => proposal.add(&source, &omissions, table, rows_max).await?,
             Err(reason) => proposal.warn(format!("Left out: {table}: {reason}")),
         }
         taken.insert(collection);
+    }
+    // A pooler closes a session that is left in a transaction.
+    source.client.batch_execute("ROLLBACK").await?;
+    if let Err(error) = Plan::parse(&proposal.text) {
+        proposal.text.push('\n');
+        proposal.warn(format!("Will fail: {error:#}"));
     }
     Ok(proposal)
 }
@@ -101,7 +94,19 @@ impl Proposal {
         self.comment(&format!("Not carried over: {feature}"));
     }
 
-    async fn add(&mut self, source: &Source, mut table: Table, rows_max: usize) -> Result<()> {
+    fn remark(&mut self, remarks: &[Remark]) {
+        for Remark { is_warning, text } in remarks {
+            if *is_warning { self.warn(text.clone()) } else { self.comment(text) }
+        }
+    }
+
+    async fn add(
+        &mut self,
+        source: &Source,
+        omissions: &Omissions,
+        mut table: Table,
+        rows_max: usize,
+    ) -> Result<()> {
         let name = table.mapping.table.clone();
         self.text += &format!("[collections.{}]\n{}", table.collection, table.mapping.to_toml());
         if let Some(field) = table.mapping.rename.get("id") {
@@ -109,11 +114,19 @@ impl Proposal {
                 "Warning: {name}: the column id is not the key, so it becomes the field {field}"
             ));
         }
+        for column in &table.shape.columns {
+            if column.kind == "citext" && table.mapping.key.contains(&column.name) {
+                self.warn(format!(
+                    "Warning: {name}, column {}: keys are case-sensitive in Borough",
+                    column.name
+                ));
+            }
+        }
         for index in &table.shape.indexes {
             if index.plain && index.columns == table.mapping.key {
                 continue;
             }
-            match add_index(&mut table.mapping, &table.shape, index) {
+            match add_index(&mut table.mapping, &table.shape, index, omissions) {
                 Ok(line) => self.text += &line,
                 Err(reason) if index.unique => {
                     self.warn(format!("Not carried over: unique index {} of {name} ({reason})", index.name))
@@ -121,23 +134,11 @@ impl Proposal {
                 Err(reason) => self.omit(&format!("index {} ({reason})", index.name)),
             }
         }
-        source
-            .client
-            .query(TABLE_FEATURES, &[&table.shape.oid])
-            .await?
-            .iter()
-            .for_each(|row| self.omit(row.get(0)));
-        for row in source.client.query(CASCADES, &[&table.shape.oid]).await? {
-            self.warn(format!(
-                "Warning: {name}: if {} stays in PostgreSQL, its deletes and updates that cascade to a row here \
-                 fail after the cutover. Migrate both, or drop the foreign key",
-                row.get::<_, &str>(0)
-            ));
-        }
+        self.remark(omissions.remarks(Some(&table.shape)));
         if let Err(error) = self.test_rows(source, &table, rows_max).await {
             self.warn(format!("Will fail: {name}: {error:#}"));
         }
-        Ok(())
+        source.next_transaction().await
     }
 
     async fn test_rows(&mut self, source: &Source, table: &Table, rows_max: usize) -> Result<()> {
@@ -167,6 +168,7 @@ impl Proposal {
                     column.name
                 ));
             }
+            source.next_transaction().await?;
             for (key, content) in rows.into_iter().take(rows_max - tested) {
                 let findings = match content {
                     Ok(json) => findings(table, &indexes, &key, json.get())?,
@@ -205,9 +207,6 @@ fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str) -
             "bigint" | "numeric" if digits() > DOUBLE_DIGITS => {
                 format!("JavaScript rounds such long numbers; consider strings = [{:?}]", column.name)
             }
-            "citext" if table.mapping.key.contains(&column.name) => {
-                "keys are case-sensitive in Borough".to_owned()
-            }
             "citext" if !value.is_ascii() => "Borough ignores the case of A to Z only".to_owned(),
             _ => continue,
         };
@@ -217,6 +216,17 @@ fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str) -
 }
 
 fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
+    // A primary key that is no B-tree cannot give the rows an order.
+    if shape.keys().next().is_none()
+        && let Some(index) = shape.indexes.iter().find(|index| index.primary && !index.plain)
+    {
+        bail!(
+            "its primary key is WITHOUT OVERLAPS, and copying needs an ordinary one or a unique index. \
+             Run: CREATE UNIQUE INDEX ON {} ({});",
+            table.quoted(),
+            list(index.columns.iter().map(String::as_str).map(quote_identifier))
+        );
+    }
     let key = shape.keys().next().with_context(|| {
         format!(
             "it has no primary key, so updates would fail while it is published. \
@@ -231,8 +241,8 @@ fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
     Ok(Mapping { table: table.clone(), key, strings: BTreeSet::new(), rename, indexes: BTreeMap::new() })
 }
 
-/// Returns the plan's line for it.
-fn add_index(mapping: &mut Mapping, shape: &Shape, index: &Index) -> Result<String> {
+/// Returns the plan's line for it, which is empty if an earlier index does its job.
+fn add_index(mapping: &mut Mapping, shape: &Shape, index: &Index, omissions: &Omissions) -> Result<String> {
     ensure!(index.plain, "it is partial, has an expression or is no B-tree");
     let mut definition = IndexDefinition::new([]);
     definition.unique = index.unique && !mapping.key.iter().all(|name| index.columns.contains(name));
@@ -245,8 +255,17 @@ fn add_index(mapping: &mut Mapping, shape: &Shape, index: &Index) -> Result<Stri
         } else {
             column.field_type().context("a column is not a scalar")?
         };
-        (field.ignore_case, field.descending) = (column.kind == "citext", *descending);
+        field.ignore_case = column.kind == "citext" || omissions.ignores_case(index, name);
+        field.descending = *descending;
         definition.fields.push(field);
+    }
+    // Django gives each indexed text column a second index, for LIKE.
+    if mapping
+        .indexes
+        .values()
+        .any(|other| other.fields == definition.fields && (other.unique || !definition.unique))
+    {
+        return Ok(String::new());
     }
     let flag = |name, set| if set { format!(", {name} = true") } else { String::new() };
     let fields = list(definition.fields.iter().map(|field| {

@@ -5,20 +5,20 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::plan::{Plan, check_name};
-use crate::connection::Database;
+use crate::connection::{Database, Scope, begin, value};
 use crate::sql::TableName;
 
 /// - A marker must be flushed, but must not wait for a standby.
 /// - The server must soon notice a dead worker, and release its lock.
-/// - Keys such as `citext` must compare with their extension's operators.
-const SESSION: &str =
-    "SET synchronous_commit = local; SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off;
-    SET idle_session_timeout = 0; SET tcp_keepalives_idle = 20; SET tcp_keepalives_interval = 5;
-    SET tcp_keepalives_count = 3; SET search_path = pg_catalog;
-    SELECT set_config('search_path', concat_ws(',', 'pg_catalog', \
-        string_agg(DISTINCT extnamespace::regnamespace::text, ',')), false)
-    FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refobjid = e.oid \
-        AND classid = 'pg_opclass'::regclass)";
+const WORKER: &[&str] = &[
+    "synchronous_commit = local",
+    "idle_session_timeout = 0",
+    "tcp_keepalives_idle = 20",
+    "tcp_keepalives_interval = 5",
+    "tcp_keepalives_count = 3",
+];
+/// A suspended `plan` must not keep its locks for long.
+const READER: &[&str] = &["transaction_read_only = on", "idle_in_transaction_session_timeout = '1min'"];
 
 const PROBLEMS: &str = "SELECT problem FROM (VALUES
     (pg_is_in_recovery(), 'the server is a standby. Connect to the primary'),
@@ -59,15 +59,33 @@ pub struct Source {
 }
 
 impl Source {
+    /// Refuses a pooler that shares its sessions, because the locks and settings last as long as the session.
     pub async fn connect(database: &Database, migration: &str) -> Result<Self> {
-        check_name(migration)?;
-        let client = database.connect().await?;
-        let version: i32 =
-            client.query_one("SELECT current_setting('server_version_num')::int", &[]).await?.get(0);
-        ensure!(version >= 150_000, "a migration needs PostgreSQL 15 or later");
-        client.batch_execute(SESSION).await?;
+        let source = Self::new(database.connect().await?, migration).await?;
+        source.client.batch_execute(&settings(Scope::Session, WORKER)).await?;
         // Not every operating system supports this. Without it, a dead worker's last statement runs to its end.
-        drop(client.batch_execute("SET client_connection_check_interval = 500").await);
+        drop(source.client.batch_execute("SET client_connection_check_interval = 500").await);
+        Ok(source)
+    }
+
+    /// A source for `plan`, which may go through any pooler. It is always in a read-only transaction.
+    pub(super) async fn read_only(client: Client, migration: &str) -> Result<Self> {
+        let source = Self::new(client, migration).await?;
+        source.client.batch_execute(&format!("{} {}", begin(), settings(Scope::Transaction, READER))).await?;
+        Ok(source)
+    }
+
+    /// Only for [`Self::read_only`]: releases the locks on tables, and recovers from a failed statement. As a single
+    /// message, it keeps a pooler from changing the session, which may have prepared statements of ours.
+    pub(super) async fn next_transaction(&self) -> Result<()> {
+        let statements = format!("ROLLBACK; {} {}", begin(), settings(Scope::Transaction, READER));
+        Ok(self.client.batch_execute(&statements).await?)
+    }
+
+    async fn new(client: Client, migration: &str) -> Result<Self> {
+        check_name(migration)?;
+        let version: u32 = value(&client, "SHOW server_version_num").await?.unwrap_or_default().parse()?;
+        ensure!(version >= 150_000, "a migration needs PostgreSQL 15 or later");
         Ok(Self { client, object: format!("borough_migrate_{migration}") })
     }
 
@@ -78,21 +96,22 @@ impl Source {
 
     /// The rights that this role lacks to run the sink for these tables, each with its remedy.
     pub async fn way_back_problems(&self, tables: impl Iterator<Item = &TableName>) -> Result<Vec<String>> {
-        // Trying also covers hosted servers, which allow it without a grant.
+        let query = "SELECT is_setting, format('the sink lacks a right, which matters unless way-back = false. \
+                Run: GRANT %s TO %I;', missing, current_user)
+            FROM (SELECT true, 'SET ON PARAMETER session_replication_role'
+                UNION ALL SELECT false, format('CREATE ON SCHEMA %I', nspname) FROM pg_namespace s
+                WHERE nspname = ANY ($1::text[]) AND NOT has_schema_privilege(s.oid, 'CREATE') AND NOT EXISTS (
+                    SELECT FROM pg_class WHERE relnamespace = s.oid AND relname = 'borough_rejects')
+            ) rights (is_setting, missing)";
+        let schemas: Vec<_> = tables.map(|table| &table.schema).collect();
+        let rows = self.client.query(query, &[&schemas]).await?;
+        // Trying also covers hosted servers, which allow it without a grant. It comes last, as it can fail a transaction.
         let attempt = "SELECT set_config('session_replication_role', 'replica', true)";
         let is_denied = match self.client.batch_execute(attempt).await {
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => true,
             other => other.map(|()| false)?,
         };
-        let query = "SELECT format('the sink lacks a right, which matters unless way-back = false. \
-                Run: GRANT %s TO %I;', missing, current_user)
-            FROM (SELECT 'SET ON PARAMETER session_replication_role' WHERE $1
-                UNION ALL SELECT format('CREATE ON SCHEMA %I', nspname) FROM pg_namespace s
-                WHERE nspname = ANY ($2::text[]) AND NOT has_schema_privilege(s.oid, 'CREATE') AND NOT EXISTS (
-                    SELECT FROM pg_class WHERE relnamespace = s.oid AND relname = 'borough_rejects')
-            ) rights (missing)";
-        let schemas: Vec<_> = tables.map(|table| &table.schema).collect();
-        Ok(self.client.query(query, &[&is_denied, &schemas]).await?.iter().map(|row| row.get(0)).collect())
+        Ok(rows.iter().filter(|row| is_denied || !row.get::<_, bool>(0)).map(|row| row.get(1)).collect())
     }
 
     pub async fn warning(&self) -> Result<Option<&'static str>> {
@@ -156,6 +175,20 @@ impl Source {
     async fn ask(&self, query: &str, lock: Lock) -> Result<bool> {
         Ok(self.client.query_one(query, &[&self.object, &(lock as i32)]).await?.get(0))
     }
+}
+
+/// Adds `more` to what every source needs. Keys such as `citext` must compare with their extension's operators.
+fn settings(scope: Scope, more: &[&str]) -> String {
+    let common = ["statement_timeout = 0", "lock_timeout = 0", "jit = off", "search_path = pg_catalog"];
+    format!(
+        "{} {} SELECT set_config('search_path', concat_ws(',', 'pg_catalog', \
+             string_agg(DISTINCT extnamespace::regnamespace::text, ',')), {})
+         FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refclassid = e.tableoid AND refobjid = e.oid \
+             AND classid = 'pg_opclass'::regclass)",
+        scope.set(&common),
+        scope.set(more),
+        scope == Scope::Transaction
+    )
 }
 
 /// Whether a statement failed or a session broke, as opposed to a refusal of ours.

@@ -146,6 +146,7 @@ impl Table {
     }
 
     /// Those of the columns that do not survive the way to JSON and back in one of these rows, each with such a row.
+    /// `source` must be [read-only](Source::read_only).
     pub(super) async fn round_trip_losses<'a>(
         &self,
         source: &Source,
@@ -193,6 +194,7 @@ impl Table {
             Err(error)
                 if error.downcast_ref().and_then(tokio_postgres::Error::code).is_some_and(is_refusal) =>
             {
+                source.next_transaction().await?;
                 Ok(false)
             }
             found => Ok(found?.0.is_empty()),

@@ -1,0 +1,42 @@
+//! Finds out whether a pooler lends a connection's session to other clients between transactions.
+//!
+//! It sends only simple queries that read, so it leaves nothing behind in such a session.
+
+use anyhow::{Context as _, Result};
+use tokio_postgres::Client;
+
+use super::{Database, value};
+
+/// A pooler logs in for itself, and passes its client's name on with `SET` or not at all.
+const NAME_AT_LOGIN: &str =
+    "SELECT setting FROM pg_catalog.pg_settings WHERE name = 'application_name' AND source = 'client'";
+const PROCESS: &str = "SELECT pg_catalog.pg_backend_pid()";
+/// A busy pooler can pass one round by chance.
+const ROUNDS: usize = 8;
+
+pub const EXPLANATION: &str = "the connection goes through a pooler that shares its sessions between clients, \
+    such as PgBouncer with pool_mode = transaction, and a migration needs sessions of its own for its locks. \
+    Put the address of PostgreSQL itself, or of a pool in session mode, in the plan's `from`";
+
+pub async fn shares_sessions(database: &Database, client: &Client) -> Result<bool> {
+    let name = database.servers.first().and_then(|server| server.config.get_application_name());
+    if value(client, NAME_AT_LOGIN).await?.is_some_and(|found| name == Some(found.as_str())) {
+        return Ok(false);
+    }
+    compare(database, client).await.context("test the pooler's mode with a second connection")
+}
+
+/// In session mode, each of two connections keeps a server process of its own.
+async fn compare(database: &Database, first: &Client) -> Result<bool> {
+    let second = database.log_in().await?;
+    let (own, other) = (value(first, PROCESS).await?, value(&second, PROCESS).await?);
+    for _ in 0..ROUNDS {
+        // Strict turns would pass a pooler that alternates between two processes.
+        for (client, expected) in [(first, &own), (first, &own), (&second, &other)] {
+            if own == other || value(client, PROCESS).await? != *expected {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
