@@ -83,6 +83,7 @@ need_postgres() {
 test_with_postgres() {
   need python3:python3 openssl:openssl
   need_postgres
+  command -v pgbouncer >/dev/null || need /usr/sbin/pgbouncer:pgbouncer
   need_python_tools
   pip install --quiet --disable-pip-version-check -r jepsen-tests/postgres/requirements.txt
   BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" jepsen-tests/postgres

@@ -50,6 +50,41 @@ def test_foreign_keys_and_triggers_do_not_fire(borough: Borough, database: Datab
     wait_until(lambda: not database.sql("TABLE children"))
 
 
+def test_a_row_never_vanishes_for_a_table_that_stays(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE TABLE users (id int PRIMARY KEY, email text NOT NULL UNIQUE, visits int);
+        INSERT INTO users VALUES (1, 'a', 0), (2, 'b', 0), (3, 'c', 0);
+        CREATE TABLE orders (user_id int REFERENCES users)""")
+    subscribe(borough, "users")
+    worker = start(borough, sink(database.url, "users", "columns"))
+    with database.connect() as session, session.transaction():
+        # Until the commit, the foreign key's check holds up a delete of its row, and a lock on the table.
+        session.execute("INSERT INTO orders VALUES (1)")
+        write(borough, "users", [(1, {"email": "a", "visits": 1})])
+        drain(borough, "users")
+        write(borough, "users", [(2, {"email": "c"}), (3, {"email": "b"})])
+        worker.wait_for("another transaction holds up the lock")
+        session.execute("INSERT INTO orders VALUES (2)")
+        assert database.sql("TABLE users ORDER BY id") == [(1, "a", 1), (2, "b", 0), (3, "c", 0)]
+    drain(borough, "users")
+    assert database.sql("TABLE users ORDER BY id") == [(1, "a", 1), (2, "c", None), (3, "b", None)]
+
+
+def test_a_role_that_cannot_update_replaces_rows_under_the_lock(borough: Borough, database: Database) -> None:
+    role = database.name
+    database.sql(f"""CREATE TABLE users (id int PRIMARY KEY, n int); INSERT INTO users VALUES (1, 0), (2, 0);
+        CREATE TABLE orders (user_id int REFERENCES users); CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}';
+        GRANT SELECT, INSERT, DELETE ON users TO {role}; GRANT CREATE ON SCHEMA public TO {role};
+        GRANT SET ON PARAMETER session_replication_role TO {role}""")
+    subscribe(borough, "users")
+    worker = start(borough, sink(database.url_of(role), "users", "columns"))
+    with database.connect() as session, session.transaction():
+        session.execute("INSERT INTO orders VALUES (1)")
+        write(borough, "users", [(2, {"n": 1})])
+        worker.wait_for("grant UPDATE")
+    drain(borough, "users")
+    assert database.sql("TABLE users ORDER BY id") == [(1, 0), (2, 1)]
+
+
 def test_items_of_one_id_swap_values_under_a_mapped_key(borough: Borough, database: Database) -> None:
     database.sql("""CREATE TABLE lines (line int, cart text, id int, PRIMARY KEY (line, cart), UNIQUE (cart, id))
             PARTITION BY LIST (cart);
@@ -82,7 +117,7 @@ def test_unique_values_rotate_but_a_duplicate_displaces_nothing(borough: Borough
 
 def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Database) -> None:
     database.sql("""CREATE TABLE users (number int PRIMARY KEY, name varchar(3) NOT NULL);
-        INSERT INTO users VALUES (1, 'old'), (7, 'old')""")
+        INSERT INTO users VALUES (1, 'old'), (7, 'old'), (9, 'old')""")
     subscribe(borough, "users")
     cases: dict[str, tuple[object, str]] = {
         "1": ({"name": "new", "age": 3}, 'no column for the field "age"'),
@@ -90,6 +125,7 @@ def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Da
         "3": ({}, "not-null constraint"),
         "4": ({"name": "long"}, "value too long"),
         "5": ({"name": "a", "number": 6}, 'would have the key "6"'),
+        "9": ({"name": "a", "number": 10}, 'would have the key "10"'),
         "007": ({"name": "a"}, "unique constraint"),
         "x": ({"name": "a"}, "invalid input syntax"),
     }
@@ -99,7 +135,7 @@ def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Da
         worker.wait_for(cause)
     drain(borough, "users", left=len(cases))
     assert database.value("SELECT count(*) FROM borough_rejects") == len(cases)
-    assert database.sql("TABLE users ORDER BY 1") == [(1, "old"), (7, "old"), (8, "new")]
+    assert database.sql("TABLE users ORDER BY 1") == [(1, "old"), (7, "old"), (8, "new"), (9, "old")]
 
     database.sql("ALTER TABLE users ADD age int")
     write(borough, "users", [(key, None) for key in cases if key != "1"])
@@ -116,7 +152,7 @@ def test_each_obstacle_is_named_with_its_remedy(borough: Borough, database: Data
     for message, remedy in [
         ("does not exist", "CREATE TABLE shop.users (id int); ALTER TABLE shop.users ENABLE ROW LEVEL SECURITY"),
         ('GRANT USAGE ON SCHEMA "shop" TO "writer"', ""),
-        ('GRANT SELECT, INSERT, DELETE ON "shop"."users" TO "writer"', ""),
+        ('GRANT SELECT, INSERT, UPDATE, DELETE ON "shop"."users" TO "writer"', ""),
         ('ALTER ROLE "writer" BYPASSRLS', ""),
         ('GRANT SET ON PARAMETER session_replication_role TO "writer"', ""),
         ("needs a primary key", "ALTER TABLE shop.users ADD PRIMARY KEY (id)"),

@@ -35,7 +35,7 @@ use columns::Columns;
 use documents::Documents;
 use layout::Mapping;
 use pool::Pool;
-use rows::{Refusals, Source};
+use rows::{Refusal, Refusals, Source};
 
 /// How soon an idle sink notices that its table must be loaded again.
 const WAIT: Duration = Duration::from_secs(5);
@@ -213,8 +213,18 @@ impl Worker<'_> {
                 (Refusals::new(), documents.update(&keys).await?)
             }
             Mode::Columns => {
-                let columns = Columns::open(&session, table, mapping).await?;
-                (columns.update(source, &keys).await?, true)
+                let mut refusals =
+                    Columns::open(&session, table, mapping).await?.update(source, &keys).await?;
+                if refusals.values().any(Refusal::is_conflict) {
+                    // Waiting for the table's lock while holding those of rows could deadlock with the application.
+                    session.batch_execute("COMMIT").await?;
+                    session::begin(&session, table, *timeout).await?;
+                    let columns = Columns::open(&session, table, mapping).await?;
+                    for key in columns.untangle(source).await? {
+                        refusals.remove(&key);
+                    }
+                }
+                (refusals, true)
             }
         };
         session.batch_execute("COMMIT").await?;

@@ -1,13 +1,17 @@
 //! Mode `columns`: writes documents as the rows of an existing table.
 //!
-//! The session is a replica, so foreign keys and triggers do not fire. That makes it safe to replace a row by deleting
-//! and inserting it, which also works for identity columns and across partitions.
+//! The session is a replica, so foreign keys and triggers do not fire for its writes. Those of other sessions do, and a
+//! check that waits for a row fails if that is deleted and inserted again. So rows are updated in place. Where they
+//! cannot be, the table is locked first, so that such checks start only after the commit.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use borough_client::http_api::Record;
 use borough_postgres::key::Key;
 use borough_postgres::sql::TableName;
-use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, Row};
 
 use super::layout::{Layout, Mapping};
 use super::rejects::Rejects;
@@ -17,6 +21,8 @@ use super::session;
 /// `borough.sink` opens the fence of `borough migrate cutover`.
 const SETTINGS: &str = "SET LOCAL session_replication_role = replica; SET LOCAL borough.sink = 'on'";
 const UNTANGLE_ATTEMPTS_MAX: usize = 16;
+const NO_UPDATE: &str = "without the right to update, rows are replaced under a lock that another transaction holds up; \
+    grant UPDATE on the table to the sink's role";
 
 /// The table within one transaction.
 pub struct Columns<'a> {
@@ -27,6 +33,7 @@ pub struct Columns<'a> {
 
 impl<'a> Columns<'a> {
     pub async fn open(session: &'a Client, table: &'a TableName, mapping: &Mapping) -> Result<Self> {
+        // Roles that were set up for release 0.3 lack UPDATE.
         let exists = session::find(session, table, &["SELECT", "INSERT", "DELETE"]).await?;
         ensure!(exists, r#"the table does not exist; create it, or use mode = "documents""#);
         session::execute(session, SETTINGS, "SET ON PARAMETER session_replication_role").await?;
@@ -38,33 +45,63 @@ impl<'a> Columns<'a> {
 
     /// A refused document keeps its old row.
     pub async fn update(&self, source: Source<'_>, keys: &[Key]) -> Result<Refusals> {
-        let mut refusals = self.copy(source, keys).await?;
-        self.rejects.record(keys, &refusals).await?;
-        if refusals.values().any(Refusal::is_conflict) {
-            // The other half of a swap may have come in an earlier pull, or to another worker.
-            let written = self.untangle(source, self.rejects.conflicts().await?).await?;
-            self.rejects.record(&written, &Refusals::new()).await?;
-            for key in &written {
-                refusals.remove(key);
-            }
+        if self.layout.update.is_none() && self.layout.is_referenced && !keys.is_empty() {
+            ensure!(self.try_lock().await?, NO_UPDATE);
         }
+        let refusals = self.copy(source, keys).await?;
+        self.rejects.record(keys, &refusals).await?;
         Ok(refusals)
     }
 
-    /// Replaces rows together by deleting all of them first. If some are still refused, it starts over without those.
-    /// Returns the keys that it wrote.
-    async fn untangle(&self, source: Source<'_>, mut keys: Vec<Key>) -> Result<Vec<Key>> {
+    /// Replaces the rows in conflict together, by deleting all of them first. If some are still refused, it starts over
+    /// without those. Returns the keys that it wrote.
+    pub async fn untangle(&self, source: Source<'_>) -> Result<Vec<Key>> {
+        // The other half of a swap may have come in an earlier pull, or to another worker.
+        let (mut keys, mut may_replace) = (self.rejects.conflicts().await?, !self.layout.is_referenced);
         for _ in 0..UNTANGLE_ATTEMPTS_MAX {
+            if keys.is_empty() {
+                break;
+            }
             self.session.batch_execute(SAVE).await?;
             write_each(self.session, &keys, |keys| self.delete(keys)).await?;
             let refusals = self.copy(source, &keys).await?;
-            self.session.batch_execute(if refusals.is_empty() { KEEP } else { UNDO }).await?;
-            if refusals.is_empty() {
+            if refusals.is_empty() && may_replace {
+                self.session.batch_execute(KEEP).await?;
+                self.rejects.record(&keys, &refusals).await?;
                 return Ok(keys);
+            }
+            self.session.batch_execute(UNDO).await?;
+            // Only a trial that succeeds earns the lock, or a lasting duplicate would take it at every retry.
+            if refusals.is_empty() {
+                may_replace = self.try_lock().await?;
+                if !may_replace {
+                    let table = &self.layout.target;
+                    tracing::warn!(table, "rows must be replaced, but another transaction holds up the lock");
+                    break;
+                }
             }
             keys.retain(|key| !refusals.contains_key(key));
         }
         Ok(Vec::new())
+    }
+
+    /// Keeps the checks of foreign keys out of the table until the transaction ends. Plain reads continue.
+    async fn try_lock(&self) -> Result<bool> {
+        // The first lock stops no check, so it can wait until PostgreSQL has cancelled an autovacuum. The application
+        // queues behind the second, so neither that nor a silent worker may take long.
+        let lock = format!(
+            "{SAVE}; SET LOCAL lock_timeout = '3s'; LOCK {0} IN SHARE UPDATE EXCLUSIVE MODE;
+             SET LOCAL lock_timeout = '500ms'; LOCK {0} IN EXCLUSIVE MODE;
+             SET LOCAL idle_in_transaction_session_timeout = '5s'; {KEEP}",
+            self.layout.target
+        );
+        match self.session.batch_execute(&lock).await {
+            Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                self.session.batch_execute(UNDO).await?;
+                Ok(false)
+            }
+            locked => Ok(locked.map(|()| true)?),
+        }
     }
 
     async fn copy(&self, source: Source<'_>, keys: &[Key]) -> Result<Refusals> {
@@ -73,27 +110,52 @@ impl<'a> Columns<'a> {
         while let Some((present, absent)) = batches.read().await? {
             // A key that PostgreSQL refuses has no row.
             write_each(self.session, &absent, |keys| self.delete(keys)).await?;
-            let refused = write_each(self.session, &present, |records| self.replace(records)).await?;
+            let refused = write_each(self.session, &present, |records| self.put(records)).await?;
             refusals.extend(refused.into_iter().map(|(record, cause)| (key_of(record), cause)));
         }
         Ok(refusals)
     }
 
-    async fn replace(&self, records: &[Record]) -> Result<()> {
+    async fn put(&self, records: &[Record]) -> Result<()> {
         let rows: Result<Vec<_>> = records.iter().map(|record| self.layout.row(record)).collect();
         let rows = rows.map_err(|error| Refusal::Invalid(format!("{error:#}")))?;
         let keys: Vec<_> = records.iter().map(key_of).collect();
-        self.delete(&keys).await?;
+        let updated = self.overwrite(&keys, &rows).await?;
+        let (keys, rows): (Vec<&Key>, Vec<&String>) =
+            keys.iter().zip(&rows).filter(|(key, _)| !updated.contains(*key)).unzip();
+        if keys.is_empty() {
+            return Ok(());
+        }
         let inserted = self.session.query(&self.layout.insert, &[&rows]).await?;
         ensure!(inserted.len() == keys.len(), Refusal::Invalid("a trigger skipped the row".to_owned()));
-        for (row, key) in inserted.iter().zip(keys) {
-            let actual = self.layout.key(&row.try_get::<_, Vec<String>>(0)?);
-            if actual != key {
-                bail!(Refusal::Invalid(format!(
-                    "the row would have the key {actual}; store the document there"
-                )));
+        inserted.iter().zip(keys).try_for_each(|(row, key)| self.check_key(row, key))
+    }
+
+    /// Updates the rows that exist, and returns their keys. Without the right to, it deletes them instead.
+    async fn overwrite(&self, keys: &[Key], rows: &[String]) -> Result<BTreeSet<Key>> {
+        let mut updated = BTreeSet::new();
+        let Some(update) = &self.layout.update else { return self.delete(keys).await.map(|()| updated) };
+        let values: Vec<_> = keys.iter().map(|key| self.layout.key_values(key)).collect();
+        for row in self.session.query(update, &[&serde_json::to_string(&values)?, &rows]).await? {
+            let key = self.layout.key(&row.try_get::<_, Vec<String>>(1)?);
+            self.check_key(&row, &key)?;
+            match row.try_get::<_, Option<bool>>(2)? {
+                Some(true) => {}
+                Some(false) => bail!(Refusal::Conflict("an identity column cannot be updated".to_owned())),
+                None => bail!(Refusal::Invalid("an identity column has no value".to_owned())),
             }
+            updated.insert(key);
         }
+        Ok(updated)
+    }
+
+    /// `row` starts with the key that the document's fields give.
+    fn check_key(&self, row: &Row, expected: &Key) -> Result<()> {
+        let actual = self.layout.key(&row.try_get::<_, Vec<String>>(0)?);
+        ensure!(
+            actual == *expected,
+            Refusal::Invalid(format!("the row would have the key {actual}; store the document there"))
+        );
         Ok(())
     }
 

@@ -17,9 +17,13 @@ use super::rows::key_of;
 const CATALOG: &str = "
     SELECT json_build_object(
         'is_partitioned', relkind = 'p',
+        'is_referenced', EXISTS (
+            SELECT FROM pg_constraint WHERE contype = 'f' AND c.oid IN (confrelid, pg_partition_root(confrelid))),
+        'may_update', has_table_privilege(c.oid, 'UPDATE'),
         'columns', ARRAY(
             SELECT json_build_object('name', attname, 'sql_type', format_type(atttypid, atttypmod), 'output', proname,
-                                     'is_generated', attgenerated <> '', 'is_required', attnotnull)
+                                     'is_generated', attgenerated <> '', 'is_required', attnotnull,
+                                     'is_fixed', attidentity = 'a')
             FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_proc p ON p.oid = typoutput
             WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
         'unique', ARRAY(
@@ -40,6 +44,8 @@ pub struct Mapping {
 #[derive(Deserialize)]
 struct Catalog {
     is_partitioned: bool,
+    is_referenced: bool,
+    may_update: bool,
     columns: Vec<Column>,
     /// For each unique index, whether it is the primary key, and its columns.
     unique: Vec<(bool, Vec<String>)>,
@@ -52,22 +58,47 @@ struct Column {
     output: String,
     is_generated: bool,
     is_required: bool,
+    /// `GENERATED ALWAYS AS IDENTITY`, which only an insert can give a value.
+    is_fixed: bool,
+}
+
+impl Column {
+    /// Its value in the record `r` of [`record`].
+    fn value(&self) -> String {
+        let name = quote_identifier(&self.name);
+        // A document cannot tell SQL's NULL from JSON's, but such a column holds only the latter.
+        let is_json = self.is_required && matches!(self.output.as_str(), "json_out" | "jsonb_out");
+        if is_json { format!("coalesce(r.{name}, 'null')") } else { format!("r.{name}") }
+    }
+
+    /// Its value in the table `t`.
+    fn stored(&self) -> String {
+        format!("t.{}", quote_identifier(&self.name))
+    }
 }
 
 pub struct Layout {
     by_field: BTreeMap<String, Column>,
     key: Vec<Column>,
     integers: Vec<bool>,
+    /// The table as SQL, with its partitions but without tables that inherit from it.
+    pub target: String,
+    /// Whether a foreign key points to it.
+    pub is_referenced: bool,
     /// Takes a JSON array of [`Self::key_values`].
     pub delete: String,
     /// Takes an array of [`Self::row`], and returns the values of each row's key.
     pub insert: String,
+    /// Takes the parameters of both. For each row that exists, it returns the key that its document gives, its own key, and
+    /// whether its identity columns have the document's values. `None` if the role lacks the right.
+    pub update: Option<String>,
 }
 
 impl Layout {
     pub async fn read(session: &Client, table: &TableName, mapping: &Mapping) -> Result<Self> {
         let row = session.query_one(CATALOG, &[&table.quoted()]).await?;
-        let Catalog { is_partitioned, columns, unique } = serde_json::from_str(row.try_get(0)?)?;
+        let Catalog { is_partitioned, is_referenced, may_update, columns, unique } =
+            serde_json::from_str(row.try_get(0)?)?;
         let find = |name: &String| {
             let found = columns.iter().find(|column| column.name == *name);
             found
@@ -87,11 +118,18 @@ impl Layout {
         ensure!(by_field.len() == columns.len(), "`rename` gives two columns the same field");
         let is_integer =
             |column: &Column| matches!(column.output.as_str(), "int2out" | "int4out" | "int8out");
+        let target = if is_partitioned { table.quoted() } else { format!("ONLY {}", table.quoted()) };
         Ok(Self {
             by_field,
             integers: key.iter().map(is_integer).collect(),
-            delete: delete(table, is_partitioned, &key),
+            delete: format!(
+                "DELETE FROM {target} t USING json_array_elements($1::text::json) k WHERE {}",
+                has_key(&key)
+            ),
             insert: insert(table, &columns, &key),
+            update: may_update.then(|| update(&target, &columns, &key)),
+            target,
+            is_referenced,
             key,
         })
     }
@@ -141,37 +179,64 @@ fn hstore(object: &Json) -> Result<Json> {
     Ok(to_raw_value(&pairs.collect::<Vec<_>>().join(","))?)
 }
 
-/// Comparing values uses the index. Comparing their text too keeps the document `007` from deleting the row 7.
-fn delete(table: &TableName, is_partitioned: bool, key: &[Column]) -> String {
-    let conditions = key.iter().enumerate().map(|(index, Column { name, sql_type, .. })| {
-        let (column, text) = (quote_identifier(name), format!("(k.value ->> {index})"));
-        format!(r#"t.{column} = {text}::{sql_type} AND format('%s', t.{column}) = {text} COLLATE "C""#)
+/// Whether the row `t` has the key in the JSON array `k.value`. Comparing values uses the index. Comparing their text too
+/// keeps the document `007` from changing the row 7.
+fn has_key(key: &[Column]) -> String {
+    let conditions = key.iter().enumerate().map(|(index, column)| {
+        let (value, text, sql_type) = (column.stored(), format!("(k.value ->> {index})"), &column.sql_type);
+        format!(r#"{value} = {text}::{sql_type} AND format('%s', {value}) = {text} COLLATE "C""#)
     });
-    format!(
-        "DELETE FROM {} {} t USING json_array_elements($1::text::json) k WHERE {}",
-        if is_partitioned { "" } else { "ONLY" },
-        table.quoted(),
-        conditions.collect::<Vec<_>>().join(" AND ")
-    )
+    conditions.collect::<Vec<_>>().join(" AND ")
+}
+
+/// Turns `k.text`, which is a [`Layout::row`], into the record `r`.
+fn record(columns: &[Column]) -> String {
+    let written = columns.iter().filter(|column| !column.is_generated);
+    let types = list(written.map(|column| format!("{} {}", quote_identifier(&column.name), column.sql_type)));
+    format!("json_to_record(k.text::json) r({types})")
+}
+
+fn texts(values: impl Iterator<Item = String>) -> String {
+    format!("ARRAY[{}]", list(values.map(|value| format!(r#"format('%s', {value}) COLLATE "C""#))))
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    items.collect::<Vec<_>>().join(", ")
 }
 
 fn insert(table: &TableName, columns: &[Column], key: &[Column]) -> String {
-    let (mut names, mut types, mut values) = (Vec::new(), Vec::new(), Vec::new());
-    for column in columns.iter().filter(|column| !column.is_generated) {
-        let name = quote_identifier(&column.name);
-        // A document cannot tell SQL's NULL from JSON's, but such a column holds only the latter.
-        let is_json = column.is_required && matches!(column.output.as_str(), "json_out" | "jsonb_out");
-        values.push(if is_json { format!("coalesce(r.{name}, 'null')") } else { format!("r.{name}") });
-        types.push(format!("{name} {}", column.sql_type));
-        names.push(name);
-    }
-    let key =
-        key.iter().map(|column| format!(r#"format('%s', {}) COLLATE "C""#, quote_identifier(&column.name)));
-    let [names, types, values, key] = [names, types, values, key.collect()].map(|list| list.join(", "));
+    let written = columns.iter().filter(|column| !column.is_generated);
     format!(
-        "INSERT INTO {} ({names}) OVERRIDING SYSTEM VALUE
-         SELECT {values} FROM unnest($1::text[]) d(text), json_to_record(d.text::json) r({types})
-         RETURNING ARRAY[{key}]",
-        table.quoted()
+        "INSERT INTO {} AS t ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM unnest($1::text[]) k(text), {} RETURNING {}",
+        table.quoted(),
+        list(written.clone().map(|column| quote_identifier(&column.name))),
+        list(written.map(Column::value)),
+        record(columns),
+        texts(key.iter().map(Column::stored))
     )
+}
+
+/// It leaves the key alone, so no row moves to another partition.
+fn update(target: &str, columns: &[Column], key: &[Column]) -> String {
+    let (mut assignments, mut is_same) = (Vec::new(), "true".to_owned());
+    let is_key = |column: &Column| key.iter().any(|other| other.name == column.name);
+    for column in columns.iter().filter(|column| !column.is_generated && !is_key(column)) {
+        if column.is_fixed {
+            is_same += &format!(" AND {} = {}", column.stored(), column.value());
+        } else {
+            assignments.push(format!("{} = {}", quote_identifier(&column.name), column.value()));
+        }
+    }
+    let given = key.iter().map(|column| if column.is_generated { column.stored() } else { column.value() });
+    let results = format!("{}, {}, {is_same}", texts(given), texts(key.iter().map(Column::stored)));
+    let source = format!(
+        "ROWS FROM (json_array_elements($1::text::json), unnest($2::text[])) k(value, text), {} WHERE {}",
+        record(columns),
+        has_key(key)
+    );
+    if assignments.is_empty() {
+        format!("SELECT {results} FROM {target} t, {source}")
+    } else {
+        format!("UPDATE {target} t SET {} FROM {source} RETURNING {results}", assignments.join(", "))
+    }
 }

@@ -1,4 +1,6 @@
 //! The connections that the sinks of one database share, because a file can have more sinks than a server has connections.
+//!
+//! They may go through a pooler, so every statement must be in a transaction.
 
 use anyhow::Result;
 use borough_postgres::connection::Database;
@@ -25,7 +27,7 @@ impl Pool {
         let idle = self.idle.lock().pop().filter(|session| !session.is_closed());
         match idle {
             Some(session) => Ok((session, slot)),
-            None => Ok((self.database.connect().await?, slot)),
+            None => Ok((self.database.log_in().await?, slot)),
         }
     }
 

@@ -3,18 +3,22 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use borough_postgres::connection;
 use borough_postgres::sql::{TableName, quote_identifier, quote_literal};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 /// PostgreSQL takes the lock away from a worker that is silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// What the sink asks for on a table.
+const RIGHTS: &[&str] = &["SELECT", "INSERT", "UPDATE", "DELETE"];
 
 pub async fn begin(session: &Client, table: &TableName, timeout: Duration) -> Result<()> {
     // Events are acknowledged after the commit, so that must be durable.
     let begin = format!(
-        "BEGIN; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};
+        "{} SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};
          SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off'",
+        connection::begin(),
         timeout.as_millis(),
         SILENCE_MAX.as_millis(),
     );
@@ -48,7 +52,7 @@ pub async fn find(session: &Client, table: &TableName, rights: &[&str]) -> Resul
     };
     match (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?) {
         (false, _, _) => deny(session, &format!("USAGE ON SCHEMA {}", quote_identifier(&table.schema))).await,
-        (_, false, _) => deny(session, &format!("{} ON {}", rights.join(", "), table.quoted())).await,
+        (_, false, _) => deny(session, &format!("{} ON {}", RIGHTS.join(", "), table.quoted())).await,
         (_, _, true) => {
             bail!("{table} has row security; run `ALTER ROLE {} BYPASSRLS`", user(session).await?)
         }
@@ -58,7 +62,7 @@ pub async fn find(session: &Client, table: &TableName, rights: &[&str]) -> Resul
 
 /// Returns whether the table was missing.
 pub async fn create(session: &Client, table: &TableName, columns: &str) -> Result<bool> {
-    if find(session, table, &["SELECT", "INSERT", "UPDATE", "DELETE"]).await? {
+    if find(session, table, RIGHTS).await? {
         return Ok(false);
     }
     let schema = quote_identifier(&table.schema);
@@ -73,7 +77,7 @@ pub async fn create(session: &Client, table: &TableName, columns: &str) -> Resul
 
 async fn deny<T>(session: &Client, right: &str) -> Result<T> {
     // A failed transaction answers no query.
-    session.batch_execute("ROLLBACK").await?;
+    session.batch_execute("ROLLBACK; BEGIN").await?;
     bail!("a right is missing; run `GRANT {right} TO {}`", user(session).await?)
 }
 

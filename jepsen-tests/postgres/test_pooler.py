@@ -1,0 +1,84 @@
+"""Commands that are given the address of the application's PgBouncer."""
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+
+from migration import ITEMS, Migration
+from postgres import free_port
+from servers import PASSWORD, Borough, Database, Postgres, wait_until
+from sinks import drain, sink, start, subscribe, write
+
+# PgBouncer itself gives a session the name of its last client.
+SESSION = """SELECT pg_backend_pid(), ARRAY(SELECT name FROM pg_prepared_statements),
+    ARRAY(SELECT objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
+    ARRAY(SELECT name || '=' || setting FROM pg_settings WHERE name <> 'application_name')"""
+
+
+@contextlib.contextmanager
+def pgbouncer(postgres: Postgres, database: Database, *settings: str) -> Iterator[Database]:
+    pooled, log = Database(free_port(), database.name), postgres.home / "pgbouncer.log"
+    (postgres.home / "users.txt").write_text(f'"postgres" "{PASSWORD}"\n')
+    lines = ["[databases]", f"* = host=127.0.0.1 port={postgres.port}", "[pgbouncer]", "listen_addr = 127.0.0.1",
+             f"listen_port = {pooled.port}", "unix_socket_dir =", "auth_type = md5", "auth_file = users.txt", *settings]
+    (postgres.home / "pgbouncer.ini").write_text("\n".join([*lines, ""]))
+    command = [shutil.which("pgbouncer") or "/usr/sbin/pgbouncer", "pgbouncer.ini"]
+
+    def answers() -> bool:
+        with contextlib.suppress(psycopg.OperationalError):
+            return bool(pooled.value("SELECT true"))
+        return False
+
+    with log.open("w") as output, subprocess.Popen(command, stderr=output, **postgres.options) as process:
+        try:
+            wait_until(answers, log.read_text)
+            yield pooled
+        finally:
+            process.kill()
+
+
+def test_a_shared_session_is_left_as_it_was(borough: Borough, database: Database, postgres: Postgres) -> None:
+    # Testing the ragged array fails a statement.
+    database.sql(ITEMS + """CREATE TABLE a (id int PRIMARY KEY, ragged jsonb[]);
+        INSERT INTO a VALUES (1, '{[1],"[2,3]"}');
+        CREATE TABLE seen (id int PRIMARY KEY, at timestamptz)""")
+    direct = Migration(borough, database).plan()
+    assert "pooler" not in direct
+    with pgbouncer(postgres, database, "pool_mode = transaction", "default_pool_size = 1") as pooled:
+        before, migration = pooled.sql(SESSION), Migration(borough, pooled)
+        plan = migration.plan()
+        assert "Will fail: the connection goes through a pooler" in plan
+        assert plan.partition("[collections.")[2] == direct.partition("[collections.")[2]
+        assert "column ragged: its value does not survive" in plan
+        for command in ["run", "status", "cutover", "abort"]:
+            assert "goes through a pooler" in migration.refused(command)
+        assert pooled.sql(SESSION) == before
+
+        subscribe(borough, "seen")
+        start(borough, sink(pooled.url, "seen", "columns"))
+        write(borough, "seen", [(1, {"at": "2026-01-01 12:00"})])
+        drain(borough, "seen")
+        assert database.value("SELECT at = '2026-01-01 12:00Z' FROM seen")
+        assert pooled.sql(SESSION) == before
+
+
+def test_a_pooler_that_alternates_is_noticed(borough: Borough, database: Database, postgres: Postgres) -> None:
+    with pgbouncer(postgres, database, "pool_mode = transaction", "server_round_robin = 1") as pooled:
+        with pooled.connect() as session, session.transaction():
+            assert pooled.value("SELECT pg_backend_pid()") != session.execute("SELECT pg_backend_pid()").fetchall()[0][0]
+        assert "goes through a pooler" in Migration(borough, pooled).plan()
+
+
+@pytest.mark.slow
+def test_a_migration_works_through_a_session_pooler(borough: Borough, database: Database, postgres: Postgres) -> None:
+    with pgbouncer(postgres, database, "pool_mode = session") as pooled:
+        migration = Migration(borough, pooled)
+        assert "pooler" not in migration.plan(ITEMS)
+        migration.follow()
+        database.sql("UPDATE items SET n = 0")
+        migration.switch()
+        migration.run("abort", "--go-back")
