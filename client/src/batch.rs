@@ -401,7 +401,7 @@ pub(crate) fn written(call: &Call, item: BatchItem, if_absent: bool) -> Result<W
 
 /// The value as JSON, kept as it is written.
 pub(crate) fn raw<B: Serialize + ?Sized>(call: &Call, value: &B) -> Result<Json> {
-    let json = serde_json::value::to_raw_value(value);
+    let json = crate::json::to_raw_value(value);
     json.map_err(|source| Error::Encode { operation: call.operation.clone(), source })
 }
 

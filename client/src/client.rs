@@ -45,6 +45,7 @@ impl Core {
             deadline: self.inner.deadline,
             idempotency_key: None,
             max_stale: None,
+            stored: false,
             session: self.session.clone(),
             cache: self.inner.cache.clone(),
         }

@@ -138,7 +138,8 @@ impl Written {
     /// # Errors
     /// [`Error::Decode`] if it is not a `T`.
     pub fn document<T: DeserializeOwned>(&self) -> Result<Option<T>> {
-        let document = self.document.as_deref().map(serde_json::from_str).transpose();
+        let document =
+            self.document.as_deref().map(|text| crate::json::from_slice(text.as_bytes())).transpose();
         document.map_err(|source| Error::decode::<T>("transact", Outcome::Applied, source))
     }
 }
@@ -162,7 +163,7 @@ impl RawDoc {
         sort: Option<String>,
         outcome: Outcome,
     ) -> Result<Doc<T>> {
-        let value = serde_json::from_slice(&self.json)
+        let value = crate::json::from_slice(&self.json)
             .map_err(|source| Error::decode::<T>(operation, outcome, source))?;
         Ok(Doc { value, id, sort, etag: self.etag, expires: self.expires, cache_hit: self.cache_hit })
     }

@@ -51,6 +51,7 @@ mod delete_all;
 mod document;
 mod error;
 mod indexes;
+mod json;
 mod listing;
 mod partition;
 mod query;

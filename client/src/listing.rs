@@ -172,7 +172,7 @@ impl<T: DeserializeOwned> Listing<T> {
 }
 
 fn typed<T: DeserializeOwned>(operation: &str, item: &Json) -> Result<T> {
-    let value = serde_json::from_str(item.get());
+    let value = crate::json::from_slice(item.get().as_bytes());
     value.map_err(|source| Error::decode::<T>(operation, Outcome::NotApplied, source))
 }
 

@@ -17,7 +17,7 @@ use crate::transport::{Action, Call, Condition, Key, RawWritten, WriteRule};
 
 /// The caller's value as JSON. A failure is kept for when the call is awaited.
 pub(crate) fn encode<B: Serialize + ?Sized>(operation: &str, value: &B) -> Result<Bytes> {
-    let json = serde_json::to_vec(value);
+    let json = crate::json::to_vec(value);
     json.map(Bytes::from).map_err(|source| Error::Encode { operation: operation.to_owned(), source })
 }
 
@@ -104,6 +104,14 @@ impl<T> Get<T> {
 
     call_options!();
     read_options!();
+
+    /// The document as it was written, without the `id` and `sort` that reads add. Use this to move it to another key.
+    /// It bypasses the client's cache.
+    pub fn stored(mut self) -> Self {
+        self.call.stored = true;
+        self.call.cache = None;
+        self
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> IntoFuture for Get<T> {

@@ -78,7 +78,7 @@ impl Job {
         struct Data<T> {
             document: Option<T>,
         }
-        let event: Event<T> = serde_json::from_str(self.event.get()).map_err(|source| {
+        let event: Event<T> = crate::json::from_slice(self.event.get().as_bytes()).map_err(|source| {
             Error::decode::<T>(&format!("read job {}", self.id), Outcome::NotApplied, source)
         })?;
         Ok(event.data.and_then(|data| data.document))

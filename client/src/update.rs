@@ -113,7 +113,7 @@ impl Edit {
     }
 
     fn json<V: Serialize + ?Sized>(&mut self, value: &V) -> Json {
-        serde_json::value::to_raw_value(value).unwrap_or_else(|error| {
+        crate::json::to_raw_value(value).unwrap_or_else(|error| {
             self.fault.get_or_insert(error);
             Json::default()
         })

@@ -39,7 +39,8 @@ struct Page {
     next_page_token: String,
 }
 
-/// The changes of a collection or a partition, as an endless stream. It starts when it is first polled.
+/// The changes of a collection or a partition, as an endless stream. It starts when it is first polled, and
+/// dropping it cancels its request.
 ///
 /// After its first response it retries through outages. It ends after an error that retrying cannot fix, such as
 /// [`Error::PositionExpired`]. An event that does not match `T` yields [`Error::Decode`], and the stream continues.
@@ -188,7 +189,7 @@ impl<T: DeserializeOwned> Watch<T> {
     }
 
     fn decode(&self, event: &Json) -> Result<Change<T>> {
-        serde_json::from_str(event.get())
+        crate::json::from_slice(event.get().as_bytes())
             .map_err(|source| Error::decode::<T>(&self.operation(), Outcome::NotApplied, source))
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Call {
     /// The same on every attempt of a write, so that none of them applies it twice.
     pub idempotency_key: Option<String>,
     pub max_stale: Option<Duration>,
+    /// A `get` adds no `id` and `sort`.
+    pub stored: bool,
     pub session: Option<Arc<SessionState>>,
     pub cache: Option<Arc<Cache>>,
 }

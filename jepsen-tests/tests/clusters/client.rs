@@ -1,6 +1,8 @@
 //! The Rust client against real nodes, through a router and straight to the leaders: the same calls, the same answers,
 //! and no write applied twice while a leader dies.
 
+mod values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,6 +55,7 @@ async fn client() -> anyhow::Result<()> {
     for (way, client) in [("router", builder().build()?), ("direct", builder().direct(nodes).build()?)] {
         let named = |case: &str| format!("{way}: {case}");
         cases.run(&named("put, get, create, patch, delete"), documents(&client, way)).await;
+        cases.run(&named("no value changes on its way"), values::run(&client, way)).await;
         cases.run(&named("compare-and-set loses no update"), compare_and_set(&client, way)).await;
         cases.run(&named("batches answer each item"), batches(&client, way)).await;
         cases.run(&named("a list streams every document once"), lists(&client, way)).await;

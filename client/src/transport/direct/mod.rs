@@ -133,9 +133,11 @@ impl Direct {
         let answer = way.read(shard, keys).await?;
         let item = answer.body.items.into_iter().next();
         let hit = item.as_ref().map(|item| item.cache_hit);
-        Ok(item
-            .and_then(|item| item.document)
-            .map(|document| RawDoc { cache_hit: hit, ..ops::shown(document) }))
+        let Some(mut document) = item.and_then(|item| item.document) else { return Ok(None) };
+        if call.stored {
+            document.flags = 0;
+        }
+        Ok(Some(RawDoc { cache_hit: hit, ..ops::shown(document) }))
     }
 
     pub async fn write(

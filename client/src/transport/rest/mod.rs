@@ -79,7 +79,8 @@ impl Rest {
 
     /// A `get` whose response has no body if `old` is still the document.
     pub async fn revalidate(&self, call: &Call, key: &Key, old: Option<&RawDoc>) -> Result<Option<Found>> {
-        let mut out = read(call, Method::GET, target(&call.operation, key)?);
+        let view = if call.stored { "?view=stored" } else { "" };
+        let mut out = read(call, Method::GET, format!("{}{view}", target(&call.operation, key)?));
         if let Some(old) = old {
             out = out.header(IF_NONE_MATCH, header(call, "If-None-Match", old.etag.as_str())?);
         }
