@@ -44,7 +44,14 @@ pub struct Job {
     /// The CloudEvent.
     pub event: Box<RawValue>,
     /// Shared with the worker loop.
-    delay: Arc<OnceLock<Duration>>,
+    retry: Arc<OnceLock<Retry>>,
+}
+
+/// How a failed handler wants its job given back.
+#[derive(Debug, Clone, Copy)]
+enum Retry {
+    After(Duration),
+    Unstarted,
 }
 
 impl Job {
@@ -56,13 +63,19 @@ impl Job {
         let Delivery { ack_id, attempt, event, .. } = delivery;
         let Event { partitionkey } = serde_json::from_str(event.get())
             .map_err(|source| Error::decode::<Self>("pull", Outcome::Applied, source))?;
-        Ok(Self { id: partitionkey, ack_id, attempt, event, delay: Arc::default() })
+        Ok(Self { id: partitionkey, ack_id, attempt, event, retry: Arc::default() })
     }
 
     /// In a handler of [`Subscription::run`] that then fails: makes the next attempt wait for `delay`, at most 12 hours,
     /// in place of the worker's backoff and the subscription's `retryDelay`. The first call counts.
     pub fn retry_after(&self, delay: Duration) {
-        self.delay.get_or_init(|| delay.min(LEASE_MAX));
+        self.retry.get_or_init(|| Retry::After(delay.min(LEASE_MAX)));
+    }
+
+    /// For the sinks, in a handler that then fails: the job keeps its attempt, if the cluster's data format allows it.
+    #[doc(hidden)]
+    pub fn mark_unstarted(&self) {
+        self.retry.get_or_init(|| Retry::Unstarted);
     }
 
     /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.
@@ -107,6 +120,7 @@ impl Subscription {
     }
 
     /// Leases up to `max` events, waiting up to `wait` for the first. Events of one id are in order.
+    /// If the call is cancelled, the events that it was about to return each lose an attempt.
     ///
     /// # Errors
     /// [`Error::NotFound`] without the subscription. Status 410 after it has dropped events, until a seek.

@@ -2,6 +2,8 @@
 
 import asyncio
 import itertools
+import json
+import signal
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +16,7 @@ import pytest
 import borough
 from blocking import Blocking, Connect, Docs, until
 from borough.testing import Cluster
-from proxy import Exchange, Proxy, bare, drop, forward
+from proxy import Exchange, Proxy, bare, drop, forward, response
 
 
 def take(watch: Iterator[borough.Change[Any]], count: int) -> list[borough.Change[Any]]:
@@ -167,7 +169,7 @@ def test_cancelling_a_worker_cancels_its_handlers(cluster: Cluster, queue: str) 
 
         async with cluster.async_client() as db:
             await db.collection(queue).put(("a", "0"), {})
-            worker = asyncio.create_task(db.subscription(queue).run(handle))
+            worker = asyncio.create_task(db.subscription(queue).run(handle, lease=600))
             await asyncio.wait_for(started.wait(), 60)
             worker.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -177,4 +179,76 @@ def test_cancelling_a_worker_cancels_its_handlers(cluster: Cluster, queue: str) 
             blocking.subscription(queue).run(handle)
 
     asyncio.run(scenario())
-    assert backlog(cluster, queue)
+    with cluster.client() as db:
+        [job] = until(lambda: db.subscription(queue).pull(wait=5))
+    assert job.attempt == 2
+
+
+def interrupt_at(marker: bytes, interrupt: Callable[[], object], data_format: int = 4) -> Callable[[Exchange], bytes]:
+    """Interrupts the worker once, just before it gets a response with `marker`."""
+    interrupts = [interrupt]
+
+    def fault(exchange: Exchange) -> bytes:
+        status, body, headers = exchange.forward()
+        if "whoami" in exchange.target and data_format < 4:
+            body = json.dumps(json.loads(body) | {"dataFormat": data_format}).encode()
+        if marker in body and interrupts:
+            interrupts.pop()()
+        return response(status, body, {name.lower(): value for name, value in headers.items()})
+
+    return fault
+
+
+@pytest.mark.parametrize(
+    ("marker", "data_format", "handled", "attempt"),
+    [(b"ackId", 4, [], 1), (b"ackId", 3, [], 2), (b'"status":200', 4, ["0"], 1)],
+    ids=["pull", "pull-in-old-format", "acknowledgement"],
+)
+def test_a_cancelled_worker_gives_back_what_it_has_not_started(
+    cluster: Cluster, proxy: Proxy, queue: str, marker: bytes, data_format: int, handled: list[str], attempt: int
+) -> None:
+    async def scenario() -> None:
+        seen: list[str | None] = []
+        async with borough.AsyncClient(proxy.url, timeout=60) as db:
+            await db.batch_write(db.collection(queue).ops.put(("a", sort), {}) for sort in "01")
+            run = db.subscription(queue).run(lambda job: seen.append(job.sort), concurrency=2, lease=600)
+            worker, loop = asyncio.create_task(run), asyncio.get_running_loop()
+
+            async def cancel() -> None:
+                worker.cancel()
+
+            proxy.plan(
+                then=interrupt_at(
+                    marker, lambda: asyncio.run_coroutine_threadsafe(cancel(), loop).result(), data_format
+                )
+            )
+            with pytest.raises(asyncio.CancelledError):
+                await worker
+        assert seen == handled
+
+    asyncio.run(scenario())
+    with cluster.client() as db:
+        first = until(lambda: db.subscription(queue).pull(wait=5))[0]
+    assert (first.sort, first.attempt) == (str(len(handled)), attempt)
+
+
+def test_a_signal_lets_a_worker_finish_its_pull_in_flight(cluster: Cluster, proxy: Proxy, queue: str) -> None:
+    seen: list[int] = []
+    raised, main = threading.Event(), threading.get_ident()
+
+    def leave(*_: object) -> None:
+        raised.set()
+        raise SystemExit
+
+    def interrupt() -> None:
+        signal.pthread_kill(main, signal.SIGUSR1)
+        raised.wait(60)
+
+    before = signal.signal(signal.SIGUSR1, leave)
+    with borough.Client(proxy.url, timeout=60) as db:
+        db.collection(queue).put(("a", "0"), {})
+        proxy.plan(then=interrupt_at(b"ackId", interrupt))
+        with pytest.raises(SystemExit):
+            db.subscription(queue).run(lambda job: seen.append(job.attempt), lease=600)
+    signal.signal(signal.SIGUSR1, before)
+    assert seen == [1] and not backlog(cluster, queue)

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail};
 use borough_client::{Client, Job};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -142,7 +142,7 @@ impl Sink {
 
     /// The worker logs the error and schedules the retry.
     async fn handle(&self, job: Job, stop: &CancellationToken) -> Result<(), String> {
-        let Err(error) = self.deliver(job.event.get(), stop).await else {
+        let Err(error) = self.deliver(&job, stop).await else {
             let failures = self.failures_in_a_row.swap(0, Ordering::Relaxed);
             if failures > 0 {
                 tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");
@@ -155,17 +155,22 @@ impl Sink {
         Err(format!("{error:#}; the event is kept"))
     }
 
-    /// The event keeps its lease during a pause, because giving it back would count as a failed attempt.
-    async fn deliver(&self, event: &str, stop: &CancellationToken) -> Result<()> {
+    /// The event keeps its lease during a pause. If the sink stops before it can send the event, that costs no attempt.
+    async fn deliver(&self, job: &Job, stop: &CancellationToken) -> Result<()> {
         loop {
-            ensure!(!self.gone.load(Ordering::Relaxed), GONE);
+            if self.gone.load(Ordering::Relaxed) {
+                job.mark_unstarted();
+                bail!(GONE);
+            }
             let until = *self.paused_until.lock();
             if until > Instant::now() {
-                let waited = stop.run_until_cancelled(tokio::time::sleep_until(until)).await;
-                waited.context("the sink stopped during a pause")?;
+                if stop.run_until_cancelled(tokio::time::sleep_until(until)).await.is_none() {
+                    job.mark_unstarted();
+                    bail!("the sink stopped during a pause");
+                }
                 continue;
             }
-            match self.destination.deliver(event).await? {
+            match self.destination.deliver(job.event.get()).await? {
                 Reply::Delivered => return Ok(()),
                 Reply::RetryAfter(pause) => self.pause(pause),
                 Reply::Gone => {
@@ -173,6 +178,7 @@ impl Sink {
                         tracing::error!(subscription = self.subscription, "stopping the sink: {GONE}");
                     }
                     stop.cancel();
+                    bail!(GONE);
                 }
             }
         }

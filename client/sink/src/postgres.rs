@@ -17,7 +17,7 @@ use borough_postgres::sql::TableName;
 use borough_proto::limits::PULL_EVENTS_MAX;
 use futures::FutureExt as _;
 use serde::de::IgnoredAny;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{self, Config, Mode};
@@ -39,6 +39,8 @@ use rows::{Refusal, Refusals, Source};
 
 /// How soon an idle sink notices that its table must be loaded again.
 const WAIT: Duration = Duration::from_secs(5);
+/// A sink that stops lets its pull finish, because events in an abandoned response would each lose an attempt.
+const PULL_WAIT: Duration = Duration::from_secs(1);
 
 pub struct Postgres {
     pub subscription: String,
@@ -102,12 +104,28 @@ impl Postgres {
         };
         // `None` until a round has succeeded. Nothing is pulled meanwhile, so an outage does not use up attempts.
         let (mut wait, mut failures) = (None, 0);
-        while let Some(pulled) = stop.run_until_cancelled(worker.pull(wait).boxed()).await {
+        while !stop.is_cancelled() {
+            let pulled = match wait {
+                Some(wait) => worker.pull(wait, stop).boxed().await,
+                None => stop
+                    .run_until_cancelled(worker.check().boxed())
+                    .await
+                    .unwrap_or(Ok(()))
+                    .map(|()| Vec::new()),
+            };
+            let has_jobs = pulled.as_ref().is_ok_and(|jobs| !jobs.is_empty());
+            if stop.is_cancelled() && !has_jobs {
+                break;
+            }
             let round = match pulled {
                 Ok(jobs) => tokio::select! {
                     round = worker.deliver(&jobs).boxed() => round,
                     // A server that hangs must not keep the process from stopping.
-                    () = stop.cancelled().then(|()| sleep(self.timeout)) => break,
+                    () = stop.cancelled().then(|()| sleep(self.timeout)) => {
+                        let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
+                        let _ = worker.subscription.extend_lease(&ack_ids, Duration::ZERO).boxed().await;
+                        break;
+                    }
                 },
                 Err(error) if error.downcast_ref().is_some_and(Error::is_retryable) => Err(error),
                 Err(error) => return Err(error),
@@ -139,11 +157,18 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    /// Without `wait`, this only checks the subscription.
-    async fn pull(&mut self, wait: Option<Duration>) -> Result<Vec<Job>> {
-        if let Some(wait) = wait {
-            return Ok(self.subscription.pull(PULL_EVENTS_MAX, wait).await?);
+    async fn pull(&self, wait: Duration, stop: &CancellationToken) -> Result<Vec<Job>> {
+        let end = Instant::now() + wait;
+        loop {
+            let jobs = self.subscription.pull(PULL_EVENTS_MAX, wait.min(PULL_WAIT)).await?;
+            if !jobs.is_empty() || stop.is_cancelled() || Instant::now() >= end {
+                return Ok(jobs);
+            }
         }
+    }
+
+    /// Checks that the subscription can keep the table equal to its collection.
+    async fn check(&mut self) -> Result<()> {
         // A load that began before the subscription would miss changes.
         self.subscription.acknowledge(&[]).await?;
         match self.client.admin().subscription(&self.sink.subscription).await {
@@ -159,7 +184,7 @@ impl Worker<'_> {
             ),
             Err(error) => return Err(error.into()),
         }
-        Ok(Vec::new())
+        Ok(())
     }
 
     fn expect_collection(&mut self, actual: String) -> Result<()> {

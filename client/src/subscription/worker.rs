@@ -5,21 +5,27 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use borough_proto::format;
+use borough_proto::http_api::LeaseStatus;
 use borough_proto::limits::PULL_EVENTS_MAX;
 use futures::future::{join, join_all};
 use futures::{StreamExt, stream};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::{Job, Subscription};
+use super::{Job, Retry, Subscription};
+use crate::admin::Admin;
 use crate::error::Result;
 
 const WAIT: Duration = Duration::from_secs(20);
+/// A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt.
+const STOPPABLE_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 impl Subscription {
     /// Runs `handler` on up to `max` jobs at once, and on the jobs of one id in order. `Ok` acknowledges a job, and
     /// `Err` has it delivered again. Leases are extended meanwhile, so the handler must not block its thread.
+    /// Dropping the future abandons its jobs as a crash would, so stop a worker with [`Self::run_until`].
     ///
     /// ```no_run
     /// # async fn run(client: borough_client::Client) -> borough_client::Result<()> {
@@ -37,10 +43,11 @@ impl Subscription {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
-        self.run_until(max, std::future::pending(), handler).await
+        self.work(max, WAIT, std::future::pending(), handler).await
     }
 
-    /// Like [`Self::run`]. Once `stop` completes, it finishes the jobs that it has pulled and returns.
+    /// Like [`Self::run`]. Once `stop` completes, it finishes its jobs, including those of the pull in flight, and
+    /// returns. That pull takes about a second, or up to its deadline in an outage.
     ///
     /// # Errors
     /// Those of [`Self::run`].
@@ -54,20 +61,35 @@ impl Subscription {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
+        self.work(max, STOPPABLE_WAIT, stop, handler).await
+    }
+
+    async fn work<F, E>(
+        &self,
+        max: usize,
+        wait: Duration,
+        stop: impl Future<Output = ()>,
+        handler: impl Fn(Job) -> F,
+    ) -> Result<()>
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
         let slots = Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS));
         let mut batches = stream::FuturesUnordered::new();
-        let (mut stop, mut pulling) = (Box::pin(stop), Box::pin(self.next_batch(&slots)));
+        let (mut stop, mut pulling) = (Box::pin(stop), Box::pin(self.next_batch(&slots, wait)));
         let result = loop {
             tokio::select! {
                 biased;
+                () = &mut stop, if !slots.is_closed() => slots.close(),
                 pulled = &mut pulling => match pulled {
-                    Ok((batch, jobs)) => {
+                    Ok(Some((batch, jobs))) => {
                         batches.push(batch.run(jobs, &handler));
-                        pulling.set(self.next_batch(&slots));
+                        pulling.set(self.next_batch(&slots, wait));
                     }
+                    Ok(None) => break Ok(()),
                     Err(error) => break Err(error),
                 },
-                () = &mut stop => break Ok(()),
                 Some(()) = batches.next() => {}
             }
         };
@@ -76,18 +98,22 @@ impl Subscription {
         result
     }
 
-    /// Pulls as many jobs as there are free slots.
-    async fn next_batch<'a>(&'a self, slots: &'a Semaphore) -> Result<(Batch<'a>, Vec<Job>)> {
-        loop {
-            drop(slots.acquire().await);
-            match self.pull(slots.available_permits().min(PULL_EVENTS_MAX), WAIT).await {
+    /// Pulls as many jobs as there are free slots. Once those are closed, it starts no further pull.
+    async fn next_batch<'a>(
+        &'a self,
+        slots: &'a Semaphore,
+        wait: Duration,
+    ) -> Result<Option<(Batch<'a>, Vec<Job>)>> {
+        while slots.acquire().await.is_ok() {
+            match self.pull(slots.available_permits().min(PULL_EVENTS_MAX), wait).await {
                 Ok(jobs) => {
                     let until = Instant::now() + self.lease;
                     let lease =
                         |job: &Job| (job.ack_id.clone(), Lease { until, _slot: slots.try_acquire().ok() });
                     let leases = Mutex::new(jobs.iter().map(lease).collect());
-                    return Ok((Batch { subscription: self, leases }, jobs));
+                    return Ok(Some((Batch { subscription: self, leases }, jobs)));
                 }
+                Err(_) if slots.is_closed() => break,
                 Err(error) if error.is_retryable() => {
                     tracing::warn!(%error, "failed to pull; retrying");
                     sleep(error.retry_after().unwrap_or(RETRY_PAUSE)).await;
@@ -95,6 +121,17 @@ impl Subscription {
                 Err(error) => return Err(error),
             }
         }
+        Ok(None)
+    }
+
+    /// Asks for the data format first, because raising it would end the operator's chance to roll back.
+    async fn spare(&self, ack_ids: &[String]) -> Result<Vec<LeaseStatus>> {
+        let found = Admin::new(self.core.clone()).whoami().await.ok().and_then(|caller| caller.data_format);
+        if found.is_some_and(|found| found >= format::V4) {
+            return self.release_unstarted(ack_ids).await;
+        }
+        // This costs an attempt. The pause keeps the worker's own last pull from costing another.
+        self.extend_lease(ack_ids, STOPPABLE_WAIT * 2).await
     }
 }
 
@@ -151,24 +188,25 @@ impl<'a> Batch<'a> {
         let mut jobs = jobs.into_iter();
         while let Some(job) = jobs.next() {
             let (id, ack_id, attempt) = (job.id.clone(), job.ack_id.clone(), job.attempt);
-            let delay = Arc::clone(&job.delay);
+            let retry = Arc::clone(&job.retry);
             let log = |error: E| tracing::warn!(subscription = self.subscription.name, id, attempt, %error, "job failed");
             let succeeded = self.holds(&ack_id) && handler(job).await.map_err(log).is_ok();
             if !succeeded {
                 let rest: Vec<_> = std::iter::once(ack_id).chain(jobs.map(|job| job.ack_id)).collect();
-                return Box::pin(self.give_back(&rest, attempt, delay.get().copied())).await;
+                return Box::pin(self.give_back(&rest, attempt, retry.get().copied())).await;
             }
             // The receiver outlives all senders.
             let _ = done.send(ack_id).await;
         }
     }
 
-    async fn give_back(&self, ack_ids: &[String], attempt: u32, delay: Option<Duration>) {
+    async fn give_back(&self, ack_ids: &[String], attempt: u32, retry: Option<Retry>) {
         let (first, max) = self.subscription.backoff;
         let backoff = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(max);
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
-        let result = match delay {
-            Some(delay) => self.subscription.retry_after(ack_ids, delay).await,
+        let result = match retry {
+            Some(Retry::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
+            Some(Retry::Unstarted) => Box::pin(self.subscription.spare(ack_ids)).await,
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {

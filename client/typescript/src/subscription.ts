@@ -49,12 +49,14 @@ export class Subscription<T> {
    * Runs `handler` on each event, and on the events of one id in order. If it returns, the event is
    * acknowledged; if it throws, the event is delivered again. Leases are extended meanwhile.
    *
-   * It continues through outages. When `signal` aborts, it finishes the events that it has and resolves.
+   * It continues through outages. When `signal` aborts, it finishes its events, including those of
+   * the pull in flight, and resolves. That pull takes about a second, or up to its deadline in an outage.
    */
   run(handler: (job: Job<T>) => unknown, options: WorkerOptions<T> = {}): Promise<void> {
     return runWorker(this, handler, options);
   }
 
+  /** If the call is aborted, the events that it was about to return each lose an attempt. */
   async pull(options: PullOptions = {}): Promise<Delivery<T>[]> {
     const { max, leaseMs, waitMs = 0, signal } = options;
     const body = { subscription: this.name, max, lease: duration(leaseMs), wait: duration(waitMs) };

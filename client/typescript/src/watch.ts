@@ -77,16 +77,17 @@ export interface WatchOptions extends CallOptions {
 }
 
 type Batch<T> = Required<WirePage<Change<T>>>;
+type Poll<T> = (token: string | undefined, signal: AbortSignal) => Promise<Batch<T>>;
 
 /** An endless series of changes. It throws only errors that retrying cannot fix, such as `position-expired`. */
 export class Watch<T> implements AsyncIterable<Change<T>> {
   #token: string | undefined;
   #batch: Batch<T> | undefined;
-  readonly #poll: (token: string | undefined) => Promise<Batch<T>>;
+  readonly #poll: Poll<T>;
   readonly #options: WatchOptions;
 
   /** @internal */
-  constructor(first: Batch<T>, poll: (token?: string) => Promise<Batch<T>>, options: WatchOptions) {
+  constructor(first: Batch<T>, poll: Poll<T>, options: WatchOptions) {
     this.#token = first.items.length > 0 ? options.token : first.nextPageToken;
     this.#batch = first;
     this.#poll = poll;
@@ -102,15 +103,23 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
   }
 
   /** Yields each batch, including the empty ones with which an idle watch renews its token. */
-  async *batches(): AsyncGenerator<Change<T>[], void> {
-    for (let batch; (batch = await this.#next()); ) {
+  batches(): AsyncGenerator<Change<T>[], void> {
+    return interruptible((left) => this.#batches(left));
+  }
+
+  [Symbol.asyncIterator](): AsyncGenerator<Change<T>, void> {
+    return interruptible((left) => this.#changes(left));
+  }
+
+  async *#batches(left: AbortController): AsyncGenerator<Change<T>[], void> {
+    for (let batch; (batch = await this.#next(left)); ) {
       this.#finish(batch);
       yield batch.items;
     }
   }
 
-  async *[Symbol.asyncIterator](): AsyncGenerator<Change<T>, void> {
-    for (let batch; (batch = await this.#next()); ) {
+  async *#changes(left: AbortController): AsyncGenerator<Change<T>, void> {
+    for (let batch; (batch = await this.#next(left)); ) {
       const change = batch.items.shift();
       if (batch.items.length === 0) this.#finish(batch);
       if (change) yield change;
@@ -122,27 +131,44 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
     this.#batch = undefined;
   }
 
-  async #next(): Promise<Batch<T> | undefined> {
+  /** `left` aborts when the consumer leaves. The watch's own signal is passed on to it. */
+  async #next(left: AbortController): Promise<Batch<T> | undefined> {
     const { signal, onError } = this.#options;
-    while (!signal?.aborted) {
+    const leave = () => left.abort();
+    const ended = () => left.signal.aborted || signal?.aborted;
+    while (!ended()) {
+      if (this.#batch) return this.#batch;
+      signal?.addEventListener("abort", leave);
       try {
-        return (this.#batch ??= await this.#poll(this.#token));
+        this.#batch = await this.#poll(this.#token, left.signal);
       } catch (error) {
-        if (signal?.aborted) break;
+        if (ended()) break;
         if (!(error instanceof BoroughError && error.retryable)) throw error;
         onError?.(error);
-        await sleep(error.retryAfterMs ?? RETRY_PAUSE_MS, signal);
+        await sleep(error.retryAfterMs ?? RETRY_PAUSE_MS, left.signal);
+      } finally {
+        signal?.removeEventListener("abort", leave);
       }
     }
     return undefined;
   }
 }
 
+/** A generator queues `return` and `throw` behind a pending `next`, so they must first end its wait. */
+function interruptible<T>(start: (left: AbortController) => AsyncGenerator<T, void>): AsyncGenerator<T, void> {
+  const left = new AbortController();
+  const generator = start(left);
+  const [finish, fail] = [generator.return.bind(generator), generator.throw.bind(generator)];
+  generator.return = (value) => (left.abort(), finish(value));
+  generator.throw = (error: unknown) => (left.abort(), fail(error));
+  return generator;
+}
+
 /** `subject` is a collection, or `partitions/ID`. */
 export async function watch<T>(core: Core, subject: string, options: WatchOptions = {}) {
-  const { from, pageSize, images, slice, signal, timeoutMs = core.transport.timeoutMs } = options;
+  const { from, pageSize, images, slice, timeoutMs = core.transport.timeoutMs } = options;
   const fixed = { from, pageSize, images, slice: slice?.join("/") };
-  const poll = (pageToken: string | undefined, waitMs = WAIT_MS) =>
+  const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = WAIT_MS) =>
     // With several routers, an attempt gets half of the deadline.
     send(readCall(core, `watch ${subject}`, { signal, timeoutMs: timeoutMs + 2 * waitMs }), {
       method: "GET",
@@ -154,5 +180,5 @@ export async function watch<T>(core: Core, subject: string, options: WatchOption
       },
     });
   // A request without a token must not wait, because its retry would start at a later "now".
-  return new Watch(await poll(options.token, 0), poll, options);
+  return new Watch(await poll(options.token, options.signal, 0), poll, options);
 }

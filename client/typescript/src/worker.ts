@@ -6,6 +6,8 @@ import type { Delivery, Subscription } from "./subscription.js";
 import { RETRY_PAUSE_MS, WAIT_MS } from "./watch.js";
 
 export const EVENTS_MAX = 1000;
+/** A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt. */
+const STOPPABLE_WAIT_MS = 1000;
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 30_000;
 
@@ -21,7 +23,7 @@ export interface WorkerOptions<T> {
   concurrency?: number;
   /** How long the jobs of a dead worker wait for another. Default: 30,000. */
   leaseMs?: number;
-  /** Stops the worker. */
+  /** Stops the worker, once its pull in flight and its jobs have finished. */
   signal?: AbortSignal | undefined;
   /** Hears what handlers throw, and of errors that the worker gets over. Default: `console.error`. */
   onError?: (error: unknown, job?: Job<T>) => void;
@@ -158,13 +160,14 @@ export async function runWorker<T>(
     throw invalid("concurrency must be a whole number above 0");
   }
   const worker = new Worker(subscription, handler, checkTimeout(leaseMs), onError);
+  const waitMs = signal ? STOPPABLE_WAIT_MS : WAIT_MS;
   // An extension that waits for an unavailable shard does not delay the next one.
   const timer = setInterval(() => void worker.extend(), leaseMs / 3);
   try {
     while (!signal?.aborted) {
       const max = Math.min(concurrency - worker.busy, EVENTS_MAX);
       try {
-        worker.start(await subscription.pull({ max, leaseMs, waitMs: WAIT_MS, signal }));
+        worker.start(await subscription.pull({ max, leaseMs, waitMs }));
       } catch (error) {
         if (signal?.aborted) break;
         if (!(error instanceof BoroughError && error.retryable)) throw error;

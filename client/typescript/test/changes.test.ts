@@ -1,10 +1,11 @@
 /** Watches and workers. */
 
 import assert from "node:assert/strict";
+import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import type { Change, Job } from "borough-client";
 import { startCluster } from "borough-client/testing";
-import { fails, faulty, lostReply, pass, refusal, rewritten, schema, until } from "./faults.js";
+import { fails, faulty, lostReply, noReply, pass, refusal, rewritten, schema, until, type Fault } from "./faults.js";
 
 const cluster = await startCluster({ schema });
 after(() => cluster.stop());
@@ -52,6 +53,27 @@ test("a watch can start with the documents, follow one id, and be stopped", asyn
   await fails(db.collection("docs").watch(), "changes-not-recorded");
 });
 
+test("a watch ends with its consumer, and can be read again", async () => {
+  let polls: AbortSignal[] | undefined = undefined;
+  const options = { timeoutMs: 600_000 };
+  const silent = faulty(cluster.url, ({ signal }) => (polls?.push(signal) ? noReply : pass), options);
+  const watch = await silent.collection("posts").watch();
+  for (const error of [undefined, new Error("the reader has left")]) {
+    for (const source of [watch, watch.batches()]) {
+      const sent: AbortSignal[] = (polls = []);
+      const stream = Readable.from(source).on("error", () => undefined);
+      stream.resume();
+      await until(() => sent.length > 0);
+      stream.destroy(error);
+      await until(() => stream.closed);
+      assert.ok(sent.length === 1 && sent[0]?.aborted);
+    }
+  }
+  polls = undefined;
+  await posts.put(["d", "1"], {});
+  assert.equal((await take(watch, 1))[0]?.id, "d");
+});
+
 test("leases are released, extended and acknowledged", async () => {
   const pull = async () => {
     for (;;) for (const delivery of await work.pull({ waitMs: 1000, leaseMs: 600_000 })) return delivery;
@@ -93,6 +115,21 @@ test("a worker keeps the order of each id, retries failures and bounds its concu
   await worker;
   assert.deepEqual([...done.values()], Array(5).fill([0, 1, 2]));
   assert.ok(most <= 3 && errors.length >= 5, `${most} at once, ${errors.length} errors`);
+  assert.match(await cluster.run("subscription", "show", "work"), /"events":0/);
+});
+
+test("a worker that is stopped finishes the jobs of its pull in flight", async () => {
+  const [stop, seen] = [new AbortController(), [] as unknown[]];
+  const stopping: Fault = async (forward, { signal }) => {
+    const response = await forward();
+    if ((await response.clone().text()).includes("ackId")) stop.abort();
+    signal.throwIfAborted();
+    return response;
+  };
+  await jobs.put("last", { n: 1 });
+  const worker = faulty(cluster.url, () => stopping).subscription("work");
+  await worker.run((job) => seen.push([job.id, job.attempt]), { signal: stop.signal, leaseMs: 600_000 });
+  assert.deepEqual(seen, [["last", 1]]);
   assert.match(await cluster.run("subscription", "show", "work"), /"events":0/);
 });
 

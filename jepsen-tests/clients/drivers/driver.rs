@@ -72,6 +72,8 @@ struct Call {
     count: usize,
     subscription: String,
     lease_ms: u64,
+    /// Before a handler counts its job, and so before it can stop the worker.
+    pause_ms: u64,
     handle_ms: u64,
     failures: u32,
 }
@@ -323,6 +325,7 @@ async fn work(client: &Client, call: &Call) -> Result<Value> {
     let (started, handled, stop) = (RefCell::new(HashSet::new()), RefCell::new(Vec::new()), Notify::new());
     let (started, handled, stop) = (&started, &handled, &stop);
     let handler = move |job: borough_client::Job| async move {
+        tokio::time::sleep(Duration::from_millis(call.pause_ms)).await;
         let succeeds = job.attempt > call.failures;
         let is_new = succeeds && started.borrow_mut().insert(job.id.clone());
         if is_new && started.borrow().len() == call.count {

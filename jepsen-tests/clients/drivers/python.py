@@ -151,10 +151,12 @@ async def work(client: Client, call: Call) -> list[Any]:
             raise RuntimeError("this attempt is meant to fail")
 
     def handle(job: borough.Job[Any]) -> None:
+        time.sleep(call.get("pause_ms", 0) / 1000)
         time.sleep(begin(job))
         end(job)
 
     async def handle_async(job: borough.Job[Any]) -> None:
+        await asyncio.sleep(call.get("pause_ms", 0) / 1000)
         await asyncio.sleep(begin(job))
         end(job)
 

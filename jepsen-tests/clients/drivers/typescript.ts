@@ -44,6 +44,7 @@ interface Call {
   count: number;
   subscription: string;
   lease_ms: number;
+  pause_ms?: number;
   handle_ms?: number;
   failures?: number;
 }
@@ -175,6 +176,7 @@ async function work(client: borough.Borough, call: Call): Promise<unknown> {
   const [started, stop] = [new Set<string>(), new AbortController()];
   const handled: { id: string; attempt: number }[] = [];
   async function handle({ id, attempt }: borough.Job<Data>): Promise<void> {
+    await sleep(call.pause_ms ?? 0);
     const succeeds = attempt > (call.failures ?? 0);
     if (succeeds && started.add(id).size === call.count) stop.abort();
     await sleep(call.handle_ms ?? 0);

@@ -64,6 +64,17 @@
       expect: {ok: [{id: a, attempt: 1}]}
     - &done {responses: {/admin/v1/subscriptions/$jobs: {backlog: {events: 0}}}}
 
+- name: a worker that is stopped finishes the jobs of its pull in flight
+  schema: *queue
+  steps:
+    - store: {$jobs: [{id: a}]}
+    # The second pull leases b, and its response is held until a's handler has stopped the worker.
+    - call: {op: work, subscription: $jobs, count: 1, lease_ms: 600000, pause_ms: 1500}
+      faults_to: ":pull"
+      faults: [pass, {first: [{store: {$jobs: [{id: b}]}}], then: [{wait_ms: 2500}]}]
+      expect: {ok: [{id: a, attempt: 1}, {id: b, attempt: 1}]}
+    - *done
+
 - name: a job that fails runs again
   schema: *queue
   steps:

@@ -11,6 +11,12 @@
     - {call: {op: batch_get, collection: docs, ids: [$a]}, expect: {ok: [{document: *document}]}}
     - {call: {op: query, collection: docs, where: [[tag, "=", $], [n, "=", <n>]]}, expect: {ok: [*document]}}
 
+- name: a float survives a read and a write
+  steps:
+    - store: {docs: [{id: $a, x: &floats [0.9452706955539223, 0.9925434121760651]}]}
+    - {call: {op: modify, collection: docs, id: $a, field: visits}, expect: {ok: {}}}
+    - stored: {docs: {$a: {x: *floats, visits: 1}}}
+
 - name: a dot or an empty key reaches no other resource
   each: {key: [".", "..", ""]}
   steps:

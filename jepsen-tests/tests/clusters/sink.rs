@@ -129,8 +129,14 @@ async fn retry_after_costs_no_attempt_and_410_stops_only_its_own_sink() -> Resul
         format!("[[webhook]]\nsubscription = '{name}'\nurl = '{url}/MARKER'\nsecret-file = 'secret'\n")
     });
     // A lease that ends on a slow machine would cost the only attempt.
-    let mut sinks = worker_with_lease(&cluster, "sinks", "10m", &(out + &old))?;
+    let mut stopped = worker_with_lease(&cluster, "stopped", "10m", &out)?;
     http.put("/v1/users/1", &json!({"round": 0})).expect(201).await?;
+    // Nor does a stop during the pause cost it.
+    logged(&stopped, "pausing, as the receiver asks").await?;
+    ensure!(stopped.terminate(STOP_LIMIT).await?.success());
+    busy.log().deferred.clear();
+
+    let mut sinks = worker_with_lease(&cluster, "sinks", "10m", &(out + &old))?;
     logged(&sinks, "stopping the sink: the receiver answered 410").await?;
     for next in [503, 204] {
         let before = busy.log().deferred.len();

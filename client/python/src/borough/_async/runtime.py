@@ -19,6 +19,7 @@ from .connection import Connection, HttpxConnection, SocketConnection
 T = TypeVar("T")
 Deferred: TypeAlias = Awaitable[T] | T
 Event = asyncio.Event
+Interrupted = asyncio.CancelledError
 sleep = asyncio.sleep
 
 
@@ -35,6 +36,18 @@ async def wait(event: Event, seconds: float) -> bool:
     with anyio.move_on_after(seconds):
         await event.wait()
     return event.is_set()
+
+
+async def uninterrupted(function: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+    """Lets `function` finish before a cancellation is raised. A second cancellation ends it."""
+    task = asyncio.ensure_future(function(*arguments))
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        # A cancelled scope of anyio would cancel every later `await` too.
+        with anyio.CancelScope(shield=True):
+            await asyncio.gather(task, return_exceptions=True)
+        raise
 
 
 class Tasks:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
@@ -12,7 +13,7 @@ from .._errors import BoroughError, InvalidRequest, RetryAfter, from_problem
 from .._json import Codec, encoded, expect, join
 from .._results import Job, change_fields
 from .._wire import EVENTS_MAX, Duration, duration_text, seconds
-from .runtime import Deferred, Event, Tasks, resolve, wait
+from .runtime import Deferred, Event, Interrupted, Tasks, resolve, uninterrupted, wait
 from .sender import Sender
 
 T = TypeVar("T")
@@ -21,6 +22,7 @@ R = TypeVar("R")
 # A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt.
 _PULL_SECONDS = 1
 _DELAY_SECONDS_MAX = 12 * 3600
+_UNSTARTED_FORMAT = 4
 
 
 class AsyncSubscription(Generic[T]):
@@ -43,6 +45,9 @@ class AsyncSubscription(Generic[T]):
         Returning acknowledges a job. An exception has it delivered again after a backoff, or after the delay of a
         `RetryAfter`. Leases are extended meanwhile. Once `stop` is set, it finishes the jobs that it has pulled and
         returns. It keeps trying through outages, and raises errors that retrying cannot fix.
+
+        Ctrl-C stops a synchronous worker in the same way. Cancelling an asyncio worker cancels its handlers, which
+        counts as their failed attempt, and gives back the other jobs as unstarted.
         """
         if not 1 <= concurrency <= EVENTS_MAX:
             raise InvalidRequest(f"`concurrency` must be from 1 to {EVENTS_MAX}")
@@ -90,6 +95,17 @@ class AsyncSubscription(Generic[T]):
         pause = duration_text(delay)
         return await self._change_leases("extendLease", jobs, timeout, lease="0s", delay=pause, unstarted=unstarted)
 
+    async def _spare(self, jobs: Sequence[Job[T]]) -> None:
+        """Asks for the data format first, because raising it would end the operator's chance to roll back."""
+        request: Request[int] = Request(
+            "whoami", "GET", "/admin/v1/whoami", lambda reply: reply.json().get("dataFormat", 0), background=True
+        )
+        try:
+            data_format = await self._sender.send(request, None)
+        except BoroughError:
+            data_format = 0
+        await self.release(jobs, unstarted=data_format >= _UNSTARTED_FORMAT)
+
     async def _change_leases(
         self,
         method: str,
@@ -128,6 +144,8 @@ class _Worker(Generic[T]):
     ) -> None:
         self._subscription, self._handler, self._lease = subscription, handler, lease
         self._leases: dict[str, _Lease[T]] = {}
+        self._pulled: deque[list[Job[T]]] = deque()
+        """The jobs of each id that no handler has taken yet."""
         self._freed, self._done = Event(), Event()
 
     async def run(self, concurrency: int, stop: Event) -> None:
@@ -138,14 +156,20 @@ class _Worker(Generic[T]):
                     while not stop.is_set():
                         self._freed.clear()
                         if free := concurrency - len(self._leases):
-                            for jobs in await self._pull(free, stop):
-                                handlers.spawn(self._run_in_order, jobs)
+                            try:
+                                await uninterrupted(self._pull, free, stop)
+                            finally:
+                                # After an interruption, threads still run these, while tasks never start.
+                                for _ in range(len(self._pulled)):
+                                    handlers.spawn(self._run_in_order)
                         else:
                             await wait(self._freed, _PULL_SECONDS)
             finally:
                 self._done.set()
+                if self._pulled:
+                    await uninterrupted(self._spare_pulled)
 
-    async def _pull(self, most: int, stop: Event) -> Iterable[list[Job[T]]]:
+    async def _pull(self, most: int, stop: Event) -> None:
         try:
             jobs = await self._subscription.pull(most, lease=self._lease, wait=_PULL_SECONDS)
         except BoroughError as error:
@@ -153,12 +177,18 @@ class _Worker(Generic[T]):
                 raise
             log.warning("%s; retrying", error)
             await wait(stop, error.retry_after or 0.25)
-            return []
+            return
         by_id: dict[str, list[Job[T]]] = {}
         for job in jobs:
             self._leases[job.ack_id] = _Lease(job, time.monotonic() + self._lease)
             by_id.setdefault(job.id, []).append(job)
-        return by_id.values()
+        self._pulled.extend(by_id.values())
+
+    def _take(self) -> list[Job[T]]:
+        try:
+            return self._pulled.popleft()
+        except IndexError:
+            return []
 
     def _holds(self, job: Job[T]) -> bool:
         return self._leases[job.ack_id].until > time.monotonic()
@@ -168,14 +198,16 @@ class _Worker(Generic[T]):
             self._leases.pop(job.ack_id, None)
         self._freed.set()
 
-    async def _run_in_order(self, jobs: list[Job[T]]) -> None:
+    async def _run_in_order(self) -> None:
         """Stops at the first job that fails or has lost its lease, and gives it back with those after it."""
+        jobs, position, handled, delay = self._take(), 0, False, None
         try:
             for position, job in enumerate(jobs):
-                delay = None
+                handled = False
                 try:
                     if self._holds(job):
                         await resolve(self._handler(job))
+                        handled = True
                         if await self._acknowledge(job):
                             self._forget([job])
                             continue
@@ -185,8 +217,28 @@ class _Worker(Generic[T]):
                     log.exception("job %r of %s failed in attempt %d", job.id, self._subscription.name, job.attempt)
                 await self._give_back(jobs[position:], delay)
                 return
+        except Interrupted:
+            await uninterrupted(self._wind_up, jobs[position:], handled, delay)
+            raise
         finally:
             self._forget(jobs)
+
+    async def _wind_up(self, jobs: list[Job[T]], handled: bool, delay: Duration | None) -> None:
+        """Ends the leases of an id whose first job was interrupted, perhaps after its handler had returned."""
+        if handled and await self._acknowledge(jobs[0]):
+            await self._spare(jobs[1:])
+        else:
+            await self._give_back(jobs, delay)
+
+    async def _spare_pulled(self) -> None:
+        await self._spare([job for jobs in iter(self._take, []) for job in jobs])
+
+    async def _spare(self, jobs: Sequence[Job[T]]) -> None:
+        try:
+            if jobs:
+                await self._subscription._spare(jobs)
+        except BoroughError as error:
+            log.warning("%s; the jobs return when their leases end", error)
 
     async def _acknowledge(self, job: Job[T]) -> bool:
         """Returns whether the id's next job may run."""

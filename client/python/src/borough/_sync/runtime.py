@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import inspect
 import os
 import ssl
@@ -19,6 +20,7 @@ from .connection import Connection, HttpxConnection, SocketConnection
 T = TypeVar("T")
 Deferred = Annotated[T, "the result of a callback"]
 Event = threading.Event
+Interrupted = (KeyboardInterrupt, SystemExit)
 sleep = time.sleep
 
 
@@ -32,6 +34,17 @@ def resolve(value: T, deadline: float | None = None) -> T:
 
 def wait(event: Event, seconds: float) -> bool:
     return event.wait(seconds)
+
+
+def uninterrupted(function: Callable[..., None], *arguments: Any) -> None:
+    """Lets `function` finish before a signal's exception is raised, which happens only in the main thread."""
+    if threading.current_thread() is not threading.main_thread():
+        function(*arguments)
+        return
+    with ThreadPoolExecutor(1, "borough-worker") as thread:
+        # An executor that is interrupted while it starts its thread would not wait for it.
+        thread.submit(lambda: None).result()
+        thread.submit(contextvars.copy_context().run, function, *arguments).result()
 
 
 class Tasks:
