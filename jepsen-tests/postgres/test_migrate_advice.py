@@ -12,12 +12,14 @@ from servers import PASSWORD, Borough, Database, Postgres
 def test_the_plan_names_values_that_the_way_back_would_alter(migration: Migration) -> None:
     plan = migration.plan("""CREATE EXTENSION hstore;
         CREATE TABLE t (id int PRIMARY KEY, nullable jsonb, nested jsonb[], ragged jsonb[], bounds int[],
-                        required jsonb NOT NULL DEFAULT 'null', plain int[] DEFAULT '{1}', h hstore DEFAULT 'a=>b');
+                        required jsonb NOT NULL DEFAULT 'null', plain int[] DEFAULT '{1}', h hstore DEFAULT 'a=>b',
+                        maps hstore[] DEFAULT '{a=>b}');
         INSERT INTO t (id) SELECT generate_series(1, 9);
         UPDATE t SET nullable = 'null' WHERE id = 1; UPDATE t SET nested = '{[1],[2]}' WHERE id = 4;
-        UPDATE t SET ragged = '{[1],"[2,3]"}' WHERE id = 6; UPDATE t SET bounds = '[0:1]={5,6}' WHERE id = 9""")
+        UPDATE t SET ragged = '{[1],"[2,3]"}' WHERE id = 6; UPDATE t SET bounds = '[0:1]={5,6}' WHERE id = 9;
+        UPDATE t SET maps = '[0:0]={a=>b}' WHERE id = 2""")
     found = re.findall(r'column (\w+): its value does not survive .* such as "(\d)"', plan)
-    assert found == [("nullable", "1"), ("nested", "4"), ("ragged", "6"), ("bounds", "9")]
+    assert found == [("nullable", "1"), ("nested", "4"), ("ragged", "6"), ("bounds", "9"), ("maps", "2")]
 
 
 def test_the_rights_of_the_sink_are_needed_before_the_switch(migration: Migration, database: Database) -> None:
@@ -25,7 +27,11 @@ def test_the_rights_of_the_sink_are_needed_before_the_switch(migration: Migratio
     right = "SET ON PARAMETER session_replication_role"
     plan = migration.plan(f"""{ITEMS} CREATE ROLE {role} LOGIN REPLICATION PASSWORD '{PASSWORD}';
         ALTER TABLE items OWNER TO {role}; GRANT CREATE ON DATABASE {role} TO {role}""", user=role)
+    assert "Warning: without guard-schema" in plan
     migration.edit("way-back = true", "way-back = false")
+    migration.edit("\nguard-schema = false", "\nguard-schema = true")
+    assert "the role cannot create event triggers" in migration.refused("run")
+    migration.edit("\nguard-schema = true", "\nguard-schema = false")
     migration.follow().kill()
     migration.edit("\nway-back = false", "\nway-back = true")
     for message in [plan, migration.refused("status"), migration.refused("cutover")]:

@@ -23,10 +23,16 @@ def test_the_fence_stops_every_write_and_no_read(migration: Migration, database:
         migration.switch()
         session.execute("CREATE TABLE later PARTITION OF parts DEFAULT")
         for write in ["UPDATE items SET n = 1", "DELETE FROM parts", "INSERT INTO low VALUES (0)", "TRUNCATE high",
-                      "INSERT INTO later VALUES (100)"]:
+                      "INSERT INTO later VALUES (100)", "TRUNCATE later", "DROP TABLE later", "ALTER TABLE items DROP n",
+                      "ALTER TABLE items ALTER n TYPE bigint", "ALTER TABLE items DISABLE TRIGGER ALL",
+                      "ALTER TABLE parts DETACH PARTITION low",
+                      """CREATE TABLE filled (LIKE parts); INSERT INTO filled VALUES (-1);
+                         ALTER TABLE parts ATTACH PARTITION filled FOR VALUES FROM (-9) TO (0)"""]:
             with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="moved to Borough"):
                 session.execute(write)
-        session.execute("DROP TABLE later")
+        session.execute("ALTER TABLE items ADD more int; CREATE INDEX ON items (more)")
+        session.execute("SET borough.sink = on; ALTER TABLE items DROP more; ALTER TABLE parts DETACH PARTITION later")
+        session.execute("RESET borough.sink; INSERT INTO later VALUES (100); DROP TABLE later")
     assert worker.wait() == 0
     assert database.sql("TABLE pg_replication_slots") == []
     borough.run("subscription", "delete", "shop.items")
@@ -34,7 +40,15 @@ def test_the_fence_stops_every_write_and_no_read(migration: Migration, database:
     for repeated in ["cutover", "run", "status"]:
         migration.run(repeated)
     assert "--go-back" in migration.refused("abort")
-    assert 'differs from its collection at "1"' in migration.refused("abort", "--go-back")
+    message = migration.refused("abort", "--go-back")
+    assert 'differs from its collection at "1"' in message
+    assert "the tables refuse writes" in message
+    assert "`borough migrate abort --force`" in message
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        abort = migration.start("abort", "--force", "--router", f"http://127.0.0.1:{silent.getsockname()[1]}")
+        abort.wait_for("removed the migration")
+        abort.kill()
+    assert "the tables accept writes again since the switch" in migration.refused("cutover")
     migration.run("abort", "--force")
     assert migration.footprint() == before
 
@@ -68,12 +82,55 @@ def test_a_frozen_cutover_cannot_undo_a_later_one(migration: Migration, database
         frozen = migration.start("cutover", "--pause-seconds", "600")
         wait_until(lambda: database.sql("SELECT 1 FROM pg_locks WHERE NOT granted"), frozen.output)
         frozen.pause()
+        assert "`borough migrate abort --force`" in frozen.output()
+        assert "the tables refuse writes" in migration.status()
         database.sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_locks WHERE locktype = 'advisory'")
     migration.switch()
     frozen.child.send_signal(signal.SIGCONT)
     assert frozen.wait() == 1
+    assert "the tables may refuse writes" in frozen.output()
     with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
         database.sql("DELETE FROM items")
+
+
+def test_a_second_cutover_fences_only_its_own_tables(migration: Migration, database: Database) -> None:
+    migration.follow(ITEMS + PARTITIONED).kill()
+    assert "refuse writes" not in migration.refused("cutover", "--pause-seconds", "0")
+    migration.file.write_text(migration.file.read_text().split("[collections.parts]")[0])
+    # This leaves a millisecond for the locks, which is enough if nobody holds one.
+    database.sql(f"ALTER DATABASE {database.name} SET deadlock_timeout = 1")
+    migration.switch()
+    database.sql("DELETE FROM parts; TRUNCATE low")
+
+
+def test_going_back_sets_sequences_and_names_broken_constraints(
+    migration: Migration, database: Database, borough: Borough
+) -> None:
+    plan = migration.plan("""CREATE SEQUENCE invoices INCREMENT 10; CREATE SEQUENCE stays; CREATE SEQUENCE few MAXVALUE 9;
+        CREATE TABLE authors (id int PRIMARY KEY DEFAULT nextval('few'), tags int[] UNIQUE DEFERRABLE);
+        CREATE TABLE books (id int PRIMARY KEY, author int REFERENCES authors ON DELETE CASCADE,
+                            editor int REFERENCES authors);
+        CREATE TABLE orders (id int PRIMARY KEY, author int REFERENCES authors);
+        INSERT INTO authors VALUES (1, '{1}'), (5, '{5}'), (100, NULL); INSERT INTO books VALUES (1, 1, 5), (2, 5, NULL);
+        INSERT INTO orders VALUES (1, 1); SELECT nextval('invoices')""")
+    assert "Not carried over: increment 10 of sequence public.invoices" in plan
+    migration.file.write_text(plan.split("[collections.orders]")[0])
+    migration.edit('"public.stays",', "")
+    migration.follow()
+    cutover = migration.run("cutover")
+    assert re.findall(r"the sequence (\S+) is not in the plan", cutover.stderr) == ["public.stays"]
+    counters = {counter["id"]: counter["value"] for counter in borough.documents("shop-sequences")}
+    assert counters == {"public.few": 0, "public.invoices": 1}
+    borough.api("PUT", "/v1/shop-sequences/public.invoices", {"value": 21})
+    borough.api("DELETE", "/v1/authors/1")
+    borough.api("PATCH", "/v1/authors/100", {"tags": [5]})
+    sinks = borough.directory / "sinks.toml"
+    sinks.write_text(cutover.stdout)
+    borough.start("sink", "run", "--config", sinks)
+    message = migration.run("abort", "--go-back").stderr
+    assert sorted(re.findall(r"(\w+) of \S+ no longer holds for (\d+) of its rows, such as \((.*)\)", message)) == [
+        ("authors_tags_key", "2", "{5}"), ("books_author_fkey", "1", "1"), ("orders_author_fkey", "1", "1")]
+    assert database.sql("SELECT nextval('invoices'), nextval('few')") == [(31, 6)]
 
 
 def test_a_way_back_without_a_sink_is_reported(migration: Migration, borough: Borough) -> None:

@@ -76,11 +76,45 @@ def test_a_new_replica_identity_is_protected_too(migration: Migration, database:
 def test_a_table_whose_replica_identity_is_turned_off_accepts_updates_again(
     migration: Migration, database: Database
 ) -> None:
-    worker = migration.follow(ITEMS)
+    migration.plan(ITEMS)
+    migration.edit("guard-schema = true", "guard-schema = false")
+    worker = migration.follow()
+    assert database.sql("TABLE pg_event_trigger") == []
     database.sql("ALTER TABLE items REPLICA IDENTITY NOTHING")
     worker.wait_for("no replica identity")
     database.sql("UPDATE items SET n = 0; ALTER TABLE items REPLICA IDENTITY DEFAULT")
     migration.switch()
+
+
+def test_a_replica_identity_can_change_while_no_worker_runs(migration: Migration, database: Database) -> None:
+    migration.follow(f"{ITEMS} {PARTITIONED} ALTER TABLE items ALTER n SET NOT NULL, ADD UNIQUE (n)").kill()
+    # The slot then lacks the old key.
+    database.sql("""ALTER TABLE items REPLICA IDENTITY USING INDEX items_n_key; UPDATE items SET id = 99 WHERE id = 1;
+        ALTER TABLE items REPLICA IDENTITY DEFAULT""")
+    worker = migration.follow()
+    migration.converge()
+    worker.kill()
+    database.sql("""ALTER TABLE low REPLICA IDENTITY NOTHING; UPDATE parts SET n = 0;
+        ALTER TABLE low REPLICA IDENTITY DEFAULT""")
+    migration.switch()
+
+
+def test_indexes_follow_the_plan_after_a_constraint_is_dropped(
+    migration: Migration, database: Database, borough: Borough
+) -> None:
+    worker = migration.follow(ITEMS + "CREATE INDEX by_n ON items (n)")
+    borough.api("PUT", "/admin/v1/collections/items/indexes/own", {"fields": [{"field": "other"}]})
+    database.sql("ALTER TABLE items DROP CONSTRAINT items_name_key; UPDATE items SET name = 'item 1' WHERE id = 2")
+    migration.wait_for_status('row "2"')
+    assert "index items_name_key of items is unique, but public.items has no such constraint" in migration.status()
+    worker.kill()
+    migration.edit(", unique = true", "")
+    migration.edit("indexes.by_n", "# indexes.by_n")
+    assert "differs from the plan" in migration.refused("cutover")
+    migration.follow()
+    migration.switch()
+    indexes = borough.api("GET", "/admin/v1/collections/items/indexes")["items"]
+    assert {index["name"]: index["unique"] for index in indexes} == {"own": False, "items_name_key": False}
 
 
 @pytest.mark.slow

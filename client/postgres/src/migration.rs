@@ -4,7 +4,9 @@
 //! they share one conversion.
 
 mod catalog;
+pub mod constraints;
 pub mod fence;
+pub mod guard;
 mod omissions;
 mod pgoutput;
 pub mod plan;

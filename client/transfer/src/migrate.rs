@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use borough_client::Client;
 use borough_postgres::connection::Database;
+use borough_postgres::migration::fence;
 pub use borough_postgres::migration::plan::Plan;
 use borough_postgres::migration::propose::propose;
 use borough_postgres::migration::source::{Lock, Source};
 use indicatif::ProgressBar;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::Target;
 use crate::import::REQUEST_DEADLINE;
@@ -39,6 +40,10 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 const STEP_BACK_MAX: Duration = Duration::from_secs(5);
 /// Requests in flight.
 const CONCURRENCY: usize = 32;
+/// Tables whose round trips overlap. Each can hold a page of rows in memory.
+const TABLES_AT_ONCE: usize = 8;
+/// After a failure, the database may not answer at all.
+const FENCE_CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// Prints a [`Plan`] for the database at `from`, after testing `rows` rows of each table.
 ///
@@ -90,6 +95,22 @@ impl Migration {
             sleep(POLL_EVERY).await;
         }
         Ok((source, guard))
+    }
+
+    /// Tells the way out if the step has failed, unless the tables are known to accept writes.
+    async fn conclude(&self, idle: &Source, step: Result<()>) -> Result<()> {
+        let Err(error) = step else { return Ok(()) };
+        let refuse = match timeout(FENCE_CHECK_MAX, fence::is_raised(idle)).await {
+            Ok(Ok(false)) => return Err(error),
+            Ok(Ok(true)) => "refuse",
+            Ok(Err(_)) | Err(_) => "may refuse",
+        };
+        self.note(&format!(
+            "warning: the tables {refuse} writes. Correct the error below, and repeat the command. Or run \
+             `borough migrate abort --force`, which lets them accept writes at once, but without the changes that only \
+             Borough has"
+        ));
+        Err(error)
     }
 
     async fn way_back_problems(&self, source: &Source) -> Result<Vec<String>> {

@@ -12,7 +12,9 @@ SELECT (SELECT json_build_object(
     FROM pg_attribute a, LATERAL (
       WITH RECURSIVE types AS (
         SELECT oid, typbasetype, typcategory FROM pg_type WHERE oid = a.atttypid
-        UNION ALL SELECT t.oid, t.typbasetype, t.typcategory FROM types JOIN pg_type t ON t.oid = types.typbasetype)
+        -- As a join, this would scan all types for each column.
+        UNION ALL SELECT t.* FROM types, LATERAL (
+          SELECT oid, typbasetype, typcategory FROM pg_type WHERE oid = types.typbasetype OFFSET 0) t)
       SELECT * FROM types WHERE typbasetype = 0) base
     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
   'indexes', ARRAY(
@@ -56,7 +58,7 @@ SELECT (SELECT json_build_object(
   'types', CASE WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND atttypid >= 16384) THEN hashtextextended(concat(
     ARRAY(SELECT enumlabel FROM pg_enum ORDER BY oid),
     ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = ANY (ARRAY(
-      SELECT oid FROM pg_class WHERE relkind = 'c'
+      SELECT unnest(ARRAY(SELECT oid FROM pg_class WHERE relkind = 'c' AND relpersistence <> 't'))
       UNION SELECT t.typrelid FROM pg_attribute JOIN pg_type used ON used.oid = atttypid
         JOIN pg_type t ON t.oid IN (used.oid, used.typelem) WHERE attrelid = c.oid
     )) ORDER BY attrelid, attnum)), 0) END

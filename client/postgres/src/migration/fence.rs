@@ -3,9 +3,9 @@
 use anyhow::{Result, bail};
 use tokio_postgres::error::SqlState;
 
-use super::catalog::shapes;
 use super::source::Source;
-use crate::sql::TableName;
+use super::table::list;
+use crate::sql::{TableName, quote_literal};
 
 /// The application queues behind a waiting lock. Giving up before `deadlock_timeout` also keeps it from being chosen
 /// as the victim of a deadlock with us.
@@ -16,6 +16,9 @@ const BUDGET_MS: &str =
 const REFUSE: &str = "IF pg_catalog.current_setting('borough.sink', true) IS DISTINCT FROM 'on'
     AND NOT (TG_LEVEL = 'STATEMENT' AND TG_OP IN ('UPDATE', 'DELETE') AND pg_catalog.pg_trigger_depth() > 1) THEN
     RAISE 'table % has moved to Borough', TG_TABLE_NAME USING ERRCODE = 'read_only_sql_transaction'; END IF;";
+/// Finds the function, unless it lets writes through.
+pub(super) const RAISED: &str = "SELECT p.oid FROM pg_proc p JOIN pg_namespace s ON s.oid = pronamespace
+    WHERE nspname = '{object}' AND proname = 'fence' AND prosrc LIKE '%RAISE%'";
 const REMOVE_ATTEMPTS: usize = 10;
 
 pub async fn exists(source: &Source) -> Result<bool> {
@@ -26,52 +29,30 @@ pub async fn exists(source: &Source) -> Result<bool> {
         .is_some())
 }
 
+/// Whether the tables refuse writes.
+pub async fn is_raised(source: &Source) -> Result<bool> {
+    Ok(source.client.query_opt(&RAISED.replace("{object}", &source.object), &[]).await?.is_some())
+}
+
 /// Fences all tables, or none if one is busy. That one is returned and moved to the front, so that the next attempt takes the locks
 /// in the same order as the application.
 pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Option<TableName>> {
     let Source { client, object } = source;
-    // This lock lets writes through, so it can wait until PostgreSQL has cancelled an autovacuum.
-    client.batch_execute("BEGIN; SET LOCAL lock_timeout = '3s'").await?;
-    for table in &*tables {
-        if !try_to(source, &format!("LOCK {} IN SHARE UPDATE EXCLUSIVE MODE", table.quoted())).await? {
-            return Ok(Some(table.clone()));
-        }
-    }
-    let mut statements = format!(
-        "SET LOCAL statement_timeout = 0; CREATE SCHEMA IF NOT EXISTS {object}; {}",
-        function(source, REFUSE)
+    // As one message, these statements are one transaction.
+    let statements = format!(
+        "SET LOCAL statement_timeout = 0; SELECT set_config('borough.fencing', ARRAY[{}]::text[]::text, true);
+        CREATE SCHEMA IF NOT EXISTS {object}; {} {}",
+        list(tables.iter().map(|table| quote_literal(&table.quoted()))),
+        function(source, REFUSE),
+        include_str!("fence.sql").replace("{budget_ms}", BUDGET_MS).replace("{object}", object)
     );
-    // A statement on a partition does not fire its parent's statement triggers.
-    for part in shapes(client, &*tables).await?.iter().flat_map(|shape| &shape.parts) {
-        statements += &format!(
-            "CREATE OR REPLACE TRIGGER {object} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {0} \
-             EXECUTE FUNCTION {object}.fence();
-             ALTER TABLE ONLY {0} ENABLE ALWAYS TRIGGER {object};",
-            part.name
-        );
-    }
-    // Only row triggers fire for a logical subscription, and are copied to new partitions.
-    for table in tables.iter().map(TableName::quoted) {
-        statements += &format!(
-            "CREATE OR REPLACE TRIGGER \"{object}-rows\" AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW \
-             EXECUTE FUNCTION {object}.fence();
-             ALTER TABLE {table} ENABLE ALWAYS TRIGGER \"{object}-rows\";"
-        );
-    }
-    let (budget_ms, started) = (budget_ms(source).await?, std::time::Instant::now());
-    for (position, table) in tables.iter().enumerate() {
-        let left_ms = budget_ms.saturating_sub(started.elapsed().as_millis()).max(1);
-        let lock = format!(
-            "SET LOCAL statement_timeout = {left_ms}; LOCK {} IN SHARE ROW EXCLUSIVE MODE",
-            table.quoted()
-        );
-        if !try_to(source, &lock).await? {
-            tables.split_at_mut(position + 1).0.rotate_right(1);
-            return Ok(tables.first().cloned());
-        }
-    }
-    client.batch_execute(&format!("{statements} COMMIT")).await?;
-    Ok(None)
+    let Err(error) = client.batch_execute(&statements).await else { return Ok(None) };
+    let cause = error.as_db_error().filter(|cause| *cause.code() == SqlState::LOCK_NOT_AVAILABLE);
+    let Some(busy) = cause.and_then(|cause| Some(TableName::new(cause.schema()?, cause.table()?))) else {
+        return Err(error.into());
+    };
+    tables.sort_by_key(|table| *table != busy);
+    Ok(Some(busy))
 }
 
 /// Lets writes through again. It waits for no lock, because it leaves the triggers in place.

@@ -14,6 +14,8 @@ pub enum Message<'a> {
     Relation {
         oid: u32,
         columns: Vec<Vec<u8>>,
+        /// The columns of the replica identity.
+        identity: Vec<Vec<u8>>,
     },
     /// The old row, the new row, or both in this order.
     Change {
@@ -34,11 +36,13 @@ pub fn decode(bytes: &[u8]) -> Option<Message<'_>> {
         b"C" => Message::Commit { end: u64::from_be_bytes(input.skip(9)?.array()?) },
         b"R" => {
             let (oid, _schema, _table) = (input.int()?, input.name()?, input.name()?);
-            let columns = (0..input.skip(1)?.short()?).map(|_| {
-                let name = input.skip(1)?.name()?;
-                input.skip(8).map(|_| name.to_vec())
-            });
-            Message::Relation { oid, columns: columns.collect::<Option<_>>()? }
+            let (mut columns, mut identity) = (Vec::new(), Vec::new());
+            for _ in 0..input.skip(1)?.short()? {
+                let ([flags], name, _kind) = (input.array()?, input.name()?, input.array::<8>()?);
+                columns.push(name.to_vec());
+                identity.extend((flags & 1 == 1).then(|| name.to_vec()));
+            }
+            Message::Relation { oid, columns, identity }
         }
         b"I" | b"U" | b"D" => {
             let (oid, mut tuples) = (input.int()?, Vec::new());
@@ -101,5 +105,15 @@ mod tests {
             Some(Message::Change { oid: 7, tuples: vec![vec![Some(b"42"), None, None]] })
         );
         assert!((0..update.len()).all(|end| decode(&update[..end]).is_none()));
+    }
+
+    #[test]
+    fn a_relation_tells_its_replica_identity() {
+        let relation = b"R\0\0\0\x07s\0t\0d\0\x02\0a\0typemode\x01b\0typemode";
+        let (a, b) = (b"a".to_vec(), b"b".to_vec());
+        assert_eq!(
+            decode(relation),
+            Some(Message::Relation { oid: 7, columns: vec![a, b.clone()], identity: vec![b] })
+        );
     }
 }

@@ -20,6 +20,12 @@ pub struct Plan {
     pub from: String,
     /// Whether the cutover creates a subscription for each collection.
     pub way_back: bool,
+    /// Whether event triggers watch schema changes.
+    #[serde(default)]
+    pub guard_schema: bool,
+    /// Sequences that get a counter although none of the tables uses them.
+    #[serde(default, rename = "sequences")]
+    pub standalone_sequences: BTreeSet<TableName>,
     #[serde(default)]
     pub collections: BTreeMap<String, Mapping>,
 }

@@ -9,6 +9,7 @@ use borough_proto::{limits, wire};
 use serde_json::value::RawValue;
 
 use super::catalog::{Index, Shape, shapes};
+use super::guard;
 use super::omissions::{Omissions, Remark};
 use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
 use super::sequences::Sequence;
@@ -47,6 +48,8 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     if is_pooled {
         proposal.warn(format!("Will fail: {}", pooler::EXPLANATION));
     }
+    proposal.add_guard(&source).await?;
+    proposal.add_sequences(&source).await?;
     source.problems().await?.iter().for_each(|problem| proposal.warn(format!("Will fail: {problem}")));
     source.warning().await?.iter().for_each(|warning| proposal.warn(format!("Warning: {warning}")));
     let (names, mut taken) = (source.tables().await?, BTreeSet::from(["partitions".to_owned()]));
@@ -92,6 +95,46 @@ impl Proposal {
 
     fn omit(&mut self, feature: &str) {
         self.comment(&format!("Not carried over: {feature}"));
+    }
+
+    async fn add_guard(&mut self, source: &Source) -> Result<()> {
+        let is_allowed = guard::is_allowed(source).await?;
+        self.comment(
+            "Watch schema changes with event triggers. Most servers allow those only to a superuser.",
+        );
+        self.text += &format!("guard-schema = {is_allowed}\n");
+        if !is_allowed {
+            self.warn(
+                "Warning: without guard-schema, a table that loses its replica identity refuses updates until `run` \
+                 notices, and the fence stops neither schema changes nor TRUNCATE of a later partition"
+                    .to_owned(),
+            );
+        }
+        self.text.push('\n');
+        Ok(())
+    }
+
+    async fn add_sequences(&mut self, source: &Source) -> Result<()> {
+        let names = Sequence::standalone(source).await?;
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.comment(
+            "No column uses these, but they get counters too. Remove those that stay in PostgreSQL.",
+        );
+        self.text += "sequences = [\n";
+        for name in &names {
+            self.text += &format!("  {},\n", toml::Value::from(name.to_string()));
+        }
+        self.text += "]\n";
+        match Sequence::load(source, [], &names).await {
+            Ok(sequences) => {
+                sequences.iter().flat_map(Sequence::features).for_each(|feature| self.omit(&feature))
+            }
+            Err(error) => self.warn(format!("Will fail: {error:#}")),
+        }
+        self.text.push('\n');
+        Ok(())
     }
 
     fn remark(&mut self, remarks: &[Remark]) {
@@ -143,7 +186,8 @@ impl Proposal {
 
     async fn test_rows(&mut self, source: &Source, table: &Table, rows_max: usize) -> Result<()> {
         table.check_rights()?;
-        Sequence::all(source, [table]).await?;
+        let sequences = Sequence::all(source, [table]).await?;
+        sequences.iter().flat_map(Sequence::features).for_each(|feature| self.omit(&feature));
         let (indexes, name) = (table.mapping.checked_indexes()?, &table.mapping.table);
         let (mut found, mut after, mut tested) = (BTreeMap::new(), None, 0);
         // The sink does not write generated columns, and has its own conversion for `hstore`.

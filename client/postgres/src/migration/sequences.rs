@@ -1,76 +1,134 @@
-//! Reads and sets the sequences that fill the tables' columns.
+//! Reads and sets the sequences that fill the tables' columns, and those that the plan lists.
 
-use anyhow::{Result, ensure};
+use std::collections::{BTreeSet, HashMap};
+
+use anyhow::{Result, bail, ensure};
 
 use super::source::Source;
 use super::table::Table;
 use crate::sql::{TableName, quote_identifier};
 
 /// A column uses a sequence if it owns it, or if its default names it.
-const USES: &str = "SELECT nspname, relname, attname, seqincrement, has_sequence_privilege(seqrelid, 'SELECT') \
-    AND has_sequence_privilege(seqrelid, 'UPDATE'),
-        quote_ident(current_user)
-    FROM (SELECT objid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass \
-        AND refclassid = classid AND refobjid = $1
-        UNION SELECT refobjid, adnum FROM pg_attrdef a JOIN pg_depend ON classid = a.tableoid AND objid = a.oid \
-            WHERE adrelid = $1
-    ) uses (seqrelid, number)
-    JOIN pg_sequence USING (seqrelid) JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace s ON s.oid = relnamespace
-    JOIN pg_attribute ON attrelid = $1 AND attnum = number";
+const USES: &str = "WITH uses (seqrelid, attrelid, attnum) AS (
+        SELECT objid, refobjid, refobjsubid FROM pg_depend
+        WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = ANY ($1)
+        UNION SELECT refobjid, adrelid, adnum FROM pg_attrdef a JOIN pg_depend ON classid = a.tableoid AND objid = a.oid
+        WHERE refclassid = 'pg_class'::regclass AND adrelid = ANY ($1))";
+const SEQUENCES: &str =
+    "pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace s ON s.oid = relnamespace";
+/// Leaves out partitions, because a sequence that only one of them uses belongs to no collection.
+const TABLES: &str =
+    "SELECT ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND NOT relispartition)";
 
-/// One column's use of a sequence.
+/// One column's use of a sequence, or a sequence that the plan lists.
 pub struct Sequence {
     pub name: TableName,
     increment: i64,
-    /// SQL for the column's furthest value.
-    furthest: String,
+    min: i64,
+    max: i64,
+    cycles: bool,
+    /// A query for the column's values, if they are integers.
+    values: Option<String>,
 }
 
 impl Sequence {
     pub async fn all(source: &Source, tables: impl IntoIterator<Item = &Table>) -> Result<Vec<Self>> {
-        let mut sequences = Vec::new();
-        for table in tables {
-            for row in source.client.query(USES, &[&table.shape.oid]).await? {
-                let name = TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1));
-                let (column, increment, allowed, role): (&str, i64, bool, &str) =
-                    (row.get(2), row.get(3), row.get(4), row.get(5));
-                ensure!(
-                    allowed,
-                    "the role cannot use a sequence. Run: GRANT SELECT, UPDATE ON {} TO {role};",
-                    name.quoted()
-                );
-                let mut furthest = "NULL".to_owned();
-                if table.shape.column(column)?.is_integer() {
-                    let extreme = if increment > 0 { "max" } else { "min" };
-                    furthest = format!(
-                        "(SELECT {extreme}({}) FROM {})",
-                        quote_identifier(column),
-                        table.mapping.table.quoted()
-                    );
-                }
-                sequences.push(Self { name, increment, furthest });
+        Self::load(source, tables, &BTreeSet::new()).await
+    }
+
+    /// Those of the tables and the `listed` ones, in one query.
+    pub async fn load(
+        source: &Source,
+        tables: impl IntoIterator<Item = &Table>,
+        listed: &BTreeSet<TableName>,
+    ) -> Result<Vec<Self>> {
+        let tables: HashMap<_, _> = tables.into_iter().map(|table| (table.shape.oid, table)).collect();
+        let oids: Vec<_> = tables.keys().copied().collect();
+        let (schemas, names): (Vec<_>, Vec<_>) = listed.iter().map(|name| (&name.schema, &name.name)).unzip();
+        let query = format!(
+            "{USES} SELECT nspname, relname, seqincrement, seqmin, seqmax, seqcycle, attrelid, attname,
+                has_sequence_privilege(seqrelid, 'SELECT') AND has_sequence_privilege(seqrelid, 'UPDATE'),
+                quote_ident(current_user)
+            FROM {SEQUENCES} LEFT JOIN (uses JOIN pg_attribute USING (attrelid, attnum)) USING (seqrelid)
+            WHERE attrelid IS NOT NULL OR (nspname, relname) IN (SELECT * FROM unnest($2::name[], $3::name[]))
+            ORDER BY 1, 2"
+        );
+        let (mut sequences, mut grants) = (Vec::new(), BTreeSet::new());
+        for row in source.client.query(&query, &[&oids, &schemas, &names]).await? {
+            let name = TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1));
+            if !row.get::<_, bool>(8) {
+                grants.insert(format!(
+                    "GRANT SELECT, UPDATE ON {} TO {};",
+                    name.quoted(),
+                    row.get::<_, &str>(9)
+                ));
             }
+            let mut values = None;
+            if let Some(table) = row.get::<_, Option<u32>>(6).and_then(|oid| tables.get(&oid))
+                && table.shape.column(row.get(7))?.is_integer()
+            {
+                let column = quote_identifier(row.get(7));
+                values = Some(format!("SELECT {column} FROM {}", table.mapping.table.quoted()));
+            }
+            let (increment, min, max, cycles) = (row.get(2), row.get(3), row.get(4), row.get(5));
+            sequences.push(Self { name, increment, min, max, cycles, values });
         }
+        if let Some(name) = listed.iter().find(|name| sequences.iter().all(|found| found.name != **name)) {
+            bail!("the sequence {name} does not exist. If it was dropped or renamed, correct the plan");
+        }
+        ensure!(
+            grants.is_empty(),
+            "the role cannot use a sequence. Run: {}",
+            Vec::from_iter(grants).join(" ")
+        );
         Ok(sequences)
+    }
+
+    /// The sequences that no table uses, so that only the application's own calls of `nextval` advance them.
+    pub async fn standalone(source: &Source) -> Result<BTreeSet<TableName>> {
+        let oids: Vec<u32> = source.client.query_one(TABLES, &[]).await?.get(0);
+        let query = format!(
+            "{USES} SELECT nspname, relname FROM {SEQUENCES}
+            WHERE relpersistence <> 't' AND seqrelid NOT IN (SELECT seqrelid FROM uses) AND NOT EXISTS (
+                SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')"
+        );
+        let rows = source.client.query(&query, &[&oids]).await?;
+        Ok(rows.iter().map(|row| TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1))).collect())
+    }
+
+    /// What the application must do itself, because a counter is only a number.
+    pub(super) fn features(&self) -> impl Iterator<Item = String> {
+        let Self { name, increment, cycles, .. } = self;
+        let step = (*increment != 1).then(|| format!("increment {increment} of sequence {name}"));
+        step.into_iter().chain(cycles.then(|| format!("cycling of sequence {name}")))
     }
 
     /// The value before the next one.
     pub async fn value(&self, source: &Source) -> Result<i64> {
-        let query = format!(
-            "SELECT last_value - CASE WHEN is_called THEN 0 ELSE $1::int8 END FROM {}",
-            self.name.quoted()
-        );
-        Ok(source.client.query_one(&query, &[&self.increment]).await?.get(0))
+        let query = format!("SELECT last_value, is_called FROM {}", self.name.quoted());
+        let row = source.client.query_one(&query, &[]).await?;
+        let (last, is_called): (i64, bool) = (row.get(0), row.get(1));
+        Ok(if is_called { last } else { last.saturating_sub(self.increment) })
     }
 
-    /// Moves it past `counter` and the column's values, and never back.
+    /// Moves it past `counter` and the column's values, as far as its bounds allow, and never back.
     pub async fn advance(&self, source: &Source, counter: Option<i64>) -> Result<()> {
-        let extreme = if self.increment > 0 { "greatest" } else { "least" };
+        let (pick, extreme) = if self.increment > 0 { ("greatest", "max") } else { ("least", "min") };
+        // It never returns a value outside its bounds, and one that cycles is meant to repeat values.
+        let furthest = match self.values.as_ref().filter(|_| !self.cycles) {
+            Some(values) => {
+                format!("(SELECT {extreme}(n) FROM ({values}) t (n) WHERE n BETWEEN low AND high)")
+            }
+            None => "NULL".to_owned(),
+        };
         let query = format!(
-            "SELECT setval($1::text::regclass, v) FROM {extreme}($2::int8, $3::int8, {}) v WHERE v <> $2",
-            self.furthest
+            "SELECT setval($1::text::regclass, least(greatest(v, low), high))
+            FROM {} s, (VALUES ($3::int8, $4::int8, $5::int8)) settings (step, low, high), {pick}($2::int8, {furthest}) v
+            WHERE step * (v::numeric - last_value + CASE WHEN is_called THEN 0 ELSE step END) > 0",
+            self.name.quoted()
         );
-        source.client.execute(&query, &[&self.name.quoted(), &self.value(source).await?, &counter]).await?;
+        let Self { name, increment, min, max, .. } = self;
+        source.client.execute(&query, &[&name.quoted(), &counter, increment, min, max]).await?;
         Ok(())
     }
 }

@@ -11,13 +11,13 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::RowStream;
 use tokio_postgres::types::{PgLsn, ToSql};
 
-use super::catalog::shapes;
 use super::pgoutput::{Message, Tuple, decode};
 use super::source::Source;
 use super::table::{Table, list};
 use crate::key::Key;
 use crate::sql::{TableName, quote_literal};
 
+pub(super) const KEYLESS: &str = include_str!("keyless.sql");
 /// PostgreSQL applies this limit only between transactions.
 const PEEK_MESSAGES: i32 = 100_000;
 const BATCH_MESSAGES: usize = 20_000;
@@ -114,19 +114,8 @@ pub async fn remove(source: &Source) -> Result<()> {
 
 /// Stops publishing the tables that have lost their replica identity, because PostgreSQL refuses their updates.
 pub async fn unpublish_keyless(Source { client, object }: &Source) -> Result<()> {
-    let query = "SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = $1";
-    for row in client.query(query, &[object]).await? {
-        let table = TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1));
-        if shapes(client, [&table])
-            .await?
-            .iter()
-            .flat_map(|shape| &shape.parts)
-            .any(|part| part.identity.is_empty() || !part.publishable)
-        {
-            client
-                .batch_execute(&format!("ALTER PUBLICATION {object} DROP TABLE ONLY {}", table.quoted()))
-                .await?;
-        }
+    for row in client.query(&KEYLESS.replace("{object}", object), &[]).await? {
+        client.batch_execute(row.get(0)).await?;
     }
     Ok(())
 }
@@ -180,6 +169,8 @@ pub struct Peek {
     messages: Pin<Box<Peekable<RowStream>>>,
     /// Where the key's columns are in the tuples of each table.
     positions: HashMap<u32, Option<Vec<usize>>>,
+    /// The table that was described last. The description of a partition follows that of its table.
+    described: u32,
     count: i32,
     last_commit: u64,
     mark: u64,
@@ -193,7 +184,7 @@ impl Peek {
         let parameters: [&dyn ToSql; 3] = [&reader.object, &PgLsn::from(mark), &PEEK_MESSAGES];
         let mut messages = Box::pin(reader.client.query_raw(query, parameters).await?.peekable());
         messages.as_mut().peek().await;
-        Ok(Self { messages, positions: HashMap::new(), count: 0, last_commit: 0, mark })
+        Ok(Self { messages, positions: HashMap::new(), described: 0, count: 0, last_commit: 0, mark })
     }
 
     /// How far the batches reach, once all have been read.
@@ -219,7 +210,15 @@ impl Peek {
             match decode(row.try_get(0)?).context("the slot sent a malformed message")? {
                 Message::Begin { xid } => xids.push(xid),
                 Message::Commit { end } => self.last_commit = end,
-                Message::Relation { oid, columns } => {
+                Message::Relation { oid, columns, identity } => {
+                    if table(oid).is_some() {
+                        self.described = oid;
+                    }
+                    // While the replica identity lacks a column of the key, an update does not tell its old key.
+                    let is_sent = |name: &String| identity.iter().any(|column| column == name.as_bytes());
+                    if table(self.described).is_some_and(|table| !table.mapping.key.iter().all(is_sent)) {
+                        changes.entry(self.described).or_default().everything = true;
+                    }
                     let position =
                         |name: &String| columns.iter().position(|column| column == name.as_bytes());
                     self.positions.insert(

@@ -1,12 +1,12 @@
 //! Reads a table's rows as documents, in short queries and bounded memory.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
 use borough_proto::document::{self, DocumentError};
-use borough_proto::http_api::FieldType;
+use borough_proto::http_api::{FieldType, IndexField};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use futures::TryStreamExt as _;
 use serde_json::value::RawValue;
@@ -16,6 +16,7 @@ use tokio_postgres::types::ToSql;
 use super::catalog::{Column, Shape, shapes};
 use super::plan::{Mapping, Plan};
 use super::source::Source;
+use crate::hstore::Hstores;
 use crate::key::Key;
 use crate::sql::quote_identifier;
 
@@ -41,6 +42,8 @@ pub struct Table {
     fields: String,
     /// Follows the size of the rows.
     page_rows: Cell<usize>,
+    /// Only the way back needs them.
+    hstores: OnceCell<Hstores>,
 }
 
 impl Table {
@@ -62,6 +65,11 @@ impl Table {
         Ok(tables)
     }
 
+    /// Changes with the definition of any table or type, and costs far less than [`Self::load`].
+    pub async fn schema_version(source: &Source) -> Result<i64> {
+        Ok(source.client.query_one(include_str!("version.sql"), &[]).await?.get(0))
+    }
+
     pub(super) fn new(collection: &str, mapping: &Mapping, shape: Shape) -> Result<Self> {
         let key: Vec<_> =
             mapping.key.iter().map(|name| shape.column(name).cloned()).collect::<Result<_>>()?;
@@ -77,6 +85,7 @@ impl Table {
             order: index.columns.clone(),
             fields: fields(mapping, &shape)?,
             page_rows: Cell::new(PAGE_ROWS_FIRST),
+            hstores: OnceCell::new(),
             key,
             shape,
         })
@@ -90,6 +99,21 @@ impl Table {
             Vec::from_iter(grants).join("; ")
         );
         Ok(())
+    }
+
+    /// The plan's unique indexes whose values the table does not keep unique.
+    pub fn stricter_indexes(&self) -> impl Iterator<Item = &str> {
+        let is_enforced = move |fields: &[IndexField]| {
+            let is_field = |name: &String| fields.iter().any(|field| field.field == self.mapping.field(name));
+            self.shape
+                .indexes
+                .iter()
+                .any(|index| index.unique && index.plain && index.columns.iter().all(is_field))
+        };
+        let indexes = self.mapping.indexes.iter();
+        indexes
+            .filter(move |(_, index)| index.unique && !is_enforced(&index.fields))
+            .map(|(name, _)| name.as_str())
     }
 
     /// Changes whenever documents can change without the slot naming their keys.
@@ -138,11 +162,25 @@ impl Table {
             self.shape.columns.iter().filter(|column| !column.generated && !self.key.contains(column));
         let row: BTreeMap<_, _> =
             columns.map(|column| (&column.name, members.get(self.mapping.field(&column.name)))).collect();
+        let Ok(row) = self.hstores(source).await?.convert_members(&serde_json::to_string(&row)?) else {
+            return Ok(false);
+        };
         let mut values = self.valid_values(source, std::slice::from_ref(key)).await?;
-        values.push(vec![serde_json::to_string(&row)?]);
+        values.push(vec![row]);
         let row = format!("json_populate_record(t.*, (${}::text[])[1]::json)", values.len());
         let clauses = format!("{} AND to_jsonb(t.*) = to_jsonb({row})", self.by_keys());
-        Ok(!self.select(source, "", &clauses, &values).await?.0.is_empty())
+        match self.select(source, "", &clauses, &values).await {
+            Err(error) if is_refusal(&error) => Ok(false),
+            found => Ok(!found?.0.is_empty()),
+        }
+    }
+
+    async fn hstores(&self, source: &Source) -> Result<&Hstores> {
+        if let Some(hstores) = self.hstores.get() {
+            return Ok(hstores);
+        }
+        let hstores = Hstores::read(&source.client, &self.mapping.table).await?;
+        Ok(self.hstores.get_or_init(|| hstores))
     }
 
     /// Those of the columns that do not survive the way to JSON and back in one of these rows, each with such a row.
@@ -188,17 +226,44 @@ impl Table {
             self.by_keys().replacen("WHERE", "WHEN", 1)
         );
         let values = self.valid_values(source, keys).await?;
-        // The classes of invalid data, violated constraints and exceeded limits.
-        let is_refusal = |state: &SqlState| matches!(state.code().get(..2), Some("22" | "23" | "54"));
-        match self.select(source, "", &clauses, &values).await {
-            Err(error)
-                if error.downcast_ref().and_then(tokio_postgres::Error::code).is_some_and(is_refusal) =>
-            {
-                source.next_transaction().await?;
-                Ok(false)
-            }
-            found => Ok(found?.0.is_empty()),
+        let hstores = self.hstores(source).await?;
+        let is_intact = if columns.iter().any(|column| hstores.has(&column.name)) {
+            self.survive_outside(source, columns, &before, &after, &values).await
+        } else {
+            self.select(source, "", &clauses, &values).await.map(|(changed, _)| changed.is_empty())
+        };
+        match is_intact {
+            Err(error) if is_refusal(&error) => source.next_transaction().await.map(|()| false),
+            is_intact => is_intact,
         }
+    }
+
+    /// The server cannot convert an `hstore` back, so such values make the trip to this process.
+    async fn survive_outside(
+        &self,
+        source: &Source,
+        columns: &[&Column],
+        before: &str,
+        after: &str,
+        values: &[Vec<String>],
+    ) -> Result<bool> {
+        let read = format!(
+            "SELECT row_to_json(s.*)::text, ROW(s.*)::text FROM {} t, LATERAL (SELECT {before}) s {}",
+            self.mapping.table.quoted(),
+            self.by_keys()
+        );
+        let (hstores, mut documents, mut texts) = (self.hstores(source).await?, Vec::new(), Vec::new());
+        let mut rows = pin!(source.client.query_raw(&read, values).await?);
+        while let Some(row) = rows.try_next().await? {
+            documents.push(hstores.convert_members(row.try_get(0)?)?);
+            texts.push(row.try_get::<_, String>(1)?);
+        }
+        let changed = format!(
+            "SELECT FROM unnest($1::text[], $2::text[]) u (document, original), json_to_record(u.document::json) r ({}) \
+             WHERE ROW({after})::text <> u.original LIMIT 1",
+            list(columns.iter().map(|found| format!("{} {}", quote_identifier(&found.name), found.kind)))
+        );
+        Ok(source.client.query_opt(&changed, &[&documents, &texts]).await?.is_none())
     }
 
     fn by_keys(&self) -> String {
@@ -273,6 +338,12 @@ impl Table {
         }
         Ok((rows, bytes < PAGE_BYTES_MAX))
     }
+}
+
+/// Whether the error is of the classes of invalid data, violated constraints and exceeded limits.
+fn is_refusal(error: &Error) -> bool {
+    let state = error.downcast_ref().and_then(tokio_postgres::Error::code);
+    state.is_some_and(|state| matches!(state.code().get(..2), Some("22" | "23" | "54")))
 }
 
 /// Whether a document can have this key.

@@ -20,6 +20,12 @@ use super::session;
 
 /// `borough.sink` opens the fence of `borough migrate cutover`.
 const SETTINGS: &str = "SET LOCAL session_replication_role = replica; SET LOCAL borough.sink = 'on'";
+/// A key such as `ltree` needs its extension's operators, whose schema may not be in the role's search path.
+const OPERATORS: &str =
+    "SELECT set_config('search_path', concat_ws(',', nullif(current_setting('search_path'), ''),
+        string_agg(DISTINCT extnamespace::regnamespace::text, ',')), true)
+    FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refclassid = e.tableoid AND refobjid = e.oid
+        AND classid = 'pg_opclass'::regclass)";
 const UNTANGLE_ATTEMPTS_MAX: usize = 16;
 const NO_UPDATE: &str = "without the right to update, rows are replaced under a lock that another transaction holds up; \
     grant UPDATE on the table to the sink's role";
@@ -37,6 +43,7 @@ impl<'a> Columns<'a> {
         let exists = session::find(session, table, &["SELECT", "INSERT", "DELETE"]).await?;
         ensure!(exists, r#"the table does not exist; create it, or use mode = "documents""#);
         session::execute(session, SETTINGS, "SET ON PARAMETER session_replication_role").await?;
+        session.batch_execute(OPERATORS).await?;
         // Any write takes this lock. Taking it first keeps the layout valid.
         session.batch_execute(&format!("LOCK ONLY {} IN ROW EXCLUSIVE MODE", table.quoted())).await?;
         let layout = Layout::read(session, table, mapping).await?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_client::Json;
 use borough_client::http_api::Record;
+use borough_postgres::hstore::Hstores;
 use borough_postgres::key::Key;
 use borough_postgres::sql::{TableName, quote_identifier};
 use serde::Deserialize;
@@ -81,6 +82,7 @@ pub struct Layout {
     by_field: BTreeMap<String, Column>,
     key: Vec<Column>,
     integers: Vec<bool>,
+    hstores: Hstores,
     /// The table as SQL, with its partitions but without tables that inherit from it.
     pub target: String,
     /// Whether a foreign key points to it.
@@ -96,6 +98,7 @@ pub struct Layout {
 
 impl Layout {
     pub async fn read(session: &Client, table: &TableName, mapping: &Mapping) -> Result<Self> {
+        let hstores = Hstores::read(session, table).await?;
         let row = session.query_one(CATALOG, &[&table.quoted()]).await?;
         let Catalog { is_partitioned, is_referenced, may_update, columns, unique } =
             serde_json::from_str(row.try_get(0)?)?;
@@ -122,6 +125,7 @@ impl Layout {
         Ok(Self {
             by_field,
             integers: key.iter().map(is_integer).collect(),
+            hstores,
             delete: format!(
                 "DELETE FROM {target} t USING json_array_elements($1::text::json) k WHERE {}",
                 has_key(&key)
@@ -148,15 +152,18 @@ impl Layout {
         let values = self.key_values(&key_of(record)).context("the sort key does not fit the table's key")?;
         let mut row = BTreeMap::new();
         for (column, value) in self.key.iter().zip(&values) {
-            row.insert(&column.name, to_raw_value(value)?);
+            let is_json = column.output == "jsonb_out";
+            row.insert(
+                &column.name,
+                if is_json { serde_json::from_str(value)? } else { to_raw_value(value)? },
+            );
         }
         for (field, value) in serde_json::from_str::<BTreeMap<String, Json>>(&record.text)? {
             let text = || serde_json::from_str::<String>(value.get()).unwrap_or_else(|_| value.to_string());
             match self.by_field.get(&field) {
-                Some(column) if column.output == "hstore_out" && value.get().starts_with('{') => {
-                    row.insert(&column.name, hstore(&value)?);
-                }
-                Some(column) => drop(row.insert(&column.name, value)),
+                // It holds the key's text, which for `jsonb` is not its value.
+                Some(column) if field == "id" && row.contains_key(&column.name) && record.sort.is_none() => {}
+                Some(column) => drop(row.insert(&column.name, self.hstores.convert(&column.name, value)?)),
                 // Responses add these two, and applications write them back.
                 None if field == "id" && text() == record.id => {}
                 None if field == "sort" && Some(text()) == record.sort => {}
@@ -167,16 +174,6 @@ impl Layout {
         }
         Ok(serde_json::to_string(&row)?)
     }
-}
-
-/// PostgreSQL converts `hstore` to a JSON object, but not back.
-fn hstore(object: &Json) -> Result<Json> {
-    let quote = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-    let pairs: BTreeMap<String, Option<String>> = serde_json::from_str(object.get())?;
-    let pairs = pairs.iter().map(|(key, value)| {
-        format!("{}=>{}", quote(key), value.as_deref().map_or_else(|| "NULL".to_owned(), quote))
-    });
-    Ok(to_raw_value(&pairs.collect::<Vec<_>>().join(","))?)
 }
 
 /// Whether the row `t` has the key in the JSON array `k.value`. Comparing values uses the index. Comparing their text too

@@ -11,13 +11,14 @@ use borough_postgres::key::Key;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::{fence, slot};
+use futures::future::try_join_all;
 use futures::{TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::lease::{Lease, Write};
 use super::state::{Progress, Stage, State};
-use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_other_tables};
+use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_differences};
 use super::worker::Worker;
 use super::{CONCURRENCY, Migration, POLL_EVERY};
 use crate::stdio::print;
@@ -36,22 +37,39 @@ pub struct Counter {
 
 pub async fn run(migration: &Migration, verify: bool, pause_max: Duration) -> Result<()> {
     let (source, guard) = migration.take_over().await?;
-    let state = State::load_started(migration, &source).await?;
-    if state.stage != Stage::Switched {
+    let result = Box::pin(cut_over(migration, &source, &guard, verify, pause_max)).await;
+    migration.conclude(&guard, result).await
+}
+
+async fn cut_over(
+    migration: &Migration,
+    source: &Source,
+    guard: &Source,
+    verify: bool,
+    pause_max: Duration,
+) -> Result<()> {
+    let state = State::load_started(migration, source).await?;
+    if state.stage == Stage::Switched {
+        // A forced abort lifts the fence even if it cannot record that.
+        ensure!(
+            fence::is_raised(source).await?,
+            "the tables accept writes again since the switch; repeat `borough migrate abort --force`"
+        );
+    } else {
         ensure!(
             !state.collections.values().any(Progress::is_copying),
             "not ready to cut over: the copy is unfinished"
         );
-        let mut worker = Box::pin(Worker::open(migration, &source, Some(state))).await?;
+        let mut worker = Box::pin(Worker::open(migration, source, Some(state))).await?;
         Box::pin(worker.refresh()).await?;
         require_none(&index_obstacles(migration).await?)?;
-        warn_of_other_tables(migration, &source).await?;
+        warn_of_differences(migration, source, &worker.tables()).await?;
         if verify {
             worker.verify_again();
         }
-        Box::pin(switch(migration, &source, &guard, &mut worker, pause_max)).await?;
+        Box::pin(switch(migration, source, guard, &mut worker, pause_max)).await?;
     }
-    slot::remove(&source).await.context("switched, but the slot remains; repeat the command")?;
+    slot::remove(source).await.context("switched, but the slot remains; repeat the command")?;
     Lease::revoke(migration).await.context("switched, but the lease remains; repeat the command")?;
     if migration.plan.way_back {
         let url = toml::Value::from(migration.database.to_string());
@@ -106,8 +124,12 @@ async fn switch(
 async fn raise_fence(migration: &Migration, source: &Source, worker: &mut Worker<'_>) -> Result<Instant> {
     let mut tables: Vec<_> =
         migration.plan.collections.values().map(|mapping| mapping.table.clone()).collect();
-    for _ in 0..FENCE_ATTEMPTS {
+    for attempt in 0..FENCE_ATTEMPTS {
         catch_up(worker, CAUGHT_UP).await?;
+        if attempt == 0 {
+            // A killed command cannot say it later.
+            migration.note("fencing the tables; if this is interrupted, repeat it or run `borough migrate abort --force`");
+        }
         let started = Instant::now();
         match fence::try_raise(source, &mut tables).await? {
             None => return Ok(started),
@@ -138,10 +160,12 @@ async fn catch_up(worker: &mut Worker<'_>, quick: Duration) -> Result<()> {
 async fn drain(migration: &Migration, source: &Source, worker: &mut Worker<'_>) -> Result<()> {
     let Migration { client, plan, .. } = migration;
     catch_up(worker, Duration::MAX).await?;
+    let sequences = Sequence::load(source, worker.tables(), &plan.standalone_sequences).await?;
+    let values = try_join_all(sequences.iter().map(|sequence| sequence.value(source))).await?;
     // Several columns can share a sequence.
     let mut counters = BTreeMap::new();
-    for sequence in Sequence::all(source, worker.tables()).await? {
-        let counter = serde_json::value::to_raw_value(&Counter { value: sequence.value(source).await? })?;
+    for (sequence, value) in sequences.iter().zip(values) {
+        let counter = serde_json::value::to_raw_value(&Counter { value })?;
         counters.insert(Key::new(sequence.name.to_string(), None), counter);
     }
     let writes = counters.into_iter().map(|(key, json)| Write { key, document: Some(json) }).collect();

@@ -6,9 +6,10 @@ use anyhow::{Context as _, Result, ensure};
 use borough_client::{Error, Etag};
 use borough_postgres::migration::plan::Plan;
 use borough_postgres::migration::source::Source;
+use futures::{TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use super::Migration;
+use super::{CONCURRENCY, Migration};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -50,6 +51,9 @@ pub struct Progress {
     pub total: u64,
     /// There are failed rows that only another scan can find.
     pub incomplete: bool,
+    /// The indexes that came from the plan. Only these are deleted when they leave it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<String>,
 }
 
 /// The id and sort key of the last row read.
@@ -136,9 +140,11 @@ impl State {
     }
 
     pub async fn delete_subscriptions(&mut self, migration: &Migration) -> Result<()> {
-        for name in std::mem::take(&mut self.subscriptions) {
-            migration.client.admin().delete_subscription(&name).await?;
-        }
-        Ok(())
+        stream::iter(std::mem::take(&mut self.subscriptions).into_iter().map(anyhow::Ok))
+            .try_for_each_concurrent(CONCURRENCY, |name| async move {
+                migration.client.admin().delete_subscription(&name).await?;
+                anyhow::Ok(())
+            })
+            .await
     }
 }

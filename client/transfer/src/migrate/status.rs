@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use borough_client::Error;
-use borough_postgres::migration::slot;
+use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
+use borough_postgres::migration::{fence, slot};
 use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
 
@@ -55,11 +56,16 @@ pub async fn run(migration: &Migration) -> Result<()> {
             None => obstacles.push(format!("{} or its plan has changed", table.mapping.table)),
         }
     }
-    warn_of_other_tables(migration, &source).await?;
+    warn_of_differences(migration, &source, &Vec::from_iter(&tables)).await?;
     obstacles.extend(index_obstacles(migration).await?);
     obstacles.extend(migration.way_back_problems(&source).await?);
     if !slot.continues(state.history.as_deref(), &tables) {
         obstacles.push("the slot is missing, lost or out of date".to_owned());
+    }
+    if fence::is_raised(&source).await? {
+        obstacles.push(
+            "the tables refuse writes. Unless `borough migrate cutover` is running, repeat it".to_owned(),
+        );
     }
     if !source.is_held_by_another(Lock::Work).await? {
         obstacles.push("`borough migrate run` is not running".to_owned());
@@ -113,8 +119,11 @@ pub fn row_obstacles(state: &State) -> Vec<String> {
 pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
     let (admin, mut obstacles) = (migration.client.admin(), Vec::new());
     for (collection, mapping) in &migration.plan.collections {
-        for name in mapping.indexes.keys() {
+        for (name, wanted) in &mapping.indexes {
             let reason = match admin.index(collection, name).await {
+                Ok(index) if index.definition() != *wanted => {
+                    "it differs from the plan; restart `run`".to_owned()
+                }
                 Ok(index) if index.is_ready() => continue,
                 Ok(index) => admin.operation(&index.operation).await?.waits.unwrap_or(index.state),
                 Err(Error::NotFound(_) | Error::CollectionNotFound(_)) => "not created yet".to_owned(),
@@ -126,10 +135,24 @@ pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
     Ok(obstacles)
 }
 
-pub async fn warn_of_other_tables(migration: &Migration, source: &Source) -> Result<()> {
+/// What the database has and the plan has not, and the reverse.
+pub async fn warn_of_differences(migration: &Migration, source: &Source, tables: &[&Table]) -> Result<()> {
     for table in source.tables().await? {
         if !migration.plan.collections.values().any(|mapping| mapping.table == table) {
             migration.note(&format!("warning: {table} is not in the plan"));
+        }
+    }
+    for sequence in Sequence::standalone(source).await?.difference(&migration.plan.standalone_sequences) {
+        migration
+            .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
+    }
+    for table in tables {
+        for index in table.stricter_indexes() {
+            migration.note(&format!(
+                "warning: index {index} of {} is unique, but {} has no such constraint. \
+                 To allow duplicates, remove `unique` from the plan and restart `run`",
+                table.collection, table.mapping.table
+            ));
         }
     }
     Ok(())

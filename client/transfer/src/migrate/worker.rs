@@ -7,18 +7,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use borough_client::http_api::CollectionOptions;
 use borough_postgres::key::Key;
-use borough_postgres::migration::fence;
 use borough_postgres::migration::plan::Plan;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::slot::{self, Peek};
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
+use borough_postgres::migration::{fence, guard};
+use futures::{TryStreamExt as _, stream};
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 
 use super::lease::Lease;
 use super::state::{Phase, Progress, Stage, State};
 use super::sync::{Failure, sync};
-use super::{Migration, scan};
+use super::{Migration, TABLES_AT_ONCE, scan};
 use crate::import::collections::is_empty;
 use crate::import::rows::counted;
 
@@ -38,6 +39,8 @@ pub struct Worker<'a> {
     pub lease: Lease,
     pub state: State,
     jobs: Vec<Job>,
+    /// The one that the jobs were last compared with.
+    schema_version: Option<i64>,
     position: u64,
     marked: Instant,
     /// How long to leave the slot alone, so that polling takes at most a quarter of the time.
@@ -80,7 +83,7 @@ impl<'a> Worker<'a> {
         };
         migration.check_source(source).await?;
         let tables = load_tables(migration, source).await?;
-        Sequence::all(source, &tables).await?;
+        Sequence::load(source, &tables, &migration.plan.standalone_sequences).await?;
         create_collections(migration, &state, &tables).await?;
         slot::claim(source).await?;
         let jobs = tables.into_iter().map(|table| {
@@ -100,6 +103,7 @@ impl<'a> Worker<'a> {
             lease: Lease::take(migration).await?,
             state,
             jobs,
+            schema_version: None,
             position: 0,
             marked: Instant::now(),
             rest: Duration::ZERO,
@@ -183,13 +187,24 @@ impl<'a> Worker<'a> {
     /// Notices what the slot does not report: changes of the schema, and of the slot itself. It must precede the first round.
     pub async fn refresh(&mut self) -> Result<()> {
         let Self { migration, source, .. } = *self;
+        let (version, status) = (Table::schema_version(source).await?, slot::status(source).await?);
+        let is_same_slot = status.retained_bytes.is_some() && status.history == self.state.history;
+        if is_same_slot && self.schema_version == Some(version) {
+            return Ok(());
+        }
         let (tables, status) = (load_tables(migration, source).await?, slot::status(source).await?);
+        ensure!(
+            status.history.is_some() || self.state.history.is_none(),
+            "the publication was dropped; use `borough migrate abort` and start again"
+        );
+        // Any earlier, it would come back after an abort that could not reach Borough.
+        if migration.plan.guard_schema {
+            guard::create(source).await?;
+        } else {
+            guard::remove(source).await?;
+        }
         if !status.continues(self.state.history.as_deref(), &tables) {
             if self.state.history.take().is_some() {
-                ensure!(
-                    status.history.is_some(),
-                    "the publication was dropped; use `borough migrate abort` and start again"
-                );
                 migration.note(
                     "the slot was lost, or the publication or primary changed: comparing everything again",
                 );
@@ -210,6 +225,7 @@ impl<'a> Worker<'a> {
                 (job.progress.fingerprint, job.table) = (fingerprint, table);
             }
         }
+        self.schema_version = Some(version);
         Ok(())
     }
 
@@ -220,12 +236,15 @@ impl<'a> Worker<'a> {
         // Advancing decodes the same WAL again.
         self.rest += 2 * 3 * started.elapsed();
         while let Some(changes) = peek.next(source, &self.tables(), |text| migration.note(text)).await? {
-            for (job, changed) in self.jobs.iter_mut().zip(changes) {
-                if changed.everything {
-                    job.progress.restart();
-                }
-                job.sync(migration, &self.lease, source, changed.keys).await?;
-            }
+            let lease = &self.lease;
+            stream::iter(self.jobs.iter_mut().zip(changes).map(anyhow::Ok))
+                .try_for_each_concurrent(TABLES_AT_ONCE, |(job, changed)| async move {
+                    if changed.everything {
+                        job.progress.restart();
+                    }
+                    job.sync(migration, lease, source, changed.keys).await
+                })
+                .await?;
         }
         Ok(peek.end())
     }
@@ -288,13 +307,34 @@ impl Job {
             self.progress.restart();
         }
         if !self.indexed && !self.progress.is_copying() {
-            for (name, index) in &self.table.mapping.indexes {
-                let collection = &self.table.collection;
-                for warning in migration.client.admin().put_index(collection, name, index).await?.warnings {
-                    migration.note(&format!("warning: {collection}: {warning}"));
-                }
-            }
+            Box::pin(self.define_indexes(migration)).await?;
             self.indexed = true;
+        }
+        Ok(())
+    }
+
+    /// Also replaces and deletes indexes, because the plan may have been edited since the last run.
+    async fn define_indexes(&mut self, migration: &Migration) -> Result<()> {
+        let (admin, collection) = (migration.client.admin(), &self.table.collection);
+        let wanted = &self.table.mapping.indexes;
+        for index in admin.indexes(collection).await? {
+            let is_outdated = match wanted.get(&index.name) {
+                Some(definition) => *definition != index.definition(),
+                None => self.progress.indexes.contains(&index.name),
+            };
+            if is_outdated {
+                migration.note(&format!(
+                    "{collection}: deleting index {}, which differs from the plan",
+                    index.name
+                ));
+                admin.delete_index(collection, &index.name).await?;
+            }
+        }
+        self.progress.indexes = wanted.keys().cloned().collect();
+        for (name, index) in wanted {
+            for warning in admin.put_index(collection, name, index).await?.warnings {
+                migration.note(&format!("warning: {collection}: {warning}"));
+            }
         }
         Ok(())
     }
