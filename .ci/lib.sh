@@ -89,6 +89,12 @@ test_with_postgres() {
   BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" jepsen-tests/postgres
 }
 
+# Puts conda-forge's newest PostgreSQL first on the PATH. Root runs it as `nobody`, who may not reach the target folder.
+use_newest_postgres() {
+  CARGO_TARGET_DIR=/tmp/borough-ci-$UID conda_environment postgres postgresql
+  postgres --version
+}
+
 # jemalloc and ring are C.
 need_build_tools() {
   need cc:gcc make:make curl:curl git:git

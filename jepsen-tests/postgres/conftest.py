@@ -14,6 +14,7 @@ from servers import Borough, Database, Postgres
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "slow: runs only before a release")
+    config.addinivalue_line("markers", "generated: runs on the newest PostgreSQL even if it is slow")
 
 
 @pytest.fixture(scope="session")
