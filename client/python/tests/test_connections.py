@@ -2,10 +2,14 @@
 
 import asyncio
 import os
+import socket
 import ssl
+import stat
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -121,3 +125,39 @@ def test_threads_and_forks_get_their_own_responses(secure: Cluster, id: str) -> 
                 os._exit(2)
         assert count(f"{id}-parent")
         assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("transport", ["socket", "httpx"])
+def test_a_fork_shares_no_socket_even_with_its_parents_loop(secure: Cluster, id: str, transport: str) -> None:
+    def ports() -> set[int]:
+        """The local ports of this process's connections to the router."""
+        found = set()
+        for descriptor in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError):
+                if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                    with socket.socket(fileno=os.dup(descriptor)) as stream:
+                        if stream.getpeername()[1:2] == (urlsplit(secure.url).port,):
+                            found.add(stream.getsockname()[1])
+        return found
+
+    async def count(key: str) -> int:
+        blocking.collection("users").edit(key, add={"n": 1}, or_create={})
+        return int((await db.collection("users").add(key, {"n": 1})).data["n"])
+
+    others, db = ports(), secure.async_client(transport=transport)
+    with closing(asyncio.new_event_loop()) as loop, secure.client(transport=transport) as blocking:
+        assert loop.run_until_complete(count(id)) == 2
+        parents = ports() - others
+        assert parents
+        if (child := os.fork()) == 0:
+            try:
+                is_cut_off = parents.isdisjoint(ports())
+                works = loop.run_until_complete(count(f"{id}-child")) == 2
+                loop.run_until_complete(db.close())
+                os._exit(0 if is_cut_off and works else 1)
+            finally:
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
+        assert loop.run_until_complete(count(id)) == 4
+        loop.run_until_complete(db.close())

@@ -14,6 +14,7 @@ import anyio
 import httpx
 
 from .._call import Broken
+from .._forks import Lineage
 from .._http import IDLE_SECONDS, Incoming, Origin, Outgoing, Reader, as_httpx, from_httpx, input_check, to_httpx
 
 
@@ -58,6 +59,7 @@ class SocketConnection:
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._origin, self._tls = Origin(router), tls
         self._stream: _Stream | None = None
+        self._lineage = Lineage()
         self._idle_until = 0.0
 
     async def send(self, request: Outgoing, deadline: float) -> Incoming:
@@ -102,7 +104,9 @@ class SocketConnection:
                 self._stream = stream
                 if transport.is_closing():
                     raise ConnectionResetError("the server closed the connection before the request")
-                self._has_input = input_check(transport.get_extra_info("socket").fileno())
+                socket = transport.get_extra_info("socket")
+                self._lineage.opened(socket)
+                self._has_input = input_check(socket.fileno())
                 return stream
         except OSError as error:
             raise Broken(as_httpx(error, httpx.ConnectError, httpx.ConnectTimeout), sent=False) from error
@@ -122,13 +126,16 @@ class SocketConnection:
 class HttpxConnection:
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._router, self._transport = router, httpx.AsyncHTTPTransport(verify=tls)
+        self._lineage = Lineage()
 
     async def send(self, request: Outgoing, deadline: float) -> Incoming:
         message, sent = to_httpx(self._router, request), False
 
-        async def trace(event: str, info: object) -> None:
+        async def trace(event: str, info: dict[str, Any]) -> None:
             nonlocal sent
             sent = sent or event.startswith("http11.")
+            if event == "connection.connect_tcp.complete":
+                self._lineage.opened(info["return_value"].get_extra_info("socket"))
 
         message.extensions["trace"] = trace
         try:

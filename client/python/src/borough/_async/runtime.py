@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import ssl
 import time
 from collections import defaultdict
@@ -13,6 +14,7 @@ from typing import Any, TypeAlias, TypeVar
 import anyio
 
 from .._call import Broken
+from .._forks import disown_inherited
 from .._http import Incoming, Outgoing, needs_httpx
 from .connection import Connection, HttpxConnection, SocketConnection
 
@@ -89,10 +91,17 @@ class Connections:
         self._transport, self._tls, self._most = transport, tls, most
         # A connection works only in the event loop that opened it.
         self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
+        self._pid = os.getpid()
+
+    def _own_pools(self) -> dict[asyncio.AbstractEventLoop, _Pool]:
+        if self._pid != os.getpid():
+            disown_inherited()
+            self._pid, self._pools = os.getpid(), {}
+        return self._pools
 
     def _pool(self) -> _Pool:
         loop = asyncio.get_running_loop()
-        if (pool := self._pools.get(loop)) is None:
+        if (pool := self._own_pools().get(loop)) is None:
             for other in list(self._pools):
                 if other.is_closed():
                     self._pools.pop(other, None)
@@ -108,7 +117,7 @@ class Connections:
             idle = pool.idle[router, kind]
             connection = idle.pop() if idle else kind(router, self._tls)
             result = await connection.send(request, deadline)
-            if len(idle) < self._most and pool in self._pools.values():
+            if len(idle) < self._most and pool in self._own_pools().values():
                 idle.append(connection)
                 connection = None
             return result
@@ -119,7 +128,7 @@ class Connections:
                 await connection.close()
 
     async def close(self) -> None:
-        if pool := self._pools.pop(asyncio.get_running_loop(), None):
+        if pool := self._own_pools().pop(asyncio.get_running_loop(), None):
             for idle in list(pool.idle.values()):
                 while idle:
                     await idle.pop().close()

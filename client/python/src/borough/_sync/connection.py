@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 
 from .._call import Broken
+from .._forks import Lineage
 from .._http import IDLE_SECONDS, Incoming, Origin, Outgoing, Reader, as_httpx, from_httpx, input_check, to_httpx
 
 _READ_BYTES = 64 << 10
@@ -29,6 +30,7 @@ class SocketConnection:
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._origin, self._tls = Origin(router), tls
         self._socket: socket.socket | None = None
+        self._lineage = Lineage()
         self._idle_until = 0.0
 
     def send(self, request: Outgoing, deadline: float) -> Incoming:
@@ -67,6 +69,7 @@ class SocketConnection:
                 stream.settimeout(_left(deadline))
                 self._tls.set_alpn_protocols(["http/1.1"])
                 stream = self._tls.wrap_socket(stream, server_hostname=origin.host)
+            self._lineage.opened(stream)
             self._reader, self._has_input = Reader(), input_check(stream.fileno())
         except BaseException:
             stream.close()
@@ -101,6 +104,7 @@ class HttpxConnection:
 
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._router, self._transport = router, httpx.HTTPTransport(verify=tls)
+        self._lineage = Lineage()
         self._deadline = 0.0
         self._sent = False
 
@@ -114,6 +118,7 @@ class HttpxConnection:
             self._sent = True
         elif event in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
             self._bound(info["return_value"])
+            self._lineage.opened(info["return_value"].get_extra_info("socket"))
 
     def _bound(self, stream: Any) -> None:
         read, write, start_tls = stream.read, stream.write, stream.start_tls

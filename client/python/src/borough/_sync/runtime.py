@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Any, TypeVar
 
 from .._call import Broken
+from .._forks import disown_inherited
 from .._http import Incoming, Outgoing, needs_httpx
 from .connection import Connection, HttpxConnection, SocketConnection
 
@@ -77,7 +78,7 @@ class Connections:
 
     def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
         if self._pool.pid != os.getpid():
-            # After a fork, two processes on one socket would read each other's responses.
+            disown_inherited()
             self.close()
         pool, connection = self._pool, None
         if not background and not pool.slots.acquire(timeout=max(deadline - time.monotonic(), 0)):
