@@ -1,19 +1,31 @@
-"""JSON that keeps every digit and refuses what it cannot represent, and the mapping of documents to models."""
+"""JSON that keeps every digit and refuses what it cannot represent."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, Generic, TypeVar, cast, get_origin
+from typing import Any, TypeVar
 
-from ._errors import DecodeError, InvalidRequest, Outcome
+from ._errors import InvalidRequest
+from ._paths import Path, refusal
 
 T = TypeVar("T")
 Json = dict[str, Any]
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+# The standard encoder writes both keys of `{1: "a", "1": "b"}`, and a reader then gets only one value.
+_CONVERTED_KEY = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
+
+
+def _check_unique(members: list[tuple[str, Any]]) -> None:
+    if len(dict(members)) < len(members):
+        raise ValueError("a name appears twice")
+
+
+_parse_unique = json.JSONDecoder(object_pairs_hook=_check_unique).decode
 
 
 class ExactFloat(float):
@@ -27,31 +39,50 @@ class ExactFloat(float):
         return number
 
 
-def _encode_exactly(value: Any) -> str:
+def _encode_exactly(value: Any, path: Path) -> str:
+    """Slower than the standard encoder, but it knows `Decimal` and says where a value is refused."""
     if isinstance(value, ExactFloat):
         return value.text
+    if isinstance(value, str) and value.isascii():
+        return _encode(value)
+    if isinstance(value, Mapping):
+        members: dict[str, str] = {}
+        for key, member in value.items():
+            if not isinstance(key, (str, int, float, type(None))):
+                raise refusal(path, f"{type(key).__name__} cannot be the key of a dictionary")
+            name = key if isinstance(key, str) else _encode_exactly(key, path)
+            if (text := _encode_exactly(name, (*path, name))) in members:
+                raise refusal((*path, name), "two keys of the dictionary are the same in JSON")
+            members[text] = _encode_exactly(member, (*path, name))
+        return "{" + ",".join(map(":".join, members.items())) + "}"
+    if isinstance(value, (list, tuple)):
+        return "[" + ",".join([_encode_exactly(item, (*path, n)) for n, item in enumerate(value)]) + "]"
     if isinstance(value, Decimal):
         if not value.is_finite():
-            raise ValueError(f"{value} is not a JSON number")
+            raise refusal(path, f"{value} is not a JSON number")
         return str(value)
-    if isinstance(value, Mapping):
-        # The standard encoder decides which names are allowed.
-        members = (_encode({name: 0})[1:-2] + _encode_exactly(member) for name, member in value.items())
-        return "{" + ",".join(members) + "}"
-    if isinstance(value, (list, tuple)):
-        return "[" + ",".join(map(_encode_exactly, value)) + "]"
-    return _encode(value)
+    try:
+        text = _encode(value)
+        text.encode()
+    except (TypeError, ValueError) as error:
+        raise refusal(path, f"the value cannot be written as JSON: {error}") from error
+    return text
 
 
 def dumps(value: Any, *, exact: bool = False) -> bytes:
     """Encodes JSON values and `Decimal`. With `exact`, it also keeps the digits of an `ExactFloat`."""
     try:
-        try:
-            return (_encode_exactly if exact else _encode)(value).encode()
-        except TypeError:
-            return _encode_exactly(value).encode()
-    except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidRequest(f"the value cannot be written as JSON: {error}") from error
+        if not exact:
+            try:
+                text = _encode(value)
+                if _CONVERTED_KEY.search(text):
+                    _parse_unique(text)
+                return text.encode()
+            except (TypeError, ValueError):
+                pass
+        return _encode_exactly(value, ()).encode()
+    except RecursionError as error:
+        raise InvalidRequest("the value contains itself, or is nested too deeply") from error
 
 
 def join(members: Mapping[str, bytes]) -> bytes:
@@ -64,6 +95,11 @@ def encoded(**members: Any) -> dict[str, bytes]:
     return {name: dumps(value) for name, value in members.items() if value is not None and value is not False}
 
 
+def lossless(text: str) -> float | Decimal:
+    """Reads a fraction as a float only if that is written with the same digits."""
+    return number if repr(number := float(text)) == text else Decimal(text)
+
+
 @lru_cache
 def parser(parse_float: Callable[[str], Any]) -> Callable[[str], Any]:
     return json.JSONDecoder(parse_float=parse_float).decode
@@ -74,60 +110,3 @@ def expect(kind: type[T], value: Any) -> T:
     if not isinstance(value, kind):
         raise TypeError(f"expected {kind.__name__}, found {type(value).__name__}")
     return value
-
-
-class Codec(Generic[T]):
-    """Converts between documents and `T`. Dictionaries pass unchanged, and pydantic handles all other types."""
-
-    def __init__(self, model: type[T] | None) -> None:
-        self._model = model
-        self._unwanted: set[str] = set()
-        self._plain = model is None or issubclass(get_origin(model) or model, dict)
-        generic = getattr(model, "__pydantic_generic_metadata__", None)
-        self._class: Any = (generic["origin"] or model) if generic else object
-        if not self._plain:
-            _adapter(cast(Any, model))
-        if getattr(model, "model_config", {}).get("extra") == "forbid":
-            # Responses add these two to documents.
-            fields = cast(Any, model).model_fields
-            self._unwanted = {"id", "sort"} - {field.alias or name for name, field in fields.items()}
-
-    def encode(self, value: T, *, exact: bool = False) -> bytes:
-        document: Any = value
-        if not self._plain:
-            if not isinstance(value, self._class):
-                # Pydantic would write an object of another class as an empty document.
-                raise InvalidRequest(f"expected {self._class.__name__}, not {type(value).__name__}")
-            try:
-                adapter = _adapter(cast(Any, self._model))
-                document = adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
-            except ValueError as error:
-                raise InvalidRequest(f"the value does not fit the model: {error}") from error
-            if isinstance(document, dict) and document.get("id", "") is None:
-                del document["id"]
-        if not isinstance(document, Mapping):
-            raise InvalidRequest(f"a document must be a JSON object, not {type(value).__name__}")
-        return dumps(document, exact=exact)
-
-    def decode(self, document: Json, name: str, outcome: Outcome = "not-applied") -> T:
-        if self._plain:
-            return cast(T, document)
-        if self._unwanted:
-            document = {field: value for field, value in document.items() if field not in self._unwanted}
-        try:
-            # Strict models accept times and UUIDs as strings only in JSON.
-            return cast(T, _adapter(cast(Any, self._model)).validate_json(dumps(document)))
-        except ValueError as error:
-            raise DecodeError(f"document {name!r} does not fit the model: {error}", outcome=outcome) from error
-
-
-@lru_cache(maxsize=1024)
-def _adapter(model: Any) -> Any:
-    try:
-        from pydantic import TypeAdapter
-    except ImportError as error:
-        raise ImportError("models other than TypedDict need pydantic: install borough-client[pydantic]") from error
-    return TypeAdapter(model)
-
-
-PLAIN: Codec[Json] = Codec(None)

@@ -8,9 +8,10 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from . import _wire as wire
+from ._codec import PLAIN, Codec
 from ._errors import InvalidRequest
 from ._filters import Where, condition_text, filter_text
-from ._json import PLAIN, Codec, Json, encoded, join
+from ._json import Json, encoded, join
 from ._wire import Duration, Key
 
 if TYPE_CHECKING:

@@ -9,8 +9,9 @@ from urllib.parse import unquote
 from . import _wire as wire
 from ._cache import Found, Miss, Name
 from ._call import Reply, Request
+from ._codec import Codec
 from ._errors import InvalidRequest, TooLarge
-from ._json import Codec, Json, encoded, expect, join
+from ._json import Json, encoded, expect, join
 from ._ops import Op, Ref
 from ._results import Document, Written, read_document
 

@@ -7,8 +7,9 @@ from datetime import datetime
 from functools import cached_property
 from typing import Any, Generic, TypeVar, cast
 
+from ._codec import Codec
 from ._errors import BodyDropped
-from ._json import Codec, Json, expect
+from ._json import Json, expect
 from ._wire import Key, read_etag, read_time
 
 T = TypeVar("T")

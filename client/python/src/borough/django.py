@@ -25,7 +25,7 @@ __all__ = ["BoroughCache"]
 _FOREVER_SECONDS = 100 * 365 * 86400
 _COUNTER_MAX = 10**38
 _COMPRESS_BYTES_MIN = 16 << 10
-# Leaves room for the id that `update` writes back.
+# Leaves room for the id that reads add, and that earlier releases write back.
 _TEXT_BYTES_MAX = DOCUMENT_BYTES_MAX - 2048
 
 # Django makes a backend for each thread and each asynchronous request. They share connections through this.

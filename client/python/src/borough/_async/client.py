@@ -13,8 +13,9 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._cache import Cache
 from .._call import Settings
+from .._codec import PLAIN, Codec
 from .._errors import InvalidRequest
-from .._json import PLAIN, Codec, Json, parser
+from .._json import Json, parser
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
 from .._routers import Ca, Routers

@@ -11,8 +11,9 @@ from .. import _errors as errors
 from .. import _requests as requests
 from .. import _wire as wire
 from .._call import Reply, Request, backoff, in_time
+from .._codec import PLAIN, Codec
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
-from .._json import PLAIN, Codec, ExactFloat, Json, encoded, expect, join, parser
+from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Numbers, Op, Ops, Ref
 from .._results import Document, Item, Size, Written, typed
 from .._wire import Duration, Key
@@ -74,6 +75,17 @@ class AsyncCollection(Generic[T]):
         except errors.DocumentNotFound:
             return None
         return typed(document, self._codec)
+
+    async def get_stored(self, key: Key, *, timeout: Duration | None = None) -> Document[Json] | None:
+        """Reads the latest version as it is stored, to write it under another key.
+
+        It is a dictionary, whatever the model, without the `id` and `sort` that `get` adds. A fraction whose digits a
+        float would change is a `Decimal`.
+        """
+        try:
+            return await self._read_stored(key, self._sender.settings.deadline(timeout), lossless)
+        except errors.DocumentNotFound:
+            return None
 
     async def batch_get(
         self, keys: Iterable[Key], *, max_stale: Duration | None = None, timeout: Duration | None = None
@@ -185,19 +197,20 @@ class AsyncCollection(Generic[T]):
     ) -> Written[T]:
         """Replaces a document with `change(document)`, and starts over if another writer came first.
 
+        The fields that it does not change stay as they are stored, also those that the model ignores or excludes.
         `change` can run several times, but at most one of its results is stored. A missing document counts as
         `default`, or raises `DocumentNotFound`. After `OutcomeUnknown`, another call could apply the change twice.
         """
         deadline, conflicts = self._sender.settings.deadline(timeout), 0
         while True:
             try:
-                current = await self._read_exactly(key, deadline)
-                value = self._codec.decode(current.data, current.id)
+                current = await self._read_stored(key, deadline, ExactFloat)
+                value, encode = self._codec.open(_key_fields(current), current.data)
             except errors.DocumentNotFound:
                 if default is None:
                     raise
-                current, value = None, copy.deepcopy(default)
-            body = self._codec.encode(await resolve(change(value)), exact=True)
+                current, value, encode = None, copy.deepcopy(default), self._codec.encode
+            body = encode(await resolve(change(value)))
             try:
                 return await self._replace(key, current, body, ttl, deadline)
             except errors.PreconditionFailed:
@@ -211,12 +224,12 @@ class AsyncCollection(Generic[T]):
                 raise
             await sleep(pause)
 
-    async def _read_exactly(self, key: Key, deadline: float) -> Document[Json]:
-        """Reads the latest version, with numbers that keep their digits if they are written back."""
-        request = requests.get(self.name, key, "", {"cache-control": "no-cache"})
+    async def _read_stored(self, key: Key, deadline: float, fraction: Callable[[str], Any]) -> Document[Json]:
+        """Reads the latest version. `fraction` replaces `float`, so that numbers keep their digits if written back."""
+        request = requests.get(self.name, key, "?view=stored", {"cache-control": "no-cache"})
         if self._sender.settings.parse is parser(float):
             read = request.read
-            request.read = lambda reply: read(dataclasses.replace(reply, parse=parser(ExactFloat)))
+            request.read = lambda reply: read(dataclasses.replace(reply, parse=parser(fraction)))
         return await self._sender.run(self._sender.call(request, deadline))
 
     async def _replace(
@@ -227,7 +240,7 @@ class AsyncCollection(Generic[T]):
             op = self.ops._op(key, "put", {"document": body}, ttl, etag, current is None)
             return await self._sender.write(requests.write(op), deadline, None)
         # A put would replace the expiry time, or its absence, with the collection's default. A restore keeps it.
-        keys = {"id": current.id} if current.sort is None else {"id": current.id, "sort": current.sort}
+        keys = _key_fields(current)
         record = encoded(**keys, expires=current.expires and current.expires.isoformat()) | {"document": body}
         op = self.ops._op(key, "restore", {"record": join(record)}, None, etag)
         try:
@@ -325,3 +338,7 @@ class AsyncCollection(Generic[T]):
 
     def _path(self, partition: str | None) -> str:
         return f"/v1/{self.name}" if partition is None else wire.partition_path(self.name, partition)
+
+
+def _key_fields(document: Document[Json]) -> Json:
+    return {"id": document.id} if document.sort is None else {"id": document.id, "sort": document.sort}

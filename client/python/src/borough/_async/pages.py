@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from .._call import Reply, Request
+from .._codec import PLAIN, Codec
 from .._errors import InvalidRequest
-from .._json import PLAIN, Codec, Json, encoded, expect, join
+from .._json import Json, encoded, expect, join
 from .._results import Document, Item, Page, read_document, typed
 from .._wire import Duration, query_string
 from .sender import Sender

@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
 from .._call import Reply, Request, backoff, log
+from .._codec import Codec
 from .._errors import BoroughError, InvalidRequest, RetryAfter, from_problem
-from .._json import Codec, encoded, expect, join
+from .._json import encoded, expect, join
 from .._results import Job, change_fields
 from .._wire import EVENTS_MAX, Duration, duration_text, seconds
 from .runtime import Deferred, Event, Interrupted, Tasks, resolve, uninterrupted, wait

@@ -8,8 +8,9 @@ from collections.abc import Mapping
 from typing import Generic, Literal, TypeVar
 
 from .._call import Reply, Request, backoff, log
+from .._codec import Codec
 from .._errors import BoroughError
-from .._json import Codec, expect
+from .._json import expect
 from .._results import Change, change_fields
 from .._wire import Duration, duration_text, query_string, seconds
 from .runtime import sleep

@@ -1,0 +1,192 @@
+"""Reads, writes and updates the documents of one model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any
+
+from pydantic import TypeAdapter
+
+from .._errors import InvalidRequest
+from .._json import Json, dumps
+from .._paths import MISSING, Path, refusal, value_at
+from .merging import Merge, Old
+from .reading import prepared
+from .schema import Schema
+from .writing import Writer, differences, parts
+
+
+class Model:
+    def __init__(self, kind: Any) -> None:
+        self._kind, self._adapter = kind, TypeAdapter(kind)
+        generic = getattr(kind, "__pydantic_generic_metadata__", None)
+        self._class: type = (generic["origin"] or kind) if generic else object
+        self._unwanted: set[str] = set()
+        if getattr(kind, "model_config", {}).get("extra") == "forbid":
+            # Responses add these two to documents.
+            self._unwanted = {"id", "sort"} - {field.alias or name for name, field in kind.model_fields.items()}
+
+    @cached_property
+    def _schema(self) -> Schema:
+        # Not before its first use, because a model can name a class that is defined after its collection.
+        if hasattr(self._kind, "model_rebuild"):
+            self._kind.model_rebuild()
+            return Schema(dict(self._kind.__pydantic_core_schema__))
+        return Schema(dict(self._adapter.core_schema))
+
+    def read(self, document: Json) -> Any:
+        """Raises `ValueError` if it does not fit."""
+        if self._schema.needs_preparing:
+            document = prepared(self._schema, self._schema.root, document)
+        if self._unwanted:
+            document = {name: value for name, value in document.items() if name not in self._unwanted}
+        # Strict models accept times and UUIDs as strings only in JSON.
+        return self._adapter.validate_json(dumps(document))
+
+    def write(self, value: Any) -> Any:
+        document, writer = self._dump(value, strict=True)
+        if writer.doubts or self._schema.is_ambiguous:
+            try:
+                self._refuse_losses(document, self._reread(document), writer)
+            except ValueError as error:
+                # A model need not read what it writes: it may exclude a required field, or only ever write.
+                for path, kind in _faults(error):
+                    if path in writer.doubts and kind != "missing":
+                        raise refusal(path, f"it could not be read back; {writer.doubts[path]}") from error
+        return _without_empty_id(document)
+
+    def reviser(self, stored: Json, value: Any) -> tuple[Any, Callable[[Any], Any]]:
+        """Takes a document and its value. Returns the value to change, and what makes a document of the result."""
+        dumped, writer = self._dump(value, strict=False)
+        origins: dict[object, Old] = {}
+        old = Old(dumped, stored, origins)
+
+        def revise(changed: Any) -> Any:
+            new, writer = self._dump(changed, strict=True)
+            if not isinstance(new, dict) or not isinstance(dumped, dict):
+                return new
+
+            def merge(allowed: set[Path] | None) -> tuple[Json, list[Path]]:
+                merger = Merge(origins, new, allowed)
+                document = merger.object(old, new, ())
+                return document if stored.get("id", "") is None else _without_empty_id(document), merger.taken
+
+            document, reread = self._faithful(new, merge)
+            self._refuse_losses(new, reread, writer)
+            return document
+
+        return self.read(stored) if writer.used_iterator else value, revise
+
+    def _faithful(self, new: Json, merge: Callable[[set[Path] | None], tuple[Json, list[Path]]]) -> tuple[Json, Any]:
+        """Keeps as much of the stored document as does not hide the change, and also returns how the result reads.
+
+        A validator may prefer a field that the model does not write, such as the earlier name of a renamed one.
+        """
+        whole, taken = merge(None)
+        reread = self._try_reread(whole)
+        if reread is not MISSING and next(differences(new, reread), None) is None:
+            return whole, reread
+        best = bare = merge(set())[0]
+        try:
+            expected = best_reread = self._reread(bare)
+        except ValueError as error:
+            if reread is not MISSING:
+                return whole, reread
+            path = next((path for path, _ in _faults(error)), ())
+            raise refusal(path, f"the changed document would not fit the model: {error}") from error
+        allowed: set[Path] = set()
+        groups = [taken] if taken else []
+        while groups:
+            group = groups.pop()
+            document, _ = merge(allowed.union(group))
+            reread = self._try_reread(document)
+            # Such as a time that a validator sets, which may have advanced only now.
+            unstable = set(differences(expected, self._try_reread(bare)))
+            if reread is not MISSING and all(
+                path in unstable or value_at(reread, path) == value_at(new, path)
+                for path in differences(expected, reread)
+            ):
+                allowed.update(group)
+                best, best_reread = document, reread
+            elif len(group) > 1:
+                groups += [group[len(group) // 2 :], group[: len(group) // 2]]
+        return best, best_reread
+
+    def _reread(self, document: Json) -> Any:
+        """The document as it would be written after a read. Raises `ValueError` if it cannot be read."""
+        # What JSON cannot hold is refused here, with its path.
+        dumps(document)
+        try:
+            return self._dump(self.read(document), strict=False)[0]
+        except ValueError:
+            raise
+        except Exception as error:
+            # Pydantic passes on a validator's other exceptions.
+            raise ValueError(repr(error)) from error
+
+    def _try_reread(self, document: Json) -> Any:
+        try:
+            return self._reread(document)
+        except ValueError:
+            return MISSING
+
+    def _refuse_losses(self, document: Json, reread: Any, writer: Writer) -> None:
+        """Other differences than these are the work of the model's own validators."""
+        for path in differences(document, reread):
+            for doubt, remedy in writer.doubts.items():
+                if path[: len(doubt)] == doubt[: len(path)]:
+                    raise refusal(doubt, f"it would read back as another value; {remedy}")
+            if self._schema.is_ambiguous and value_at(reread, path) is MISSING:
+                raise refusal(path, "it would be lost to another member of the union; give the union a discriminator")
+
+    def _dump(self, value: Any, *, strict: bool) -> tuple[Any, Writer]:
+        if strict and not isinstance(value, self._class):
+            # Pydantic would write an object of another class as an empty document.
+            raise InvalidRequest(f"expected {self._class.__name__}, not {type(value).__name__}")
+        writer = Writer(self._schema, strict=strict)
+        try:
+            dumped = self._json(value, None, strict)
+        except ValueError as error:
+            raise refusal(self._fault(value), f"the value does not fit the model: {error}") from error
+        return writer.repaired(value, dumped, (), {}, self._schema.custom), writer
+
+    def _json(self, value: Any, include: Any, strict: bool) -> Any:
+        options: dict[str, Any] = {"include": include, "warnings": "error" if strict else "none"}
+        return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, **options)
+
+    def _fault(self, whole: Any) -> Path:
+        """Pydantic does not say which part it cannot write, so this writes ever smaller parts."""
+
+        def fails(names: list[Any]) -> bool:
+            include: Any = dict.fromkeys(names, True)
+            for step in reversed(path):
+                include = {step: include}
+            try:
+                self._json(whole, include, True)
+            except (ValueError, TypeError):
+                return True
+            return False
+
+        path: list[Any] = []
+        value, seen = whole, set()
+        while id(value) not in seen and (found := parts(self._schema, value)) and not fails([]):
+            seen.add(id(value))
+            while len(found) > 1:
+                half = found[: len(found) // 2]
+                found = half if fails([name for name, _ in half]) else found[len(half) :]
+            name, value = found[0]
+            path.append(name)
+        return tuple(path)
+
+
+def _faults(error: ValueError) -> list[tuple[Path, str]]:
+    """The paths and types of a `ValidationError`."""
+    return [(fault["loc"], fault["type"]) for fault in getattr(error, "errors", list)()]
+
+
+def _without_empty_id(document: Any) -> Any:
+    """A model that is yet to get its id has `None` there."""
+    if isinstance(document, dict) and document.get("id", "") is None:
+        return {name: value for name, value in document.items() if name != "id"}
+    return document

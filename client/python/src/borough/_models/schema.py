@@ -1,0 +1,189 @@
+"""What pydantic's core schema says about the fields of a model: their names in a document, and who writes them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from .._json import Json
+from .._paths import MISSING, Path, value_at
+
+Node = dict[str, Any]
+"""A part of a core schema."""
+
+FIELD_LISTS = ("model-fields", "dataclass-args", "typed-dict")
+_CHILDREN = (
+    *("schema", "json_schema", "lax_schema", "steps", "choices", "fields"),
+    *("items_schema", "keys_schema", "values_schema", "arguments_schema"),
+)
+_SCALARS = {
+    *("none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum"),
+    *("date", "time", "datetime", "timedelta", "uuid"),
+}
+
+
+@dataclass
+class Field:
+    name: str
+    written: str
+    """The name that pydantic writes."""
+    read: list[Path]
+    """Where pydantic looks for it, in order."""
+    node: Node
+    excluded: bool
+    optional: bool
+    """`exclude_if` can leave it out."""
+    custom: bool
+    """A serializer of the program's own decides its stored form."""
+    restorable: bool = False
+    """Pydantic does not read the name that it writes, but the value can be moved to one that it reads."""
+
+    @property
+    def misnamed(self) -> bool:
+        return not self.excluded and (self.written,) not in self.read
+
+    def source(self, document: Json) -> Path | None:
+        """Where this document has the field."""
+        for path in self.read:
+            if path[0] in document and (len(path) == 1 or value_at(document, path) is not MISSING):
+                return path
+        return (self.written,) if self.restorable and self.written in document else None
+
+
+@dataclass
+class Shape:
+    """The fields of a model or a dataclass."""
+
+    fields: list[Field]
+    config: Json
+    custom: bool
+    is_root: bool
+    """A `RootModel`, which is written as its one value."""
+
+
+class Schema:
+    def __init__(self, root: Any) -> None:
+        self.root: Node = root
+        self._definitions: dict[str, Node] = {node["ref"]: node for node in root.get("definitions", ())}
+        self._fields: dict[int, list[Field]] = {}
+        self.declared: dict[type, Shape] = {}
+        self._others: dict[type, Shape | None] = {}
+        nodes = list(self._walk(root))
+        self._definitions |= {node["ref"]: node for node in nodes if "ref" in node}
+        for node in nodes:
+            if node["type"] in ("model", "dataclass"):
+                self.declared.setdefault(node["cls"], self._shape(node))
+        self.custom = self._is_custom(root)
+        self.dict_fields = [field for node in nodes if node["type"] == "typed-dict" for field in self.fields(node)]
+        misnamed = any(field.restorable for fields in self._fields.values() for field in fields)
+        self.needs_preparing = misnamed or any(node["type"] == "decimal" for node in nodes)
+        self.is_ambiguous = any(map(self._is_ambiguous, nodes))
+        """Somewhere, only pydantic can tell which class an object is read as."""
+
+    def shape(self, kind: type) -> Shape | None:
+        """Also for a class that the schema does not name: a subclass, or one in an `Any` field."""
+        if kind in self.declared:
+            return self.declared[kind]
+        if kind not in self._others:
+            shape = None
+            if getattr(kind, "__pydantic_complete__", False):
+                shape = Schema(vars(kind).get("__pydantic_core_schema__", {"type": "any"})).declared.get(kind)
+            if shape is None and dataclasses.is_dataclass(kind):
+                fields = [
+                    self._field(field.name, {"schema": {"type": "any"}}, {}) for field in dataclasses.fields(kind)
+                ]
+                shape = Shape(fields, {}, False, False)
+            self._others[kind] = shape
+        return self._others[kind]
+
+    def fields(self, node: Node, config: Json | None = None) -> list[Field]:
+        """The fields of one of `FIELD_LISTS`."""
+        if id(node) not in self._fields:
+            listed, config = node["fields"], config or node.get("config") or {}
+            named = listed.items() if isinstance(listed, dict) else ((field["name"], field) for field in listed)
+            fields = [self._field(name, field, config) for name, field in named]
+            for field in fields:
+                is_taken = any(
+                    path[0] == field.written for other in fields if other is not field for path in other.read
+                )
+                field.restorable = field.misnamed and not is_taken and all(type(step) is str for step in field.read[0])
+            self._fields[id(node)] = fields
+        return self._fields[id(node)]
+
+    def inner(self, node: Node) -> Node | None:
+        """The node that reads the same JSON value, if `node` only wraps it."""
+        if node["type"] == "definition-ref":
+            return self._definitions.get(node["schema_ref"])
+        steps: list[Node | None] = node.get("steps", [None])
+        return node.get("schema") or node.get("json_schema") or node.get("lax_schema") or steps[0]
+
+    def choice(self, union: Node, value: Any) -> Node | None:
+        """The member of a union that reads this object or array, if that is certain."""
+        if union["type"] == "union":
+            choices = [choice for choice in _children(union) if choice["type"] not in _SCALARS]
+            return choices[0] if len(choices) == 1 else None
+        if callable(union["discriminator"]):
+            return None
+        tags = [value_at(value, path) for path in _paths(union["discriminator"])]
+        return next((node for tag, node in union["choices"].items() if getattr(tag, "value", tag) in tags), None)
+
+    def _is_ambiguous(self, node: Node) -> bool:
+        is_open = node["type"] == "union" and self.choice(node, {}) is None
+        # A call is a named tuple.
+        is_opaque = is_open or callable(node.get("discriminator")) or node["type"] == "call"
+        return is_opaque and any(part["type"] in FIELD_LISTS for part in self._walk(node))
+
+    def _shape(self, node: Node) -> Shape:
+        config, is_root = node.get("config") or {}, bool(node.get("root_model"))
+        lists = (part for part in self._walk(node, FIELD_LISTS) if part["type"] in FIELD_LISTS)
+        listed = None if is_root else next(lists, None)
+        return Shape(self.fields(listed, config) if listed else [], config, self._is_custom(node), is_root)
+
+    def _field(self, name: str, node: Node, config: Json) -> Field:
+        alias = node.get("validation_alias") if config.get("validate_by_alias", True) else None
+        read = _paths(alias) if alias else []
+        if not read or config.get("validate_by_name") or config.get("populate_by_name"):
+            read.append((name,))
+        excluded = bool(node.get("serialization_exclude") or node.get("init_only"))
+        optional = node.get("serialization_exclude_if") is not None
+        written = node.get("serialization_alias") or name
+        return Field(name, written, read, node["schema"], excluded, optional, self._is_custom(node["schema"]))
+
+    def _is_custom(self, node: Node) -> bool:
+        functions = (part.get("serialization", {}).get("function") for part in self._walk(node, FIELD_LISTS[:2]))
+        modules = (getattr(getattr(function, "func", function), "__module__", "") for function in functions if function)
+        # Pydantic writes a pattern with `operator.attrgetter`.
+        return any(str(module).partition(".")[0] not in ("pydantic", "operator") for module in modules)
+
+    def _walk(self, start: Node, stops: Collection[str] = ()) -> Iterator[Node]:
+        """Each node from `start` on, but none below those of the types `stops`."""
+        waiting, seen = [start], set()
+        while waiting:
+            if id(node := waiting.pop()) not in seen:
+                seen.add(id(node))
+                yield node
+                if node["type"] == "definition-ref" and (target := self.inner(node)):
+                    waiting.append(target)
+                elif node["type"] not in stops:
+                    waiting += _children(node)
+
+
+def _children(node: Node) -> Iterator[Node]:
+    for part in (node[name] for name in _CHILDREN if name in node):
+        if isinstance(part, dict):
+            part = [part] if isinstance(part.get("type"), str) else part.values()
+        for child in part:
+            # A union's member can have a label, and a dataclass also lists the names of its fields.
+            child = child[0] if isinstance(child, tuple) else child
+            if isinstance(child, dict):
+                # An argument of a call has no type.
+                yield child if "type" in child else child["schema"]
+
+
+def _paths(alias: Any) -> list[Path]:
+    """An alias is a name, a path, or a list of paths."""
+    if isinstance(alias, str):
+        return [(alias,)]
+    return [tuple(path) for path in alias] if isinstance(alias[0], list) else [tuple(alias)]

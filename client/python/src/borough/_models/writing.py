@@ -1,0 +1,222 @@
+"""Compares a value with the JSON that pydantic made of it, puts its secrets back, and refuses what else was lost."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import deque
+from collections.abc import Iterator, Mapping
+from datetime import datetime, time, timedelta
+from decimal import Decimal
+from typing import Any
+
+from pydantic import Secret, SecretBytes, SecretStr
+from pydantic_core import to_jsonable_python
+
+from .._json import Json, dumps
+from .._paths import MISSING, Path, refusal
+from .schema import Field, Schema, Shape
+
+_SECRETS = (Secret, SecretStr, SecretBytes)
+_MASK = "**********"
+_SIMPLE = {str, int, bool, type(None)}
+_SETS = (set, frozenset)
+_ARRAYS = (list, tuple, deque, *_SETS)
+_SCALARS = (float, Decimal, bytes, datetime, time, re.Pattern)
+"""Those that pydantic can alter."""
+
+
+class Object(dict[str, Any]):
+    """A JSON object that knows the model, dataclass or mapping that it was made of."""
+
+    value: Any
+    fields: list[Field]
+
+
+class Unordered(list[Any]):
+    """A set."""
+
+
+class DecimalText(str):
+    """A `Decimal`."""
+
+
+class Writer:
+    """Goes through one value. Without `strict`, it only describes one that will not be stored."""
+
+    def __init__(self, schema: Schema, *, strict: bool) -> None:
+        self._schema, self._strict = schema, strict
+        self.doubts: dict[Path, str] = {}
+        """The values that may not read back, each with the remedy."""
+        self.used_iterator = False
+        """Writing has used up an iterator in the value."""
+
+    def repaired(self, value: Any, dumped: Any, path: Path, config: Json, custom: bool) -> Any:
+        """With `custom`, the program's serializer made `dumped`. That may have any form, and only masks are refused."""
+        if type(value) in _SIMPLE or (type(value) is float and dumped is not None):
+            return dumped
+        if shape := self._schema.shape(type(value)):
+            if shape.is_root:
+                return self.repaired(value.root, dumped, path, shape.config, custom or shape.custom)
+            if isinstance(dumped, dict):
+                return self._instance(value, shape, dumped, path, custom or shape.custom)
+        elif isinstance(value, Iterator):
+            self.used_iterator = True
+        elif not custom:
+            if isinstance(value, _SECRETS):
+                return self._secret(value, path, config)
+            if isinstance(value, Mapping) and isinstance(dumped, dict):
+                return self._mapping(value, dumped, path, config)
+            if isinstance(value, _ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
+                pairs = enumerate(zip(value, dumped, strict=True))
+                items = [self.repaired(item, part, (*path, n), config, False) for n, (item, part) in pairs]
+                return Unordered(items) if isinstance(value, _SETS) else items
+            if isinstance(value, _SCALARS):
+                return self._scalar(value, dumped, path)
+        self._refuse_masks(value, dumped, path)
+        return dumped
+
+    def _refuse(self, path: Path, reason: str) -> None:
+        if self._strict:
+            raise refusal(path, reason)
+
+    def _instance(self, value: Any, shape: Shape, dumped: Json, path: Path, custom: bool) -> Object:
+        fields = shape.fields if custom else self._written_fields(value, shape, dumped, path)
+        result, others = _object(dumped, value, fields), []
+        for field in fields:
+            member, name = getattr(value, field.name, MISSING), field.written
+            if field.excluded or member is MISSING:
+                continue
+            if name not in dumped:
+                others.append(member)
+                continue
+            result[name] = self.repaired(member, dumped[name], (*path, name), shape.config, custom or field.custom)
+            if field.misnamed and (self._schema.is_ambiguous or not field.restorable):
+                self.doubts[(*path, name)] = "give the field one alias for both writing and reading"
+        for name, member in (getattr(value, "__pydantic_extra__", None) or {}).items():
+            if name in dumped:
+                result[name] = self.repaired(member, dumped[name], (*path, name), shape.config, custom)
+            elif not custom:
+                self._refuse((*path, name), f"{type(value).__name__} would be written without its extra fields")
+        if others:
+            # A serializer may have written these under other names.
+            self._refuse_masks(others, result, path)
+        return result
+
+    def _written_fields(self, value: Any, shape: Shape, dumped: Json, path: Path) -> list[Field]:
+        """Pydantic writes the fields of the class that the model declares, also for an instance of a subclass."""
+        written = [field for field in shape.fields if not field.excluded and not field.optional]
+        if len({field.written for field in written}) < len(written):
+            self._refuse(path, f"two fields of {type(value).__name__} are written under one name")
+        if all(field.written in dumped for field in written):
+            return shape.fields
+        for parent in type(value).__mro__[1:]:
+            base = self._schema.declared.get(parent)
+            if base and all(field.excluded or field.optional or field.written in dumped for field in base.fields):
+                names = {field.name for field in base.fields}
+                for field in written:
+                    if field.name not in names and field.written not in dumped and hasattr(value, field.name):
+                        reason = f"{type(value).__name__} would be written as {parent.__name__}, without this field"
+                        self._refuse((*path, field.written), reason)
+                return base.fields
+        return shape.fields
+
+    def _mapping(self, value: Mapping[Any, Any], dumped: Json, path: Path, config: Json) -> Object:
+        result = _object(dumped, value, [])
+        if any(key is None or isinstance(key, _SECRETS) for key in value):
+            self._refuse(path, "None or a secret cannot be the key of a dictionary")
+        if len(value) == len(dumped):
+            names = dict(zip(dumped, value.values(), strict=True))
+        else:
+            names = {name: member for key, member in value.items() if (name := self._name(key, dumped, path)) in dumped}
+        for name, member in names.items():
+            result[name] = self.repaired(member, dumped[name], (*path, name), config, False)
+        return result
+
+    def _name(self, key: Any, dumped: Json, path: Path) -> Any:
+        """The name of a key in a mapping that has lost some. Only a `TypedDict` may do so, by excluding them."""
+        fields = [field for field in self._schema.dict_fields if field.name == key]
+        if not isinstance(key, str):
+            self._refuse(path, "two keys of the dictionary are the same in JSON")
+        elif key not in dumped and not fields:
+            self._refuse((*path, key), "the TypedDict has no such field")
+        return key if key in dumped else next((field.written for field in fields if field.written in dumped), None)
+
+    def _secret(self, value: Any, path: Path, config: Json) -> Any:
+        secret = value.get_secret_value()
+        try:
+            dumped = to_jsonable_python(
+                secret, by_alias=True, round_trip=True, bytes_mode=config.get("val_json_bytes", "utf8")
+            )
+        except ValueError:
+            # The cause may quote the secret.
+            raise refusal(path, "the secret is neither UTF-8 text nor another JSON value") from None
+        return self.repaired(secret, dumped, path, config, False)
+
+    def _scalar(self, value: Any, dumped: Any, path: Path) -> Any:
+        if isinstance(value, float) and not math.isfinite(value) and dumped is None:
+            self._refuse(path, f"{value} is not a JSON number")
+        elif isinstance(value, Decimal) and isinstance(dumped, str):
+            if value.is_finite():
+                return DecimalText(dumped)
+            self.doubts[path] = f"the field does not allow {value}"
+        elif isinstance(value, bytes):
+            self.doubts[path] = "set `ser_json_bytes` and `val_json_bytes` alike, or use Base64Bytes"
+        elif isinstance(value, (datetime, time)) and isinstance(dumped, str):
+            if (value.utcoffset() or timedelta()) % timedelta(minutes=1):
+                self._refuse(path, "the seconds of the UTC offset would be lost; convert the time to UTC")
+        elif isinstance(value, re.Pattern) and re.compile(value.pattern).flags != value.flags:
+            self._refuse(path, "the flags would be lost; put them into the pattern, as in (?i)")
+        return dumped
+
+    def _refuse_masks(self, value: Any, dumped: Any, path: Path) -> None:
+        for secret in self._secrets(value, set()):
+            if secret.get_secret_value() not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(secret)} - {""}):
+                self._refuse(path, "a secret would be stored as its mask; have the serializer call get_secret_value")
+
+    def _secrets(self, value: Any, seen: set[int]) -> Iterator[Any]:
+        if isinstance(value, _SECRETS):
+            yield value
+        elif type(value) not in _SIMPLE and id(value) not in seen:
+            seen.add(id(value))
+            for _, part in parts(self._schema, value):
+                yield from self._secrets(part, seen)
+
+
+def parts(schema: Schema, value: Any) -> list[tuple[Any, Any]]:
+    """The fields, members or elements of a value, each with its name or position."""
+    if shape := schema.shape(type(value)):
+        if shape.is_root:
+            return parts(schema, value.root) or [("root", value.root)]
+        fields = [(field.name, getattr(value, field.name, None)) for field in shape.fields if not field.excluded]
+        return [*fields, *(getattr(value, "__pydantic_extra__", None) or {}).items()]
+    if isinstance(value, Mapping):
+        return list(value.items())
+    return list(enumerate(value)) if isinstance(value, _ARRAYS) else []
+
+
+def differences(one: Any, other: Any, path: Path = ()) -> Iterator[Path]:
+    """The places where two JSON values differ. Unlike in Python, 1 is neither `True` nor 1.0."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        for name in one | other:
+            yield from differences(one.get(name, MISSING), other.get(name, MISSING), (*path, name))
+    elif isinstance(one, Unordered) and isinstance(other, list):
+        if sorted(map(dumps, one)) != sorted(map(dumps, other)):
+            yield path
+    elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
+        for position, pair in enumerate(zip(one, other, strict=True)):
+            yield from differences(*pair, (*path, position))
+    elif one != other or (type(one) is not type(other) and not isinstance(one, str)):
+        yield path
+
+
+def _object(dumped: Json, value: Any, fields: list[Field]) -> Object:
+    result = Object(dumped)
+    result.value, result.fields = value, fields
+    return result
+
+
+def _contains(dumped: Any, texts: set[str]) -> bool:
+    if isinstance(dumped, (dict, list)):
+        return any(_contains(part, texts) for part in (dumped.values() if isinstance(dumped, dict) else dumped))
+    return isinstance(dumped, str) and any(text in dumped for text in texts)
