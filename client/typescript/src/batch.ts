@@ -4,6 +4,7 @@ import type { Call, Core } from "./call.js";
 import { BoroughError, fromProblem, invalid, isFinal } from "./error.js";
 import { isObject, stringifyJson } from "./json.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
+import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
 import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { KeyedOptions, ReadOptions } from "./types.js";
 import { expect, isDots, itemsOf, segment } from "./wire.js";
@@ -58,6 +59,7 @@ function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
 }
 
 export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOptions) {
+  checkOptions("batchGet", options, [READ, ["stored"]]);
   checkOps(ops);
   if (ops.some((op) => op.action !== "get" || op.options.if !== undefined)) {
     throw invalid("batchGet takes only `get` operations without `if`");
@@ -106,7 +108,7 @@ function split(ops: readonly Op[]): Part[] {
   const open = new Map<string, Part>();
   const encoder = new TextEncoder();
   for (const [position, op] of ops.entries()) {
-    const [text, document] = [batchText(op), documentOf(op)];
+    const [text, document] = [batchText(op, position), documentOf(op)];
     const bytes = encoder.encode(text).length + 1;
     let part = open.get(op.collection);
     const full = part && (part.writes.length === ITEMS_MAX || part.bytes + bytes > BYTES_MAX);
@@ -198,7 +200,16 @@ export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[
   return results;
 }
 
+/** Guards and expiry times belong to the operations, but a program may give the call the same object. */
+function checkWrites(call: string, ops: readonly Op[], options: unknown): void {
+  checkOps(ops);
+  const isUsed = (name: string) => ops.some((op) => op.options[name === "ttlMs" ? "ttl" : name] !== undefined);
+  const repeated = ["ttlMs", "ifMatch", "ifAbsent"].filter((name) => ops.length === 0 || isUsed(name));
+  checkOptions(call, options, [[...KEYED, ...repeated], [...GUARDS, ...EXPIRY]]);
+}
+
 export async function batchWrite(core: Core, ops: readonly Op[], options?: KeyedOptions) {
+  checkWrites("batchWrite", ops, options);
   const call = writeCall(core, "batchWrite", options);
   const results = await writeAll(call, ops);
   const errors = results.filter((result) => result instanceof BoroughError);
@@ -208,7 +219,7 @@ export async function batchWrite(core: Core, ops: readonly Op[], options?: Keyed
 }
 
 export async function transact(core: Core, ops: readonly Op[], options?: KeyedOptions) {
-  checkOps(ops);
+  checkWrites("transact", ops, options);
   const id = ops[0]?.key.id;
   if (id === undefined) return [];
   const reads = ops.every((op) => op.action === "get");
@@ -233,10 +244,7 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
 
 /** `scope` is a collection, or `partitions` for all of them. */
 export async function deleteAll(core: Core, scope: string, id: string, options?: KeyedOptions) {
-  // Ignoring one would delete more than the caller meant.
-  const given: Record<string, unknown> = { ...options };
-  const condition = ["if", "ifMatch", "where", "filter"].find((name) => given[name] !== undefined);
-  if (condition) throw invalid(`deleteAll takes no \`${condition}\`; it deletes every document of the id`);
+  checkOptions("deleteAll", options, [KEYED, [...GUARDS, "start", "end", "limit"]]);
   const path = `/v1/${scope}/${segment(id)}:deleteAll`;
   const call = writeCall(core, `deleteAll ${scope}`, options);
   const repeated = call.unknown;

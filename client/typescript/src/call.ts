@@ -1,7 +1,9 @@
 /** One call of the user's: its deadline, its idempotency key, and what its attempts may have done. */
 
+import { onAbort } from "./abort.js";
 import { BoroughError, invalid, isFinal } from "./error.js";
 import type { Seen } from "./session.js";
+import type { Revive } from "./stored.js";
 import type { Transport } from "./transport.js";
 
 const PAUSE_MIN_MS = 20;
@@ -13,6 +15,8 @@ const KEY_PREFIX_MAX = 240;
 export interface Core {
   transport: Transport;
   seen?: Seen;
+  /** That of the collection or subscription whose call it is. */
+  revive?: Revive;
 }
 
 export function checkTimeout(ms: number): number {
@@ -26,11 +30,11 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     const wake = () => {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", wake);
+      forget();
       resolve();
     };
     const timer = setTimeout(wake, signal?.aborted ? 0 : ms);
-    signal?.addEventListener("abort", wake);
+    const forget = onAbort(signal, wake);
   });
 }
 
@@ -92,14 +96,14 @@ export class Call {
   async within<R>(work: R | PromiseLike<R>): Promise<R> {
     const done = new AbortController();
     const stop = () => done.abort();
-    this.signal?.addEventListener("abort", stop);
+    const forget = onAbort(this.signal, stop);
     const ended = sleep(this.signal?.aborted ? 0 : this.leftMs, done.signal).then(() => {
       throw this.ended() ?? this.timeout();
     });
     try {
       return await Promise.race([work, ended]);
     } finally {
-      this.signal?.removeEventListener("abort", stop);
+      forget();
       stop();
     }
   }

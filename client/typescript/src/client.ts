@@ -4,10 +4,12 @@ import { batchGet, batchWrite, deleteAll, transact } from "./batch.js";
 import type { Core } from "./call.js";
 import { Collection } from "./collection.js";
 import type { Op, Results } from "./op.js";
+import { checkOptions } from "./options.js";
 import { Seen } from "./session.js";
+import type { Revive } from "./stored.js";
 import { Subscription } from "./subscription.js";
 import { Transport, type ClientOptions } from "./transport.js";
-import type { Data, KeyedOptions, ReadOptions } from "./types.js";
+import type { Data, KeyedOptions, ReadOptions, ReviveOptions } from "./types.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { segment } from "./wire.js";
 
@@ -19,12 +21,12 @@ export class Borough {
     this.#core = { transport: new Transport(options) };
   }
 
-  collection<T extends object = Data>(name: string): Collection<T> {
-    return new Collection(this.#core, name);
+  collection<T extends object = Data>(name: string, options?: ReviveOptions<NoInfer<T>>): Collection<T> {
+    return new Collection(this.#reviving("collection", options), name);
   }
 
-  subscription<T extends object = Data>(name: string): Subscription<T> {
-    return new Subscription(this.#core, name);
+  subscription<T extends object = Data>(name: string, options?: ReviveOptions<NoInfer<T>>): Subscription<T> {
+    return new Subscription(this.#reviving("subscription", options), name);
   }
 
   /**
@@ -73,5 +75,10 @@ export class Borough {
     options?: WatchOptions,
   ): Promise<Watch<T>> {
     return watch(this.#core, `partitions/${segment(id)}`, options);
+  }
+
+  #reviving(call: string, options?: { revive?: object }): Core {
+    checkOptions(call, options, [["revive"]]);
+    return { ...this.#core, revive: options?.revive as Revive };
   }
 }

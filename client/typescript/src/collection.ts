@@ -4,18 +4,31 @@ import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
-import { filterText, type Filter } from "./filter.js";
+import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
-import { changesBody, checkDocument, Op, Ops } from "./op.js";
+import { changesBody, checkDocument, Op, Ops, tailsOf } from "./op.js";
+import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
+import { fromStored, revived, rewritten, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
-import type { CallOptions, Changes, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
-import type { Patch, Projected, ReadOptions, Ttl, WriteOptions, Written } from "./types.js";
+import type { CallOptions, Changes, Data, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
+import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
+import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { checkCollection, duration, expect, queryString, segment } from "./wire.js";
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
-export interface GetOptions extends ReadOptions {
+const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
+const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"]];
+const CREATE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED];
+const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
+const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], UNAPPLIED];
+const DELETE_OPTIONS: OptionNames = [[...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS];
+
+/** `Omit` alone keeps only the fields that all members of a union have. */
+type WithoutId<T> = Omit<T, "id"> | (T extends unknown ? Omit<T, "id"> : never);
+
+export interface GetOptions extends ReadOptions, StoredOption {
   /** Once the document expires within this time, one reader's result has `refresh: true`. */
   refreshAheadMs?: number;
 }
@@ -37,18 +50,22 @@ function version(key: KeyParts, { headers }: Reply): KeyParts & { etag: string; 
   return expires === null ? { ...key, etag } : { ...key, etag, expires: new Date(expires) };
 }
 
-function found<T>(call: Call, key: KeyParts, reply: Reply): Doc<T> & { refresh?: true } {
+/** Makes a response's `data`. */
+type Read = (reply: Reply, revive: Revive) => unknown;
+const presented: Read = ({ body }, revive) => revived(body, revive);
+
+function found<T>(call: Call, key: KeyParts, reply: Reply, read = presented): Doc<T> & { refresh?: true } {
   expect(isObject(reply.body));
   if (reply.headers.get("etag") === null && Array.isArray(reply.body.items)) {
     throw invalid(`${call.operation}: the collection is sorted, so a key is [id, sort]`);
   }
-  const doc = Object.assign(version(key, reply), { data: reply.body as T });
+  const doc = Object.assign(version(key, reply), { data: read(reply, call.core.revive) as T });
   return reply.headers.get("borough-refresh") ? { ...doc, refresh: true } : doc;
 }
 
-function written<T>(key: KeyParts, reply: Reply): Written & Doc<T> {
+function written<T>(key: KeyParts, reply: Reply, revive: Revive): Written & Doc<T> {
   expect(reply.body === undefined || isObject(reply.body));
-  return withData({ ...version(key, reply), created: reply.status === 201 }, reply.body);
+  return withData({ ...version(key, reply), created: reply.status === 201 }, revived(reply.body, revive));
 }
 
 function nullIfMissing(error: unknown): null {
@@ -66,21 +83,23 @@ export class Collection<T> {
   /** @internal */
   constructor(core: Core, name: string) {
     this.name = checkCollection(name);
-    this.op = new Ops(name);
+    this.op = new Ops(name, core.revive);
     this.#core = core;
   }
 
   /** The document, or `null` if a router says that there is none. */
   async get(key: Key, options: GetOptions = {}): Promise<(Doc<T> & { refresh?: true }) | null> {
+    checkOptions("get", options, GET_OPTIONS);
     const call = readCall(this.#core, `get ${this.name}`, options);
-    const { maxStaleMs = -1, refreshAheadMs } = options;
+    const { maxStaleMs = -1, refreshAheadMs, stored } = options;
     const { seen, transport } = this.#core;
     // The cache does not know what a session has seen, and only the cluster can choose the reader that refreshes.
-    if (transport.cache && maxStaleMs >= 0 && !seen && refreshAheadMs === undefined) {
+    if (transport.cache && maxStaleMs >= 0 && !seen && !stored && refreshAheadMs === undefined) {
       return this.#getCached(call, transport.cache, splitKey(key), maxStaleMs);
     }
-    const search = queryString({ refreshAhead: duration(refreshAheadMs) });
-    return this.#get(call, splitKey(key), search, readHeaders(options));
+    const search = queryString({ refreshAhead: duration(refreshAheadMs), view: stored ? "stored" : undefined });
+    const read: Read = stored ? ({ text }, revive) => fromStored(text, revive) : presented;
+    return this.#get<T>(call, splitKey(key), search, readHeaders(options), read);
   }
 
   /** Reads any number of documents. The results are in the order of the keys. */
@@ -88,19 +107,22 @@ export class Collection<T> {
     keys: Iterable<Key>,
     options: ReadOptions & { fields?: F } = {},
   ): Promise<(Doc<Projected<T, F>> | null)[]> {
+    checkOptions("batchGet", options, [[...READ, "fields"]]);
     const ops = Array.from(keys, (key) => this.op.get(key, { fields: options.fields }));
     return (await batchGet(this.#core, ops, options)) as (Doc<Projected<T, F>> | null)[];
   }
 
   /** Stores a new document under its `id` (and `sort`), or else under a generated id. */
   async create(
-    document: Omit<T, "id"> & { id?: string; sort?: string },
+    document: WithoutId<T> & { id?: string; sort?: string },
     options: KeyedOptions & Ttl = {},
   ): Promise<Written & Doc<T>> {
+    checkOptions("create", options, CREATE_OPTIONS);
+    const { revive } = this.#core;
     const sent = send(writeCall(this.#core, `create ${this.name}`, options), {
       method: "POST",
       path: `/v1/${this.name}${queryString({ ttl: duration(options.ttlMs) })}`,
-      body: stringifyJson(checkDocument(document)),
+      body: stringifyJson(toStored(checkDocument(document))),
       decode(reply) {
         const { id, sort } = reply.body as Record<string, string | number | bigint | undefined>;
         expect(id !== undefined);
@@ -108,7 +130,7 @@ export class Collection<T> {
         const location = reply.headers.get("location");
         const sorted = location === null || location.split("/").length > 4;
         const key = { id: String(id), ...(sorted && sort !== undefined && { sort: String(sort) }) };
-        return written<T>(key, reply);
+        return written<T>(key, reply, revive);
       },
     });
     // Only the response tells the cache which document has changed.
@@ -125,13 +147,16 @@ export class Collection<T> {
 
   /** Creates or replaces a document. Its TTL is `ttlMs`, or else the collection's default. */
   async put(key: Key, document: T, options: WriteOptions = {}): Promise<Written & Doc<T>> {
+    checkOptions("put", options, WRITE_OPTIONS);
     const call = writeCall(this.#core, `put ${this.name}`, options);
-    return this.#write(call, "PUT", splitKey(key), "", checkDocument(document), options);
+    return this.#write(call, "PUT", splitKey(key), "", toStored(checkDocument(document)), options);
   }
 
   /** Merges `patch` into an existing document; `null` removes a field. */
   async patch(key: Key, patch: Patch<T>, options: WriteOptions = {}): Promise<Written & Doc<T>> {
+    checkOptions("patch", options, WRITE_OPTIONS);
     const call = writeCall(this.#core, `patch ${this.name}`, options);
+    if (tailsOf(patch).length > 0) return this.#change(call, splitKey(key), { merge: patch }, options);
     return this.#write(call, "PATCH", splitKey(key), "", checkDocument(patch), options);
   }
 
@@ -139,7 +164,8 @@ export class Collection<T> {
   update(key: Key, changes: Changes<T>, options?: WriteOptions): Promise<Written & Doc<T>>;
   /**
    * Reads the document, and stores what `change` returns unless somebody wrote in between. Then it starts
-   * over, so `change` may run several times. The document keeps its expiry time unless you give `ttlMs`.
+   * over, so `change` may run several times. Fields that it does not change stay exactly as they are stored,
+   * and so does the expiry time unless you give `ttlMs`.
    */
   update(
     key: Key,
@@ -152,12 +178,13 @@ export class Collection<T> {
     options: WriteOptions & ModifyOptions<T> = {},
   ): Promise<Written & Doc<T>> {
     if (typeof change === "function") return this.#modify(splitKey(key), change, options);
-    const call = writeCall(this.#core, `update ${this.name}`, options);
-    return this.#write(call, "POST", splitKey(key), ":update", changesBody(change), options);
+    checkOptions("update", options, WRITE_OPTIONS);
+    return this.#change(writeCall(this.#core, `update ${this.name}`, options), splitKey(key), change, options);
   }
 
   /** Returns whether there was a document. */
   async delete(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<boolean> {
+    checkOptions("delete", options, DELETE_OPTIONS);
     const deleted = await send(writeCall(this.#core, `delete ${this.name}`, options), {
       method: "DELETE",
       path: this.#path(splitKey(key)),
@@ -185,11 +212,18 @@ export class Collection<T> {
     return query(this.#core, this.name, options);
   }
 
-  /** Counts documents. One index must serve the whole filter; for others, use a query's `totalSize`. */
+  /** Counts documents. One index must serve the whole filter, or narrow one that has `ne`, `noneOf`, `not` or `or`. */
   async count(where?: Filter<T>, options?: ReadOptions): Promise<number> {
+    checkOptions("count", options, [READ, ["partition", "start", "end"]]);
+    const filter = filterText(where);
+    if (filter && needsQuery(filter)) {
+      const { timeoutMs, signal, maxStaleMs } = options ?? {};
+      const counted = this.query({ where, fields: [], limit: 0, totalSize: true, timeoutMs, signal, maxStaleMs });
+      return (await counted.page()).totalSize ?? 0;
+    }
     return send(readCall(this.#core, `count ${this.name}`, options), {
       method: "GET",
-      path: `/v1/${this.name}:count${queryString({ filter: filterText(where) })}`,
+      path: `/v1/${this.name}:count${queryString({ filter })}`,
       headers: readHeaders(options),
       decode({ body }) {
         expect(isObject(body) && typeof body.count === "number");
@@ -200,6 +234,7 @@ export class Collection<T> {
 
   /** The size of the collection, or of one `partition`. */
   async size(options: ReadOptions & { partition?: string } = {}): Promise<Size> {
+    checkOptions("size", options, [[...READ, "partition"], ["where", "filter"]]);
     const id = options.partition === undefined ? "" : `/${segment(options.partition)}`;
     return send(readCall(this.#core, `size ${this.name}`, options), {
       method: "GET",
@@ -221,8 +256,8 @@ export class Collection<T> {
     return `/v1/${this.name}/${segment(id)}${sort === undefined ? "" : `/${segment(sort)}`}`;
   }
 
-  #get(call: Call, key: KeyParts, search: string, headers: Record<string, string>) {
-    const decode = (reply: Reply) => found<T>(call, key, reply);
+  #get<D>(call: Call, key: KeyParts, search: string, headers: Record<string, string>, read: Read) {
+    const decode = (reply: Reply) => found<D>(call, key, reply, read);
     const path = this.#path(key) + search;
     return send(call, { method: "GET", path, headers, decode }).catch(nullIfMissing);
   }
@@ -235,7 +270,7 @@ export class Collection<T> {
     const cached = cache.lookUp(token, scope, boundMs);
     if (cached.hit) {
       const { text, etag, expires } = cached.hit;
-      const doc: Doc<T> = { ...key, etag, data: parseJson(text) as T };
+      const doc: Doc<T> = { ...key, etag, data: revived(parseJson(text) as T, this.#core.revive) };
       if (expires < Infinity) doc.expires = new Date(expires);
       return doc;
     }
@@ -273,8 +308,20 @@ export class Collection<T> {
       headers: preconditions(options),
       body: stringifyJson(body),
       changes: [{ collection: this.name, key }],
-      decode: (reply) => written<T>(key, reply),
+      decode: (reply) => written<T>(key, reply, this.#core.revive),
     });
+  }
+
+  async #change(call: Call, key: KeyParts, changes: Changes<T>, options: WriteOptions) {
+    try {
+      return await this.#write(call, "POST", key, ":update", changesBody(changes), options);
+    } catch (error) {
+      // Without a condition of the caller's, the one that failed is the guard of the typed arrays.
+      if (!isBoroughError(error, "precondition-failed") || error.field !== "if" || "if" in changes) throw error;
+      const paths = tailsOf(changes.merge).map((tail) => tail.replace(/\.\d+$/, ""));
+      const message = `a merge cannot shorten the typed array ${paths.join(" or ")}; use an update with a function`;
+      throw invalid(`${call.operation}: ${message}`, paths[0]);
+    }
   }
 
   /** Only a definite conflict starts over. After an unknown outcome, that could apply `change` twice. */
@@ -287,22 +334,30 @@ export class Collection<T> {
     if ((idempotencyKey ?? ifMatch ?? ifAbsent) !== undefined) {
       throw invalid("an update with a function chooses its own keys and preconditions");
     }
+    checkOptions("an update with a function", options, MODIFY_OPTIONS);
     const call = readCall(this.#core, `update ${this.name}`, options);
+    const { revive } = this.#core;
     for (;;) {
       [call.key, call.unknown] = [undefined, false];
-      const old = await this.#get(call, key, "", { "cache-control": "no-cache" });
+      const headers = { "cache-control": "no-cache" };
+      const old = await this.#get<string>(call, key, "?view=stored", headers, ({ text }) => text);
+      const stored = old ? (parseJson(old.data) as Data) : {};
+      // `change` sees the key like any read. Once stored, it would stay behind when the document moves.
+      const added = old ? Object.entries(key).filter(([name]) => !Object.hasOwn(stored, name)) : [];
       // `change` may modify its argument, and may run again.
-      const start = old ? old.data : structuredClone(orCreate);
+      const start = old ? revived({ ...Object.fromEntries(added), ...stored } as T, revive) : copyOf(orCreate);
       if (start === undefined) {
         const message = `${call.operation}: there is no such document`;
         throw new BoroughError("document-not-found", message, { status: 404 });
       }
       const data = checkDocument(await call.within(change(start)));
+      const document = old ? rewritten(old.data, data, revive) : (data as Data);
+      for (const [name, part] of added) if (document[name] === part) document[name] = undefined;
       [call.key, call.unknown] = [randomKey(), false];
       try {
-        if (old && ttlMs === undefined) return await this.#replace(call, key, data, old);
+        if (old && ttlMs === undefined) return { ...(await this.#replace(call, key, document, old)), data };
         const rule = { ifMatch: old?.etag, ifAbsent: !old, ttlMs };
-        return await this.#write(call, "PUT", key, "", data, rule);
+        return await this.#write(call, "PUT", key, "", document, rule);
       } catch (error) {
         if (!isBoroughError(error, "precondition-failed")) throw error;
         if (!(await call.pause())) throw call.timeout(error);
@@ -311,12 +366,12 @@ export class Collection<T> {
   }
 
   /** A `PUT` would reset the expiry time, whereas a restored record keeps it exactly. */
-  async #replace(call: Call, key: KeyParts, data: T, { etag, expires }: Doc<T>) {
-    const record = { ...key, expires, document: data };
+  async #replace(call: Call, key: KeyParts, document: unknown, { etag, expires }: Doc<unknown>) {
+    const record = { ...key, expires, document };
     const op = new Op(this.name, key, "restore", record, { ifMatch: etag });
     const [result] = await writeAll(call, [op]);
     if (result instanceof BoroughError) throw result;
-    return { ...(result as Written), ...(expires && { expires }), data };
+    return { ...(result as Written), ...(expires && { expires }) };
   }
 }
 

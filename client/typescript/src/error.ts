@@ -1,5 +1,7 @@
 /** The client's one error class, which says what happened and whether a write took effect. */
 
+import type { BatchError } from "./batch.js";
+
 /**
  * What a failed call did, over all its attempts.
  *
@@ -80,6 +82,7 @@ export class BoroughError extends Error {
 
 /** Whether `error` is a {@link BoroughError}, and has one of the `codes` if any are given. */
 export function isBoroughError(error: unknown): error is BoroughError;
+export function isBoroughError(error: unknown, code: "batch-failed"): error is BatchError & { code: "batch-failed" };
 export function isBoroughError<Code extends ErrorCode>(
   error: unknown,
   ...codes: Code[]
@@ -88,8 +91,8 @@ export function isBoroughError(error: unknown, ...codes: ErrorCode[]): boolean {
   return error instanceof BoroughError && (codes.length === 0 || codes.includes(error.code));
 }
 
-export function invalid(message: string): BoroughError {
-  return new BoroughError("invalid-argument", message);
+export function invalid(message: string, field?: string): BoroughError {
+  return new BoroughError("invalid-argument", message, { field: field || undefined });
 }
 
 const PREFIX = "urn:borough:problem:";

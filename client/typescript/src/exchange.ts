@@ -1,5 +1,7 @@
 /** One request and its whole response, through a `fetch` or past it. */
 
+import { onAbort } from "./abort.js";
+
 /** The part of `fetch` that the client uses. */
 export type Fetch = (
   url: string,
@@ -49,7 +51,7 @@ function through(fetch: Fetch): Exchange {
     const controller = new AbortController();
     const abort = () => controller.abort();
     const timer = setTimeout(abort, timeoutMs);
-    request.signal?.addEventListener("abort", abort);
+    const forget = onAbort(request.signal, abort);
     let response: FetchResponse | undefined;
     try {
       response = await fetch(router + path, { ...request, signal: controller.signal, redirect: "manual" });
@@ -58,7 +60,7 @@ function through(fetch: Fetch): Exchange {
       throw response ? new BodyFailed("", { cause }) : cause;
     } finally {
       clearTimeout(timer);
-      request.signal?.removeEventListener("abort", abort);
+      forget();
     }
   };
 }

@@ -42,6 +42,10 @@ export type Filter<T> =
       [P in Path<T>]?: Operand<At<T, P>> | null | Test<Operand<At<T, P>> | Contains<At<T, P>>>;
     } & { id?: Scalar | Test<Scalar>; sort?: Scalar | Test<Scalar> });
 
+/** The type of a filter that is built before its collection is known. No narrower one fits every collection. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any
+type AnyDocument = any;
+
 /** Fields in the order of their priority, each with its direction. */
 export type OrderBy<T> = Partial<Record<Path<T> | "id" | "sort", "asc" | "desc">>;
 
@@ -91,6 +95,11 @@ function terms(filter: unknown): string[] {
   });
 }
 
+/** Whether a filter's text has an operator that only `:query` takes. */
+export function needsQuery(text: string): boolean {
+  return /\b(NOT|OR)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
+}
+
 /** The text of a condition that is always sent, even if it is always true. */
 export function conditionText(filter: unknown): string {
   return terms(filter).join(" AND ") || ALWAYS;
@@ -101,16 +110,16 @@ export function filterText(filter: unknown): string | undefined {
   return filter === undefined ? undefined : terms(filter).join(" AND ") || undefined;
 }
 
-export function and<T>(...filters: Filter<NoInfer<T>>[]): Condition<T> {
+export function and<T = AnyDocument>(...filters: Filter<NoInfer<T>>[]): Condition<T> {
   return new Condition(filters.flatMap(terms));
 }
 
 /** Without any filter, it matches nothing. */
-export function or<T>(...filters: Filter<NoInfer<T>>[]): Condition<T> {
+export function or<T = AnyDocument>(...filters: Filter<NoInfer<T>>[]): Condition<T> {
   return new Condition([filters.length ? `(${filters.map(conditionText).join(" OR ")})` : NEVER]);
 }
 
-export function not<T>(filter: Filter<NoInfer<T>>): Condition<T> {
+export function not<T = AnyDocument>(filter: Filter<NoInfer<T>>): Condition<T> {
   return new Condition([`NOT (${conditionText(filter)})`]);
 }
 

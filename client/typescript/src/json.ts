@@ -1,6 +1,7 @@
 /** JSON that keeps large integers, also where `JSON.parse` does not show a number's source text. */
 
-import { invalid } from "./error.js";
+import { invalid, isBoroughError } from "./error.js";
+import { kindOf, lossOf } from "./values.js";
 
 /** 128 random bits. Unlike `crypto.randomUUID`, this works on pages that are served without TLS. */
 function randomId(): string {
@@ -23,44 +24,81 @@ let used = pool.length;
 
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
+/** A number that a double would write differently, such as `19.90` or one with 30 digits. */
+export class Spelling {
+  constructor(readonly text: string) {}
+
+  toJSON(): number {
+    return Number(this.text);
+  }
+}
+
+const isLarge = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+
+/** The chosen numbers pass through the parser as strings, behind a mark that no document can predict. */
+function parseMarked(text: string, chosen: (token: string) => boolean): unknown {
+  const mark = randomId();
+  const marked = text.replace(STRING_OR_NUMBER, (token) => (chosen(token) ? `"${mark}${token}"` : token));
+  return JSON.parse(marked, (_, value: unknown) => {
+    if (typeof value !== "string" || !value.startsWith(mark)) return value;
+    const token = value.slice(mark.length);
+    return isLarge(token) ? BigInt(token) : new Spelling(token);
+  });
+}
+
 /** Like `JSON.parse`, but an integer that a `number` cannot hold exactly becomes a `bigint`. */
 export function parseJson(text: string): unknown {
   const plain: unknown = JSON.parse(text);
-  if (!/(?:^|[:,[\s-])\d{16}/.test(text)) return plain;
-  // Large integers pass through the parser as strings, behind a mark that no document can predict.
-  const mark = randomId();
-  const marked = text.replace(STRING_OR_NUMBER, (token) =>
-    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${mark}${token}"` : token,
-  );
-  return JSON.parse(marked, (_, value: unknown) =>
-    typeof value === "string" && value.startsWith(mark) ? BigInt(value.slice(mark.length)) : value,
-  );
+  return /(?:^|[:,[\s-])\d{16}/.test(text) ? parseMarked(text, isLarge) : plain;
+}
+
+/** The same for text that is known to be JSON, but every number keeps its digits, as a `Spelling` if need be. */
+export function parseExact(text: string): unknown {
+  return parseMarked(text, (token) => isLarge(token) || (token[0] !== '"' && token !== `${Number(token)}`));
 }
 
 /** Like `JSON.stringify`, but writes a `bigint`, and refuses values that it would silently lose. */
 export function stringifyJson(root: unknown): string {
+  return stringifyAt("", root);
+}
+
+/** `place` is where `root` lies in the request, for the path in an error. */
+export function stringifyAt(place: string, root: unknown): string {
   let mark: string | undefined;
-  function replace(this: Record<string, unknown>, name: string, value: unknown): unknown {
-    // `value` has been through `toJSON`, which some programs define for `bigint`.
+  const verbatim = (digits: string) => (mark ??= randomId()) + digits;
+  /** The objects that are being written, outermost first, and the name of each in the one before. */
+  const open: { value: unknown; name: string }[] = [];
+  function pathTo(name: string): string {
+    const names = [...open.map((level) => level.name), name].slice(1);
+    const steps = names.map((name, depth) => (Array.isArray(open[depth]?.value) ? `[${name}]` : `.${name}`));
+    return (place + steps.join("")).replace(/^\./, "");
+  }
+  function replace(this: Record<string, unknown>, name: string, converted: unknown): unknown {
+    while (open.length > 0 && open.at(-1)?.value !== this) open.pop();
+    // `converted` has been through `toJSON`, which some programs define for `bigint`.
     const own = this[name];
-    const large = typeof own === "bigint" ? own : value;
-    if (typeof large === "bigint") return (mark ??= randomId()) + large.toString();
-    if (typeof value === "number" && !(Math.abs(value) <= Number.MAX_SAFE_INTEGER)) {
-      if (!Number.isFinite(value)) throw new TypeError(`${JSON.stringify(name)} is ${value}`);
-      // With an exponent it is read back as a `number`.
-      return (mark ??= randomId()) + value.toExponential();
-    }
-    if (value instanceof Map || value instanceof Set || (value === null && own instanceof Date)) {
-      throw new TypeError(`${JSON.stringify(name)} is a Map, a Set or an invalid Date`);
-    }
+    if (own instanceof Spelling) return verbatim(own.text);
+    const value = typeof own === "bigint" ? own : unboxed(converted);
+    if (typeof value === "bigint") return verbatim(value.toString());
+    const loss = lossOf(this, name, own, value);
+    if (loss) throw invalid(`cannot write ${pathTo(name) || "the value"} as JSON: it is ${loss}`, pathTo(name));
+    // With an exponent it is read back as a `number`.
+    if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return verbatim(value.toExponential());
+    if (typeof value === "object" && value !== null) open.push({ value, name });
     return value;
   }
   try {
     const text = JSON.stringify(root, replace);
     return mark ? text.replace(new RegExp(`"${mark}([^"]+)"`, "g"), "$1") : text;
   } catch (cause) {
+    if (isBoroughError(cause)) throw cause;
     throw Object.assign(invalid(`cannot write the value as JSON: ${String(cause)}`), { cause });
   }
+}
+
+function unboxed(value: unknown): unknown {
+  if (!isObject(value) || value.constructor === Object) return value;
+  return ["Number", "String", "Boolean", "BigInt"].includes(kindOf(value)) ? value.valueOf() : value;
 }
 
 export function isObject(value: unknown): value is Record<string, unknown> {

@@ -3,6 +3,7 @@
 import http from "node:http";
 import https from "node:https";
 import { urlToHttpOptions } from "node:url";
+import { onAbort } from "./abort.js";
 import { shortcuts, type Fetch, type Incoming, type Outgoing } from "./exchange.js";
 
 /** Below the time for which routers and common proxies keep an idle connection. */
@@ -29,13 +30,13 @@ export function nodeFetch(options: https.AgentOptions = {}): Fetch {
       const timer = timeoutMs === undefined ? undefined : setTimeout(abort, timeoutMs);
       const end = () => {
         clearTimeout(timer);
-        signal?.removeEventListener("abort", abort);
+        forget();
       };
       const fail = (error: Error) => {
         end();
         reject(error);
       };
-      signal?.addEventListener("abort", abort);
+      const forget = onAbort(signal, abort);
       request.on("error", fail).on("response", (response) => {
         const chunks: Buffer[] = [];
         response.on("data", (chunk: Buffer) => chunks.push(chunk));

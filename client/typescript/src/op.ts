@@ -2,9 +2,12 @@
 
 import { invalid } from "./error.js";
 import { conditionText, type Filter } from "./filter.js";
-import { isObject, stringifyJson } from "./json.js";
+import { isObject, stringifyAt } from "./json.js";
+import { checkOptions, EXPIRY, GUARDS, type OptionNames } from "./options.js";
+import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
 import type { Preconditions, Projected, Ttl, Written } from "./types.js";
+import { isTypedArray } from "./values.js";
 import { duration, expect, keyOf, splitKey, toDoc, withData } from "./wire.js";
 import type { KeyParts, WireItem } from "./wire.js";
 
@@ -20,6 +23,8 @@ export class Op<R = unknown> {
     readonly action: Action,
     readonly value: unknown,
     readonly options: Record<string, unknown>,
+    /** @internal */
+    readonly revive?: Revive,
   ) {}
 }
 
@@ -50,23 +55,51 @@ export function checkDocument<T>(document: T): T {
   throw invalid("a document must be an object");
 }
 
+/**
+ * The paths just past the end of each typed array in a patch. These arrays are stored as objects, which a patch merges,
+ * so a shorter one would keep the old one's tail.
+ */
+export function tailsOf(patch: unknown, path = "", outer: unknown[] = []): string[] {
+  if (!isObject(patch) || typeof patch.toJSON === "function" || outer.includes(patch)) return [];
+  if (isTypedArray(patch)) return [`${path}${patch.length}`];
+  // No field path reaches the other names.
+  const members = Object.entries(patch).filter(([name]) => /^[^.]+$/.test(name));
+  return members.flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]));
+}
+
 /** The body of an `:update`. Unknown members stay in it, so that the router refuses them. */
 export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
   const { orCreate, ...body } = checkDocument(changes);
+  checkOptions("orCreate", orCreate, [["document", "ttlMs"]]);
   const { ttlMs, ...start } = orCreate ?? {};
+  for (const member of ["atLeast", "atMost"] as const) {
+    for (const [field, bound] of Object.entries(body[member] ?? {})) {
+      if (bound === undefined) throw invalid(`the bound ${member}.${field} is undefined`, `${member}.${field}`);
+    }
+  }
+  const tails = tailsOf(body.merge).map((path) => ({ [path]: null }));
+  const conditions = [...("if" in body ? [body.if] : []), ...tails];
   return {
     ...body,
-    if: "if" in body ? conditionText(body.if) : undefined,
+    if: conditions.map(conditionText).join(" AND ") || undefined,
     orCreate: orCreate && { ...start, ttl: duration(ttlMs) },
   };
 }
 
+const READ_OPTIONS: OptionNames = [["fields", "if"]];
+const WRITE_OPTIONS: OptionNames = [
+  ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"],
+  [...GUARDS, ...EXPIRY, "orCreate"],
+];
+
 export class Ops<T> {
   readonly #collection: string;
+  readonly #revive: Revive;
 
   /** @internal */
-  constructor(collection: string) {
+  constructor(collection: string, revive: Revive) {
     this.#collection = collection;
+    this.#revive = revive;
   }
 
   /** A read for `batchGet` or a transaction of reads. Only `batchGet` takes `fields`, and only a transaction `if`. */
@@ -78,10 +111,11 @@ export class Ops<T> {
   }
 
   put<const O extends OpOptions<T> & Ttl = object>(key: Key, document: T, options?: O) {
-    return this.#op<WriteResult<T, O>>(key, "put", checkDocument(document), options);
+    return this.#op<WriteResult<T, O>>(key, "put", toStored(checkDocument(document)), options);
   }
 
   patch<const O extends OpOptions<T> & Ttl = object>(key: Key, patch: Patch<T>, options?: O) {
+    if (tailsOf(patch).length > 0) return this.update(key, { merge: patch }, options);
     return this.#op<WriteResult<T, O>>(key, "patch", checkDocument(patch), options);
   }
 
@@ -100,10 +134,13 @@ export class Ops<T> {
   }
 
   #op<R>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<R> {
+    checkOptions(`op.${action}`, all, action === "get" ? READ_OPTIONS : WRITE_OPTIONS);
     const { ttlMs, ifAbsent, ...rest } = all;
+    // Routers take it for no condition.
+    if ((rest.ifMatch as unknown) === null) throw invalid("ifMatch must be an ETag, not null", "ifMatch");
     const condition = "if" in rest ? conditionText(rest.if) : undefined;
     const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: duration(ttlMs) };
-    return new Op(this.#collection, splitKey(key), action, value, options);
+    return new Op(this.#collection, splitKey(key), action, value, options, this.#revive);
   }
 }
 
@@ -112,17 +149,18 @@ export function checkOps(ops: readonly Op[]): void {
 }
 
 /** The operation as an element of a `:batchWrite`. */
-export function batchText({ action, key, value, options }: Op): string {
+export function batchText({ action, key, value, options }: Op, position: number): string {
   if (action === "get" || action === "check") throw invalid(`a batch of writes cannot ${action}`);
   for (const name of ["if", "ifExists", "return"]) {
     if (options[name]) throw invalid(`the option \`${name}\` needs a transaction`);
   }
-  if (action === "restore") return stringifyJson({ restore: { record: value, ...options } });
+  const place = `writes[${position}]`;
+  if (action === "restore") return stringifyAt(place, { restore: { record: value, ...options } });
   const members = { put: { document: value }, patch: { merge: value }, update: value, delete: {} };
   const { ifMatch, ifAbsent, ttl } = options;
   const write = { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key };
   // A stray `sort` among an update's changes must not name another document.
-  return stringifyJson({ [action]: { ...write, sort: key.sort } });
+  return stringifyAt(place, { [action]: { ...write, sort: key.sort } });
 }
 
 /** The result of an item that succeeded, or found no document. */
@@ -131,9 +169,9 @@ export function toResult(op: Op, item: WireItem): unknown {
   expect(id === op.key.id && sort === op.key.sort);
   if (status === 404) return null;
   expect(status >= 200 && status < 300 && (document === undefined || isObject(document)));
-  if (op.action === "get") return toDoc(item);
+  if (op.action === "get") return toDoc(item, op.revive);
   const stores = op.action !== "delete" && op.action !== "check";
   expect(!stores || typeof etag === "string");
   const result = { ...keyOf(item), ...(etag && { etag }), ...(stores && { created: status === 201 }) };
-  return op.options.return ? withData(result, document) : result;
+  return op.options.return ? withData(result, revived(document, op.revive)) : result;
 }

@@ -3,12 +3,21 @@
 import type { Core } from "./call.js";
 import { invalid } from "./error.js";
 import { filterText, orderText, type Filter, type OrderBy } from "./filter.js";
-import { stringifyJson } from "./json.js";
+import { parseExact, stringifyJson } from "./json.js";
+import { checkOptions, READ, type OptionNames } from "./options.js";
+import { fromStored } from "./stored.js";
 import { readCall, readHeaders, send } from "./transport.js";
-import type { Doc, Item, ReadOptions } from "./types.js";
+import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
 import { expect, itemsOf, queryString, segment, toDoc, toItem, type WireItem } from "./wire.js";
 
 const PAGE_SIZE_MAX = 1000;
+const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
+const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
+const LIST_OPTIONS: OptionNames = [[...PAGE, "start", "end", "reverse", "stored"], SELECTORS];
+const QUERY_OPTIONS: OptionNames = [
+  [...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain"],
+  SELECTORS,
+];
 
 /** The deadline applies to each page. */
 export interface PageOptions extends ReadOptions {
@@ -23,7 +32,7 @@ export interface PageOptions extends ReadOptions {
 }
 
 /** `start`, `end` and `reverse` need a `partition`. */
-export interface ListOptions extends PageOptions {
+export interface ListOptions extends PageOptions, StoredOption {
   /** The first sort key. */
   start?: string | undefined;
   /** The sort key to stop before. */
@@ -130,15 +139,21 @@ function scope(collection: string, options: PageOptions): string {
 }
 
 export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
-  const { start, end, reverse } = options;
+  checkOptions("list", options, LIST_OPTIONS);
+  const { start, end, reverse, stored } = options;
   const path = scope(collection, options) + ("partition" in options ? ":list" : "");
-  const fixed = { keys: true, start, end, reverse: reverse || undefined };
+  const fixed = { keys: true, start, end, reverse: reverse || undefined, view: stored ? "stored" : undefined };
+  const toStoredItem = (item: WireItem) => {
+    const { data, ...key } = toItem(item, undefined);
+    return { ...key, data: fromStored(stringifyJson(data), core.revive) as T };
+  };
   const load: Load<Item<T>> = (pageSize, pageToken) =>
     send(readCall(core, `list ${collection}`, options), {
       method: "GET",
       path: path + queryString({ ...fixed, pageSize, pageToken }),
       headers: readHeaders(options),
-      decode: ({ body }) => toPage(body, toItem<T>),
+      decode: ({ body, text }) =>
+        stored ? toPage(parseExact(text), toStoredItem) : toPage(body, (item) => toItem<T>(item, core.revive)),
     });
   return new Cursor(load, options);
 }
@@ -148,6 +163,7 @@ export function query<T, R>(
   collection: string,
   options: QueryOptions<T, unknown>,
 ): Cursor<Doc<R>> {
+  checkOptions("query", options, QUERY_OPTIONS);
   const { where, orderBy, fields, skip, totalSize, scan, explain } = options;
   const path = `${scope(collection, options)}:query`;
   const order = orderText(orderBy);
@@ -158,7 +174,7 @@ export function query<T, R>(
       path,
       headers: readHeaders(options),
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
-      decode: ({ body }) => toPage(body, toDoc<R>),
+      decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive)),
     });
   return new Cursor(load, options);
 }

@@ -3,6 +3,7 @@
 import type { Core } from "./call.js";
 import { BoroughError } from "./error.js";
 import { stringifyJson } from "./json.js";
+import { CALL, checkOptions } from "./options.js";
 import { readCall, send } from "./transport.js";
 import type { CallOptions } from "./types.js";
 import { toChange, type Change } from "./watch.js";
@@ -52,12 +53,14 @@ export class Subscription<T> {
    * It continues through outages. When `signal` aborts, it finishes its events, including those of
    * the pull in flight, and resolves. That pull takes about a second, or up to its deadline in an outage.
    */
-  run(handler: (job: Job<T>) => unknown, options: WorkerOptions<T> = {}): Promise<void> {
+  async run(handler: (job: Job<T>) => unknown, options: WorkerOptions<T> = {}): Promise<void> {
+    checkOptions("run", options, [["concurrency", "leaseMs", "signal", "onError"]]);
     return runWorker(this, handler, options);
   }
 
   /** If the call is aborted, the events that it was about to return each lose an attempt. */
   async pull(options: PullOptions = {}): Promise<Delivery<T>[]> {
+    checkOptions("pull", options, [[...CALL, "max", "leaseMs", "waitMs"]]);
     const { max, leaseMs, waitMs = 0, signal } = options;
     const body = { subscription: this.name, max, lease: duration(leaseMs), wait: duration(waitMs) };
     const { timeoutMs = this.#core.transport.timeoutMs + 2 * waitMs } = options;
@@ -68,7 +71,7 @@ export class Subscription<T> {
       decode: ({ body }) =>
         itemsOf<Record<string, unknown>>(body).map(({ ackId, attempt, event }) => {
           expect(typeof ackId === "string" && typeof attempt === "number");
-          return { ...toChange<T>(event), ackId, attempt };
+          return { ...toChange<T>(event, this.#core.revive), ackId, attempt };
         }),
     });
   }
@@ -98,6 +101,7 @@ export class Subscription<T> {
   }
 
   async #leases(method: string, all: readonly string[], members: object, options?: CallOptions) {
+    checkOptions(method, options, [[...CALL, "delayMs", "unstarted"]]);
     const call = readCall(this.#core, `${method} ${this.name}`, options);
     const leases = all.map((ackId): Progress => ({ ackId, status: "unknown", doubt: false }));
     for (let open = leases; open.length > 0; ) {

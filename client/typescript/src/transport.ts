@@ -10,6 +10,7 @@ import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
+import { checkOptions } from "./options.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
 
 /** Called before every attempt, so it should cache. `refresh` says that the last token got 401. */
@@ -71,6 +72,8 @@ const HEADER_VALUE = /^[!-~]+(?: +[!-~]+)*$/;
 /** Node's codes for failures before a request is sent. Browsers give none. */
 const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
+
+const OPTIONS = ["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"];
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
@@ -147,6 +150,7 @@ export class Transport {
   #followFrom = 0;
 
   constructor(options: ClientOptions) {
+    checkOptions("Borough", options, [OPTIONS]);
     const { url, token, timeoutMs = 10_000, fetch, cacheBytes = 0, cacheEntries = 10_000 } = options;
     const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
     this.#routers = [urls].flat().map((url) => ({ url: checkUrl(url.trim()), shunnedUntil: 0 }));
@@ -318,6 +322,10 @@ function interpret<R>(
     `${call.operation}: ${url} sent ${what} (status ${status})`,
     { status, cause, outcome: "unknown" },
   );
+  // JSON escapes no other surrogates than lone ones, and the router's parser does not explain them.
+  if (error.code === "malformed-json" && /\\ud[89a-f]/.test(request.body ?? "")) {
+    error.message += "; a string has half a character, as `slice` can leave of an emoji";
+  }
   const [requestId, seconds] = [headers.get("x-request-id"), Number(headers.get("retry-after"))];
   if (requestId) error.requestId = requestId;
   if (seconds > 0) error.retryAfterMs = seconds * 1000;

@@ -8,6 +8,25 @@ export type Key = string | readonly [id: string, sort: string];
 /** The type of an untyped collection's documents. */
 export type Data = Record<string, unknown>;
 
+/** What a read returns for a `V` that was written: a string for a `Date`, for example. */
+export type Stored<V> = V extends { toJSON(): infer Json }
+  ? Json
+  : V extends ArrayBufferView
+    ? Record<string, V extends BigInt64Array | BigUint64Array ? number | bigint : number>
+    : V extends object
+      ? { [K in keyof V]: Stored<V[K]> }
+      : V;
+
+export interface ReviveOptions<T> {
+  /** Converts these fields of every document that is read, unless they are missing or `null`. */
+  revive?: { [K in keyof T]?: (stored: Stored<NonNullable<T[K]>>) => T[K] };
+}
+
+export interface StoredOption {
+  /** Leaves out the `id` and `sort` that reads add, so that `data` can be written under another key. */
+  stored?: boolean | undefined;
+}
+
 /** A document with its key. */
 export interface Item<T> {
   id: string;
@@ -51,7 +70,7 @@ export interface KeyedOptions extends CallOptions {
 }
 
 export interface Preconditions {
-  /** Write only if the document has this ETag. With `"*"`, it must exist. */
+  /** Write only if the document has this ETag. With `"*"`, it must exist. `undefined` sets no condition. */
   ifMatch?: string | undefined;
   /** Write only if there is no such document. */
   ifAbsent?: boolean | undefined;
@@ -116,7 +135,7 @@ type Elements<T> = {
 export interface Changes<T> {
   merge?: Patch<T>;
   add?: Amounts<T>;
-  /** Bounds on the results of `add`. Past them, the code is `out-of-bounds`. */
+  /** Bounds on the results of `add`. Past them, the code is `out-of-bounds`. An `undefined` bound is refused. */
   atLeast?: Amounts<T>;
   atMost?: Amounts<T>;
   append?: Elements<T>;

@@ -1,14 +1,18 @@
 /** Change events, and watches that follow them with long polls and resume after any outage. */
 
+import { onAbort } from "./abort.js";
 import { sleep, type Core } from "./call.js";
 import { BoroughError } from "./error.js";
 import { isObject } from "./json.js";
+import { CALL, checkOptions } from "./options.js";
+import { revived, type Revive } from "./stored.js";
 import { readCall, send } from "./transport.js";
 import type { CallOptions } from "./types.js";
 import { duration, expect, itemsOf, queryString, type WirePage } from "./wire.js";
 
 export const WAIT_MS = 10_000;
 export const RETRY_PAUSE_MS = 250;
+const OPTIONS = [...CALL, "from", "token", "pageSize", "images", "slice", "onError"];
 
 /** `current` and `complete` come only with `from: "documents"`. Newer routers may add types. */
 export type ChangeType =
@@ -44,7 +48,7 @@ interface CloudEvent<T> extends Record<string, unknown> {
   data?: { document?: T; previous?: T };
 }
 
-export function toChange<T>(raw: unknown): Change<T> {
+export function toChange<T>(raw: unknown, revive: Revive): Change<T> {
   expect(isObject(raw) && typeof raw.id === "string");
   const event = raw as CloudEvent<T>;
   return {
@@ -52,8 +56,8 @@ export function toChange<T>(raw: unknown): Change<T> {
     collection: event.source.slice(event.source.lastIndexOf("/") + 1),
     id: event.subject ?? "",
     sort: event.sortkey,
-    data: event.data?.document ?? null,
-    previous: event.data?.previous ?? null,
+    data: revived(event.data?.document ?? null, revive),
+    previous: revived(event.data?.previous ?? null, revive),
     etag: event.etag,
     eventId: event.id,
     sequence: event.sequence ?? "",
@@ -138,7 +142,7 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
     const ended = () => left.signal.aborted || signal?.aborted;
     while (!ended()) {
       if (this.#batch) return this.#batch;
-      signal?.addEventListener("abort", leave);
+      const forget = onAbort(signal, leave);
       try {
         this.#batch = await this.#poll(this.#token, left.signal);
       } catch (error) {
@@ -147,7 +151,7 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
         onError?.(error);
         await sleep(error.retryAfterMs ?? RETRY_PAUSE_MS, left.signal);
       } finally {
-        signal?.removeEventListener("abort", leave);
+        forget();
       }
     }
     return undefined;
@@ -166,6 +170,7 @@ function interruptible<T>(start: (left: AbortController) => AsyncGenerator<T, vo
 
 /** `subject` is a collection, or `partitions/ID`. */
 export async function watch<T>(core: Core, subject: string, options: WatchOptions = {}) {
+  checkOptions("watch", options, [OPTIONS, ["where", "filter", "partition", "pageToken"]]);
   const { from, pageSize, images, slice, timeoutMs = core.transport.timeoutMs } = options;
   const fixed = { from, pageSize, images, slice: slice?.join("/") };
   const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = WAIT_MS) =>
@@ -176,7 +181,7 @@ export async function watch<T>(core: Core, subject: string, options: WatchOption
       decode({ body }): Batch<T> {
         const { nextPageToken } = body as WirePage;
         expect(typeof nextPageToken === "string");
-        return { items: itemsOf(body).map(toChange<T>), nextPageToken };
+        return { items: itemsOf(body).map((event) => toChange<T>(event, core.revive)), nextPageToken };
       },
     });
   // A request without a token must not wait, because its retry would start at a later "now".

@@ -2,6 +2,7 @@
 
 import { BoroughError, invalid } from "./error.js";
 import { isObject } from "./json.js";
+import { revived, type Revive } from "./stored.js";
 import type { Doc, Item, Key } from "./types.js";
 
 export interface KeyParts {
@@ -89,14 +90,14 @@ export function keyOf({ id, sort }: KeyParts): KeyParts {
   return sort === undefined ? { id } : { id, sort };
 }
 
-export function toItem<T>(item: WireItem): Item<T> {
+export function toItem<T>(item: WireItem, revive: Revive): Item<T> {
   expect(isObject(item.document));
-  return { ...keyOf(item), data: item.document as T };
+  return { ...keyOf(item), data: revived(item.document as T, revive) };
 }
 
-export function toDoc<T>(item: WireItem): Doc<T> {
+export function toDoc<T>(item: WireItem, revive: Revive): Doc<T> {
   expect(typeof item.etag === "string");
-  return { ...toItem<T>(item), etag: item.etag };
+  return { ...toItem<T>(item, revive), etag: item.etag };
 }
 
 /** A write that returned no document still succeeded, so only reading its `data` fails. */

@@ -1,11 +1,12 @@
 /** Documents, queries, batches and transactions, without faults. */
 
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import { after, test } from "node:test";
 import { and, BatchError, gt, gte, has, lt, ne, noneOf, not, oneOf, or } from "borough-client";
-import { parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
+import { isBoroughError, parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
 import { startCluster } from "borough-client/testing";
-import { fails, faulty, schema } from "./faults.js";
+import { fails, faulty, noReply, schema, until } from "./faults.js";
 
 const cluster = await startCluster({ schema, shards: 4 });
 after(() => cluster.stop());
@@ -135,6 +136,9 @@ test("queries filter, order, project, count and page", async () => {
   assert.deepEqual([await prices(or()), await prices({ shop: oneOf([]) })], [[], []]);
   assert.equal((await prices(or({}, { price: 1 }))).length, 250);
   assert.equal(await products.count({ tags: has("t3") }), 25);
+  assert.equal(await products.count({ shop: "a", price: ne(0) }), 124);
+  const cheap = or({ price: 1 }, { price: lt(4), shop: "a" });
+  assert.equal(await products.count(and({ shop: oneOf(["a", "b"]) }, cheap)), 3);
   assert.equal(await products.count(and({ shop: oneOf(["a"]) }, { price: lt(10) })), 5);
 
   const ordered = { where: { shop: oneOf(["a", "b"]) }, orderBy: { price: "desc" } } as const;
@@ -190,8 +194,9 @@ test("batches of any length keep their order and report each item", async () => 
     "batch-failed",
     "partial",
   );
-  assert.ok(error instanceof BatchError && !error.retryable);
+  assert.ok(isBoroughError(error, "batch-failed"));
   assert.equal((error.results[1] as BoroughError).code, "precondition-failed");
+  assert.ok(error instanceof BatchError && !error.retryable);
   assert.equal(error.results[4], null);
   const [doc, post] = await db.batchGet([docs.op.get("order"), posts.op.get(["order", "1"])]);
   assert.deepEqual([doc?.data.log, post?.sort], [[1], "1"]);
@@ -235,6 +240,24 @@ test("a session merges concurrent responses into the token that a router would m
     assert.ok((await db.session(given).collection("docs").batchGet(ids)).every(Boolean));
   }
   assert.equal(db.sessionToken, undefined);
+});
+
+test("calls that share a signal share one listener, and all end with it", async () => {
+  const stop = new AbortController();
+  let sent = 0;
+  const hanging = faulty(cluster.url, () => (sent++, noReply)).collection("docs");
+  const calls = range(20).map(() => fails(hanging.get("a", { signal: stop.signal }), "aborted"));
+  await until(() => sent >= 20);
+  assert.equal(getEventListeners(stop.signal, "abort").length, 1);
+  stop.abort();
+  await Promise.all(calls);
+  assert.equal(getEventListeners(stop.signal, "abort").length, 0);
+});
+
+test("create takes each member of a union type", async () => {
+  type Shape = { kind: "circle"; radius: number } | { kind: "square"; side: number };
+  const { data } = await db.collection<Shape>("docs").create({ kind: "circle", radius: 2 });
+  assert.equal(data.kind === "circle" && data.radius, 2);
 });
 
 test("types reject wrong fields and values", () => {

@@ -2,6 +2,7 @@
 
 import type { ClientRateLimitInfo, Options, Store } from "express-rate-limit";
 import { isBoroughError, type Borough, type Collection, type Doc } from "../index.js";
+import { checkOptions } from "../options.js";
 import { hashKey } from "./key.js";
 
 export interface RateLimitStoreOptions {
@@ -27,7 +28,9 @@ export class BoroughRateLimitStore implements Store {
   readonly #counters: Collection<Counter>;
   #windowMs = 60_000;
 
-  constructor({ client, collection = "rate-limits", prefix = "" }: RateLimitStoreOptions) {
+  constructor(options: RateLimitStoreOptions) {
+    checkOptions("BoroughRateLimitStore", options, [["client", "collection", "prefix"]]);
+    const { client, collection = "rate-limits", prefix = "" } = options;
     this.prefix = prefix;
     this.#client = client;
     this.#counters = client.collection(collection);

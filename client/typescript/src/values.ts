@@ -1,0 +1,77 @@
+/** Which values JSON would change or drop. Kinds are told apart by tag, because Jest and frames have their own classes. */
+
+/** Such as `Object`, `Date` or `ArrayBuffer`. */
+export function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice(8, -1);
+}
+
+export function isTypedArray(value: unknown): value is Uint8Array {
+  return ArrayBuffer.isView(value) && kindOf(value) !== "DataView";
+}
+
+function isPlain(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+/** Only a class's source shows them. */
+function hasPrivateFields(value: object): boolean {
+  for (let own = value; !isPlain(own); ) {
+    own = Object.getPrototypeOf(own) as object;
+    if (String(own.constructor).includes("this.#")) return true;
+  }
+  return false;
+}
+
+/** A function of a class's instance, or one written as `name() {}`. It holds no data. */
+function isMethod(holder: object, name: string, source: string): boolean {
+  return !Array.isArray(holder) && (!isPlain(holder) || /([\w$]*)\s*\(/.exec(source)?.[1] === name);
+}
+
+function objectLoss(value: object): string | undefined {
+  if (typeof (value as { then?: unknown }).then === "function") return "a promise; await it";
+  if (Array.isArray(value) || isTypedArray(value)) return undefined;
+  if (Symbol.asyncIterator in value) return "a stream";
+  const kind = kindOf(value);
+  if (kind === "Object" && isPlain(value)) return undefined;
+  const names = Object.keys(value);
+  if (kind === "Error" || value instanceof Error) {
+    return names.includes("message") ? undefined : "an Error; store its message";
+  }
+  const hidden = names.length === 0 && (kind !== "Object" || hasPrivateFields(value));
+  if (!hidden && !(value instanceof Map || value instanceof Set)) return undefined;
+  return `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content JSON leaves out`;
+}
+
+/** What the member is, if JSON would lose it. `value` has been through `toJSON`, and `own` has not. */
+export function lossOf(holder: object, name: string, own: unknown, value: unknown): string | undefined {
+  switch (typeof value) {
+    case "number":
+      return Number.isFinite(value) ? undefined : `${value}`;
+    case "undefined":
+      return own === undefined && Array.isArray(holder) ? "undefined, which would become null" : undefined;
+    case "symbol":
+      return "a symbol";
+    case "function":
+      return isMethod(holder, name, String(value)) ? undefined : "a function";
+    case "object":
+      if (value !== null) return objectLoss(value);
+      return kindOf(own) === "Date" ? "an invalid Date" : undefined;
+    default:
+      return undefined;
+  }
+}
+
+/** A deep copy with the same JSON, which `structuredClone` does not give: it drops `toJSON`, and a `Buffer`'s class. */
+export function copyOf<V>(value: V): V {
+  const kind = kindOf(value);
+  if (Array.isArray(value)) return value.map(copyOf) as V;
+  if (isTypedArray(value)) return Uint8Array.prototype.slice.call(value) as V;
+  if (["Date", "Map", "Set"].includes(kind)) return structuredClone(value);
+  if (kind !== "Object") return value;
+  const members = Object.entries(value as object).map(([name, member]): [string, unknown] => [name, copyOf(member)]);
+  const copy = { ...value, ...Object.fromEntries(members) };
+  // A copy lacks the private fields that the class's methods need.
+  if (hasPrivateFields(value as object)) return members.length === 0 || "toJSON" in (value as object) ? value : copy;
+  return Object.setPrototypeOf(copy, Object.getPrototypeOf(value) as object) as V;
+}

@@ -1,0 +1,246 @@
+/** A value survives a write and a read or is refused with its path, and no option is dropped. */
+
+import assert from "node:assert/strict";
+import { Readable } from "node:stream";
+import { after, test } from "node:test";
+import { runInNewContext } from "node:vm";
+import { Borough, stringifyJson, type Data } from "borough-client";
+import { startCluster } from "borough-client/testing";
+import { fails, faulty, schema } from "./faults.js";
+import { bury, digits, forSeeds, object, pick, some } from "./generate.js";
+
+const cluster = await startCluster({ schema });
+after(() => cluster.stop());
+const db = cluster.client;
+const [docs, posts] = [db.collection("docs"), db.collection("posts")];
+const offline = faulty(cluster.url, () => assert.fail("a request was sent"));
+
+/** Writes exact bytes, as another program would. */
+async function putText(path: string, body: string): Promise<void> {
+  const headers = { "content-type": "application/json" };
+  const response = await fetch(`${cluster.url}/v1/${path}`, { method: "PUT", headers, body });
+  assert.ok(response.ok, await response.text());
+}
+
+const storedText = async (path: string) => (await fetch(`${cluster.url}/v1/${path}?view=stored`)).text();
+
+test("generated values come back through every kind of write and read", () =>
+  forSeeds(80, async (random, seed) => {
+    const [written, read] = object(random);
+    const [id, sort] = [`values${seed}`, "s"];
+    const key = [id, sort] as const;
+    await pick<() => Promise<unknown>>(random, [
+      () => posts.put(key, written),
+      () => db.batchWrite([posts.op.put(key, written)]),
+      () => db.transact([posts.op.put(key, written)]),
+      () => posts.update(key, { orCreate: { document: written } }),
+      () => posts.update(key, (start) => start, { orCreate: written }),
+    ])();
+    const text = await storedText(`posts/${id}/s`);
+    await posts.update(key, (current) => current);
+    assert.equal(await storedText(`posts/${id}/s`), text);
+    assert.deepEqual((await posts.get(key, { stored: true }))?.data, read);
+    const doc = await pick<() => Promise<{ data: Data } | null | undefined>>(random, [
+      () => posts.get(key),
+      () => posts.list({ partition: id }).first(),
+      () => posts.query({ partition: id }).first(),
+      async () => (await posts.batchGet([key]))[0],
+      async () => (await db.transact([posts.op.get(key)]))[0],
+    ])();
+    assert.deepEqual(doc?.data, { id, sort, ...read });
+  }));
+
+class Secret {
+  readonly #text = "hidden";
+  get text() {
+    return this.#text;
+  }
+}
+
+const LOST: unknown[] = [
+  ...[NaN, -Infinity, Object(NaN) as unknown, new Date(NaN), Symbol(), Date.now, () => 1, new Secret()],
+  ...[new ArrayBuffer(1), new DataView(new ArrayBuffer(1)), new Blob(["a"]), Readable.from([]), /a/],
+  ...[Promise.resolve(1), { then() {} }, new Error("why"), Object.assign(new Error("why"), { code: 1 })],
+  ...[new Map(), new Set(), new WeakMap(), new URLSearchParams("a=1"), new Headers(), [1].values()],
+  ...(runInNewContext("[new Map([[1, 2]]), new Error('why'), new Date(NaN)]") as unknown[]),
+  { toJSON: () => new Map() },
+];
+
+test("a value that JSON would lose is refused with its path, wherever it is", () =>
+  forSeeds(LOST.length * 4, async (random, seed) => {
+    const [document, path] = bury(random, LOST[seed % LOST.length]);
+    const target = offline.collection("docs");
+    const [other, put] = [target.op.delete("b"), target.op.put("a", document)];
+    const writes = {
+      "": () => pick(random, [() => target.put("a", document), () => target.create(document)])(),
+      "merge.": () => target.update("a", { merge: document }),
+      "append.log[0].": () => target.update("a", { append: { log: [document] } }),
+      "writes[1].put.document.": () => offline.batchWrite([other, put]),
+      "ops[1].put.": () => offline.transact([other, put]),
+    };
+    for (const [place, write] of Object.entries(writes)) {
+      assert.equal((await fails(write(), "invalid-argument")).field, place + path);
+    }
+    const unsaved = docs.update("absent", (start) => ({ ...start, ...document }), { orCreate: {} });
+    assert.equal((await fails(unsaved, "invalid-argument")).field, path);
+  }));
+
+test("only what holds no data is left out", async () => {
+  class Empty {
+    declare theme?: string;
+  }
+  const kept = { empty: new Empty(), method() {}, boxed: Object("a") as unknown, url: new URL("http://a/") };
+  assert.equal(stringifyJson(kept), '{"empty":{},"boxed":"a","url":"http://a/"}');
+  assert.throws(() => stringifyJson({ tags: ["a", undefined] }), { field: "tags[1]" });
+  const halved = await fails(docs.put("half", { a: ["😀".slice(0, 1)] }), "malformed-json");
+  assert.deepEqual([halved.field, /half a character/.test(halved.message)], ["a[0]", true]);
+});
+
+test("an update keeps the digits of generated numbers, also in elements that it moves or changes", () =>
+  forSeeds(40, async (random, seed) => {
+    // Those of the first form are all the same double.
+    const number = () =>
+      pick(random, [
+        `1.00000000000000000${digits(random, 9)}`,
+        `${digits(random, 25)}.${digits(random, 9)}0`,
+        pick(random, ["1.0", "1", "-0", "1E3"]),
+      ]);
+    const lines = some(random, 6, (n) => ({ sku: `s${n}`, count: random(3), price: number() }));
+    const [total, rates, gone] = [number(), ["0.10", `0.2${"0".repeat(20)}1`, "3e0"], `s${random(6)}`];
+    const text = (all: typeof lines, rates: string[], n: number) =>
+      `{"total":${total},"n":${n},"rates":[${rates.join()}],"lines":` +
+      `${JSON.stringify(all).replace(/"price":"([^"]+)"/g, '"price":$1')}}`;
+    const edit = <L extends { sku: string; count: number }>(all: L[]) =>
+      all.filter(({ sku }) => sku !== gone).map((line) => ({ ...line, count: line.count + (seed % 2) })).reverse();
+    await putText(`docs/order${seed}`, text(lines, rates, 1));
+    const orders = db.collection<{ n: number; rates: number[]; lines: { sku: string; count: number }[] }>("docs");
+    await orders.update(
+      `order${seed}`,
+      (order) => ({ ...order, n: 2, rates: order.rates.slice(1), lines: edit(order.lines) }),
+      { ttlMs: pick(random, [undefined, 600_000]) },
+    );
+    assert.equal(await storedText(`docs/order${seed}`), text(edit(lines), rates.slice(1), 2));
+  }));
+
+test("an update's function cannot change the caller's `orCreate`", async () => {
+  const orCreate = { list: [0], at: new Date(0), bytes: Buffer.from([0]) };
+  const change = (start: typeof orCreate) => {
+    start.list.push(start.at.setTime(1), start.bytes.writeUInt8(1));
+    return start;
+  };
+  await db.collection<typeof orCreate>("docs").update("fresh", change, { orCreate });
+  assert.deepEqual(orCreate, { list: [0], at: new Date(0), bytes: Buffer.from([0]) });
+});
+
+test("a document in its stored form moves to another key unchanged", async () => {
+  const text = (n: number) => `{"price":0.12345678901234567890123,"n":${n}}`;
+  await putText("posts/from/1", text(1));
+  await posts.update(["from", "1"], (post) => ({ ...post, n: post.id === "from" && post.sort === "1" ? 2 : 0 }));
+  const one = (await posts.get(["from", "1"], { stored: true })) ?? assert.fail();
+  const listed = (await posts.list({ partition: "from", stored: true }).first()) ?? assert.fail();
+  listed.data.n = 3;
+  await docs.put("moved", one.data);
+  await db.transact([posts.op.put(["to", "2"], listed.data)]);
+  assert.deepEqual([await storedText("docs/moved"), await storedText("posts/to/2")], [text(2), text(3)]);
+  assert.equal((await posts.query({ partition: "to", where: { sort: "2" } }).first())?.data.id, "to");
+});
+
+test("a patch never mixes a typed array with a longer one", async () => {
+  const files = db.collection<{ file: { bytes: Uint8Array } }>("docs");
+  const having = (...bytes: number[]) => ({ file: { bytes: Uint8Array.from(bytes) } });
+  await files.put("bytes", having(1));
+  await files.patch("bytes", having(2, 3));
+  await db.batchWrite([files.op.patch("bytes", having(4, 0))]);
+  assert.equal((await fails(files.patch("bytes", having(9)), "invalid-argument")).field, "file.bytes");
+  await fails(files.update("bytes", { merge: having() }), "invalid-argument");
+  await fails(files.patch("bytes", having(8, 8), { ifMatch: '"1"' }), "precondition-failed");
+  await fails(db.transact([files.op.patch("bytes", having(9))]), "precondition-failed");
+  assert.equal(await storedText("docs/bytes"), '{"file":{"bytes":{"0":4,"1":0}}}');
+});
+
+test("`revive` converts fields on every read, and an update keeps their stored form", async () => {
+  interface Entry {
+    at: Date;
+    hash?: Buffer;
+  }
+  const revive = { at: (text: string) => new Date(text), hash: ({ data }: { data: number[] }) => Buffer.from(data) };
+  const cached = new Borough({ url: cluster.url, timeoutMs: 30_000, cacheBytes: 100_000 });
+  const entries = cached.collection<Entry>("posts", { revive });
+  const [key, entry] = [["revived", "1"] as const, { at: new Date(5), hash: Buffer.from([1]) }];
+  const watch = await entries.watch();
+  const results: ({ data: Entry | null } | null | undefined)[] = [
+    await entries.create({ id: "revived", sort: "1", ...entry }),
+    await entries.put(key, entry),
+    await entries.get(key, { maxStaleMs: 600_000 }),
+    await entries.get(key, { maxStaleMs: 600_000 }),
+    await entries.list({ partition: "revived" }).first(),
+    await entries.query({ partition: "revived" }).first(),
+    ...(await entries.batchGet([key])),
+    ...(await db.transact([entries.op.patch(key, {}, { return: true })])),
+  ];
+  for await (const change of watch) if (results.push(change)) break;
+  await db.collection("jobs").put("revived", entry);
+  const work = db.subscription<Entry>("work", { revive });
+  for (const length = results.length; results.length === length; ) results.push(...(await work.pull({ waitMs: 5000 })));
+  for (const result of results) assert.deepEqual([result?.data?.at, result?.data?.hash], [entry.at, entry.hash]);
+
+  const at = '"at":"2026-01-01T10:00:00.123456+02:00"';
+  await putText("posts/revived/1", `{${at},"hash":null}`);
+  await entries.update(key, (old) => ({ ...old, hash: Buffer.from([old.at.getUTCHours()]) }));
+  assert.equal(await storedText("posts/revived/1"), `{${at},"hash":{"type":"Buffer","data":[8]}}`);
+  await entries.update(key, (old) => (old.at.setTime(0), { at: old.at }));
+  assert.equal(await storedText("posts/revived/1"), '{"at":"1970-01-01T00:00:00.000Z"}');
+
+  await posts.patch(key, { hash: "odd" });
+  const { data } = await entries.patch(key, {});
+  assert.equal(data.at.getTime(), 0);
+  assert.throws(() => data.hash, /cannot revive the field hash/);
+});
+
+test("a misspelt option, a guard that cannot apply and an undefined bound are refused", async () => {
+  const [target, work] = [offline.collection("docs"), offline.subscription("work")];
+  const guards = ["ifMach", "if_match", "IfMatch", "ifNotExists", "etag", "where", "atLeast"];
+  const calls: [call: (options: object) => unknown, names: string[]][] = [
+    [(options) => target.put("a", {}, options), [...guards, "if", "ttl", "expiresIn", "idempotenceKey"]],
+    [(options) => target.patch("a", {}, options), guards],
+    [(options) => target.create({}, options), [...guards, "ifMatch"]],
+    [(options) => target.update("a", {}, options), [...guards, "orCreate"]],
+    [(options) => target.update("a", { orCreate: options }), ["ttl", "documnet"]],
+    [(options) => target.update("a", (old: Data) => old, options), [...guards, "if", "orCreat"]],
+    [(options) => target.delete("a", options), guards],
+    [(options) => target.deleteAll("a", options), [...guards, "start"]],
+    [(options) => target.op.put("a", {}, options), [...guards, "ttl", "retrun"]],
+    [(options) => offline.batchWrite([target.op.put("a", {})], options), ["ifMatch", "ttlMs"]],
+    [(options) => offline.transact([target.op.put("a", {})], options), ["ifAbsent", "singal"]],
+    [(options) => target.get("a", options), ["maxStale", "timeout"]],
+    [(options) => target.batchGet([], options), ["feilds", "stored"]],
+    [(options) => target.list(options), ["where", "partiton"]],
+    [(options) => target.query(options), ["filter", "wher", "reverse", "offset"]],
+    [(options) => target.count({}, options), ["partition"]],
+    [(options) => target.watch(options), ["tokne", "where"]],
+    [(options) => work.pull(options), ["lease"]],
+    [(options) => work.release([], options), ["delay"]],
+    [(options) => work.run(() => undefined, options), ["concurency"]],
+    [(options) => new Borough(options), ["urls"]],
+  ];
+  for (const [call, names] of calls) {
+    for (const name of names) {
+      await assert.rejects(async () => call({ [name]: "1" }), { code: "invalid-argument", field: name });
+    }
+  }
+  const unbounded = { add: { n: -5 }, atLeast: { n: undefined } };
+  assert.equal((await fails(target.update("a", unbounded), "invalid-argument")).field, "atLeast.n");
+  assert.throws(() => target.op.update("a", { atMost: { n: undefined } }), { field: "atMost.n" });
+  const unmatched: object = { ifMatch: null };
+  assert.throws(() => target.op.delete("a", unmatched), { field: "ifMatch" });
+});
+
+test("one object of options serves many calls", async () => {
+  const shared = { timeoutMs: 30_000, maxStaleMs: 0, ifMatch: undefined, ifAbsent: false, user: "ada", span: {} };
+  await docs.put("shared", {}, shared);
+  const expiring = { ...shared, ttlMs: 600_000 };
+  await db.batchWrite([docs.op.put("shared", {}, expiring)], expiring);
+  await docs.update("shared", { add: { n: 1 }, atLeast: undefined }, shared);
+  assert.equal((await docs.query({ ...shared, scan: true, where: { id: "shared" } }).first())?.data.n, 1);
+  assert.equal(await docs.delete("shared", shared), true);
+});
