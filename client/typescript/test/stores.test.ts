@@ -11,12 +11,13 @@ import { startCluster } from "borough-client/testing";
 import express, { type Express } from "express";
 import { rateLimit } from "express-rate-limit";
 import session, { type SessionData } from "express-session";
-import { faulty, refusal, schema, until } from "./faults.js";
+import { fails, faulty, refusal, schema, until } from "./faults.js";
 
 declare module "express-session" {
   interface SessionData {
     views: number;
     note?: string;
+    user?: string;
   }
 }
 
@@ -108,6 +109,63 @@ test("a session's cookie can outlast the longest TTL", async () => {
   await promisify(store.set.bind(store))("forever", data);
   await promisify(store.touch.bind(store))("forever", data);
   assert.equal((await promisify(store.get.bind(store))("forever"))?.views, 1);
+  await promisify(store.clear.bind(store))();
+});
+
+test("a user's sessions are found and ended, with or without an index", async () => {
+  const options = { client, collection: "logins", userOf: ({ user }: SessionData) => user };
+  const login = (store: BoroughSessionStore, sid: string, user?: string) =>
+    promisify(store.set.bind(store))(sid, { cookie: {}, views: 1, user } as SessionData);
+  const plain = new BoroughSessionStore({ client, collection: "logins" });
+  await fails(plain.destroyByUser("ada"), "invalid-argument");
+  for (const indexed of [false, true]) {
+    const store = new BoroughSessionStore({ ...options, indexed });
+    const handles = async (user: string) => (await store.findByUser(user)).map(({ handle }) => handle).sort();
+    await login(plain, "older", "ada");
+    if (indexed) await store.reindex();
+    for (const sid of ["phone", "laptop", "shared"]) await login(store, sid, "ada");
+    await login(store, "shared", "bob");
+    await login(store, "guest");
+    const [older, phone, laptop] = ["older", "phone", "laptop"].map((sid) => store.handleOf(sid));
+    assert.deepEqual(await handles("ada"), [older, phone, laptop].sort());
+
+    await fails(store.destroyByUser(undefined as unknown as string), "invalid-argument");
+    await fails(store.destroyByUser("ada", { olny: phone } as object), "invalid-argument");
+    assert.equal(await store.destroyByUser("ada", { only: undefined }), 0);
+    assert.equal(await store.destroyByUser("bob", { only: phone }), 0);
+    assert.equal(await store.destroyByUser("ada", { only: phone }), 1);
+    assert.equal(await store.destroyByUser("ada", { except: laptop }), 1);
+    assert.deepEqual(await store.findByUser("ada"), [{ handle: laptop, session: { cookie: {}, views: 1, user: "ada" } }]);
+    assert.deepEqual([await store.destroyByUser("ada"), await client.collection("logins").count()], [1, 2]);
+    await promisify(store.clear.bind(store))();
+  }
+});
+
+test("a request in progress does not bring back a session that was ended", async (t) => {
+  const store = new BoroughSessionStore({ client, collection: "logins", userOf: () => "ada" });
+  const app = sessionApp(store).get("/late", async ({ session }, response) => {
+    session.views = await store.destroyByUser("ada");
+    response.json(session.views);
+  });
+  const get = await serve(t, app);
+  const cookie = (await get("/view", { "x-id": "stolen" })).headers.get("set-cookie")?.split(";")[0] ?? "";
+  assert.deepEqual([(await get("/view", { cookie })).text, (await get("/view", { cookie })).text], ["2", "3"]);
+  assert.equal((await get("/late", { cookie })).text, "1");
+  assert.deepEqual(await store.findByUser("ada"), []);
+});
+
+test("session ids are stored only on request, and a session that JSON would damage is refused", async () => {
+  const [plain, store] = [new BoroughSessionStore({ client }), new BoroughSessionStore({ client, storeIds: true })];
+  const data = { cookie: {}, views: 1 } as SessionData;
+  await promisify(plain.set.bind(plain))("secret", data);
+  await fails(promisify(plain.ids.bind(plain))(), "invalid-argument");
+  assert.doesNotMatch(JSON.stringify(await client.collection("sessions").list().toArray()), /secret/);
+  await promisify(store.touch.bind(store))("secret", data);
+  assert.deepEqual(await promisify(store.all.bind(store))(), [{ ...data, id: "secret" }]);
+  await promisify(store.set.bind(store))("\ud800", data);
+  assert.deepEqual((await promisify(store.ids.bind(store))())?.sort(), ["secret", "\ud800"]);
+  const unawaited = { ...data, user: Promise.resolve("ada") as unknown as string };
+  assert.equal((await fails(promisify(store.set.bind(store))("a", unawaited), "invalid-argument")).field, "user");
   await promisify(store.clear.bind(store))();
 });
 
