@@ -138,10 +138,12 @@ interface Progress {
  */
 async function writePart(call: Call, part: Part, key: string | undefined): Promise<unknown[]> {
   const ops = part.writes.map(({ op }) => op);
+  const plain = part.writes.map(({ op, position, text }) => (op.unguarded ? batchText(op.unguarded, position) : text));
   const request = {
     method: "POST",
     path: `/v1/${part.collection}:batchWrite`,
     body: `{"writes":[${part.writes.map(({ text }) => text).join()}]}`,
+    unguarded: ops.some((op) => op.unguarded) ? `{"writes":[${plain.join()}]}` : undefined,
     key,
     changes: ops,
     decode: (reply: Reply) => itemResults(call, ops, reply),
@@ -226,17 +228,19 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
   const call = (reads ? readCall : writeCall)(core, "transact", options);
   // The route of one partition saves a Raft round, but needs the right to write.
   const local = !reads && !isDots(id) && ops.every((op) => op.key.id === id);
-  const list = ops.map(({ collection, key, action, value, options }) => ({
+  const toWire = ({ collection, key, action, value, options }: Op) => ({
     ...options,
     collection,
     id: local ? undefined : key.id,
     sort: key.sort,
     [action]: value,
-  }));
+  });
+  const text = (all: readonly Op[]) => stringifyJson({ ops: all.map(toWire) });
   return send(call, {
     method: "POST",
     path: local ? `/v1/partitions/${segment(id)}:transact` : "/v1:transact",
-    body: stringifyJson({ ops: list }),
+    body: text(ops),
+    unguarded: ops.some((op) => op.unguarded) ? text(ops.map((op) => op.unguarded ?? op)) : undefined,
     changes: ops.filter(({ action }) => action !== "get" && action !== "check"),
     decode: (reply) => allResults(call, ops, reply),
   });

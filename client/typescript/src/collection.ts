@@ -6,7 +6,7 @@ import type { Call, Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
 import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
-import { changesBody, checkDocument, Op, Ops, tailsOf } from "./op.js";
+import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
 import { fromStored, revived, rewritten, toStored, type Revive } from "./stored.js";
@@ -301,24 +301,29 @@ export class Collection<T> {
     suffix: string,
     body: unknown,
     options: WriteOptions,
+    unguarded?: string,
   ): Promise<Written & Doc<T>> {
     return send(call, {
       method,
       path: this.#path(key) + suffix + queryString({ ttl: duration(options.ttlMs) }),
       headers: preconditions(options),
       body: stringifyJson(body),
+      unguarded,
       changes: [{ collection: this.name, key }],
       decode: (reply) => written<T>(key, reply, this.#core.revive),
     });
   }
 
   async #change(call: Call, key: KeyParts, changes: Changes<T>, options: WriteOptions) {
+    const body = changesBody(changes);
+    const tails = tailsOf(body.merge);
+    if (tails.length === 0) return this.#write(call, "POST", key, ":update", body, options);
     try {
-      return await this.#write(call, "POST", key, ":update", changesBody(changes), options);
+      return await this.#write(call, "POST", key, ":update", guarded(body, tails), options, stringifyJson(body));
     } catch (error) {
       // Without a condition of the caller's, the one that failed is the guard of the typed arrays.
       if (!isBoroughError(error, "precondition-failed") || error.field !== "if" || "if" in changes) throw error;
-      const paths = tailsOf(changes.merge).map((tail) => tail.replace(/\.\d+$/, ""));
+      const paths = tails.map((tail) => tail.replace(/\.\d+$/, ""));
       const message = `a merge cannot shorten the typed array ${paths.join(" or ")}; use an update with a function`;
       throw invalid(`${call.operation}: ${message}`, paths[0]);
     }

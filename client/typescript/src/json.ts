@@ -80,7 +80,7 @@ export function stringifyAt(place: string, root: unknown): string {
     if (own instanceof Spelling) return verbatim(own.text);
     const value = typeof own === "bigint" ? own : unboxed(converted);
     if (typeof value === "bigint") return verbatim(value.toString());
-    const loss = lossOf(this, name, own, value);
+    const loss = lossOf(own, value);
     if (loss) throw invalid(`cannot write ${pathTo(name) || "the value"} as JSON: it is ${loss}`, pathTo(name));
     // With an exponent it is read back as a `number`.
     if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return verbatim(value.toExponential());

@@ -25,6 +25,8 @@ export class Op<R = unknown> {
     readonly options: Record<string, unknown>,
     /** @internal */
     readonly revive?: Revive,
+    /** @internal */
+    readonly unguarded?: Op,
   ) {}
 }
 
@@ -55,16 +57,29 @@ export function checkDocument<T>(document: T): T {
   throw invalid("a document must be an object");
 }
 
+const PATH_BYTES_MAX = 128;
+/** Leaves most of a condition's 64 comparisons to the caller. */
+const TAILS_MAX = 16;
+
 /**
- * The paths just past the end of each typed array in a patch. These arrays are stored as objects, which a patch merges,
- * so a shorter one would keep the old one's tail.
+ * The paths just past the end of the typed arrays in a patch, as far as a condition can name them. These arrays are
+ * stored as objects, which a patch merges, so a shorter one would keep the old one's tail.
  */
 export function tailsOf(patch: unknown, path = "", outer: unknown[] = []): string[] {
   if (!isObject(patch) || typeof patch.toJSON === "function" || outer.includes(patch)) return [];
-  if (isTypedArray(patch)) return [`${path}${patch.length}`];
-  // No field path reaches the other names.
-  const members = Object.entries(patch).filter(([name]) => /^[^.]+$/.test(name));
-  return members.flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]));
+  if (isTypedArray(patch)) {
+    const tail = `${path}${patch.length}`;
+    return new TextEncoder().encode(tail).length <= PATH_BYTES_MAX ? [tail] : [];
+  }
+  const members = Object.entries(patch).filter(([name]) => /^[^.\p{Cc}]+$/u.test(name));
+  const tails = members.flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]));
+  return tails.slice(0, TAILS_MAX);
+}
+
+/** An update's body or an operation's options, whose `if` also requires that the document has none of these tails. */
+export function guarded(members: Record<string, unknown>, tails: string[]): Record<string, unknown> {
+  const own = typeof members.if === "string" ? [members.if] : [];
+  return { ...members, if: [...own, ...tails.map((tail) => conditionText({ [tail]: null }))].join(" AND ") };
 }
 
 /** The body of an `:update`. Unknown members stay in it, so that the router refuses them. */
@@ -77,11 +92,9 @@ export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
       if (bound === undefined) throw invalid(`the bound ${member}.${field} is undefined`, `${member}.${field}`);
     }
   }
-  const tails = tailsOf(body.merge).map((path) => ({ [path]: null }));
-  const conditions = [...("if" in body ? [body.if] : []), ...tails];
   return {
     ...body,
-    if: conditions.map(conditionText).join(" AND ") || undefined,
+    if: "if" in body ? conditionText(body.if) : undefined,
     orCreate: orCreate && { ...start, ttl: duration(ttlMs) },
   };
 }
@@ -120,7 +133,15 @@ export class Ops<T> {
   }
 
   update<const O extends OpOptions<T> & Ttl = object>(key: Key, changes: Changes<T>, options?: O) {
-    return this.#op<WriteResult<T, O>>(key, "update", changesBody(changes), options);
+    const body = changesBody(changes);
+    const plain = this.#op<WriteResult<T, O>>(key, "update", body, options);
+    const tails = tailsOf(body.merge);
+    if (tails.length === 0) return plain;
+    // A router refuses an `if` in both places.
+    const inBody = plain.options.if === undefined;
+    const value = inBody ? guarded(body, tails) : body;
+    const all = inBody ? plain.options : guarded(plain.options, tails);
+    return new Op<WriteResult<T, O>>(this.#collection, plain.key, "update", value, all, this.#revive, plain);
   }
 
   /** In a batch, a missing document gives `null`. In a transaction, that needs `ifExists`. */
@@ -136,8 +157,6 @@ export class Ops<T> {
   #op<R>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<R> {
     checkOptions(`op.${action}`, all, action === "get" ? READ_OPTIONS : WRITE_OPTIONS);
     const { ttlMs, ifAbsent, ...rest } = all;
-    // Routers take it for no condition.
-    if ((rest.ifMatch as unknown) === null) throw invalid("ifMatch must be an ETag, not null", "ifMatch");
     const condition = "if" in rest ? conditionText(rest.if) : undefined;
     const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: duration(ttlMs) };
     return new Op(this.#collection, splitKey(key), action, value, options, this.#revive);

@@ -43,7 +43,8 @@ function resembles(name: string, known: string): boolean {
 export function checkOptions(call: string, options: unknown, [taken, refused = []]: OptionNames): void {
   if (!isObject(options)) return;
   for (const name of Object.keys(options)) {
-    if (taken.includes(name) || options[name] === undefined || options[name] === false) continue;
+    // A request's context often has a `store`, which is no misspelling of `stored`.
+    if (taken.includes(name) || name === "store" || (options[name] ?? false) === false) continue;
     const meant = refused.includes(name) ? undefined : taken.find((known) => resembles(name, known));
     const guard = refused.includes("if") && /^if[A-Z_-]/.test(name);
     if (meant || guard || refused.some((known) => resembles(name, known))) {

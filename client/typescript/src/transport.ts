@@ -47,6 +47,8 @@ export interface Request<R> {
   method: string;
   path: string;
   body?: string;
+  /** The body without the client's own guard of typed arrays. That is a condition, which needs the `read` right. */
+  unguarded?: string | undefined;
   headers?: Record<string, string>;
   /** Replaces the call's idempotency key. */
   key?: string;
@@ -208,6 +210,10 @@ export class Transport {
       refresh = status === 401 && typeof this.#token === "function" && !refreshed;
       refreshed ||= refresh;
       if (refresh) continue;
+      if (code === "forbidden" && request.unguarded !== undefined) {
+        request = { ...request, body: request.unguarded, unguarded: undefined };
+        continue;
+      }
       const wrongServer = code === "not-borough" && (status < 400 || status === 404);
       if (wrongServer || NO_TLS.test(systemCode(last.cause))) wrongServers++;
       // The same bug would answer a write in the same way.

@@ -23,11 +23,6 @@ function hasPrivateFields(value: object): boolean {
   return false;
 }
 
-/** A function of a class's instance, or one written as `name() {}`. It holds no data. */
-function isMethod(holder: object, name: string, source: string): boolean {
-  return !Array.isArray(holder) && (!isPlain(holder) || /([\w$]*)\s*\(/.exec(source)?.[1] === name);
-}
-
 function objectLoss(value: object): string | undefined {
   if (typeof (value as { then?: unknown }).then === "function") return "a promise; await it";
   if (Array.isArray(value) || isTypedArray(value)) return undefined;
@@ -43,17 +38,16 @@ function objectLoss(value: object): string | undefined {
   return `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content JSON leaves out`;
 }
 
-/** What the member is, if JSON would lose it. `value` has been through `toJSON`, and `own` has not. */
-export function lossOf(holder: object, name: string, own: unknown, value: unknown): string | undefined {
+/**
+ * What the member is, if JSON would lose it. `value` has been through `toJSON`, and `own` has not.
+ * `undefined` and functions hold no data, so they are no loss.
+ */
+export function lossOf(own: unknown, value: unknown): string | undefined {
   switch (typeof value) {
     case "number":
       return Number.isFinite(value) ? undefined : `${value}`;
-    case "undefined":
-      return own === undefined && Array.isArray(holder) ? "undefined, which would become null" : undefined;
     case "symbol":
       return "a symbol";
-    case "function":
-      return isMethod(holder, name, String(value)) ? undefined : "a function";
     case "object":
       if (value !== null) return objectLoss(value);
       return kindOf(own) === "Date" ? "an invalid Date" : undefined;

@@ -35,6 +35,14 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   const blind = await users({ fetch, token: writer }).patch("1", { n: 2 });
   assert.equal(blind.etag, (await cluster.client.collection("users").get("1"))?.etag);
   assert.throws(() => blind.data, { outcome: "applied" });
+  const writing = new Borough({ url, timeoutMs, fetch, token: writer });
+  const [target, bytes] = [writing.collection("users"), Uint8Array.of(7)];
+  await target.patch("1", { a: bytes });
+  await writing.batchWrite([target.op.patch("1", { b: bytes })]);
+  await writing.transact([target.op.update("1", { merge: { c: bytes } })]);
+  await fails(target.update("1", { merge: { d: bytes }, if: { n: 2 } }), "forbidden");
+  const patched = await cluster.client.collection("users").get("1");
+  assert.deepEqual(patched?.data, { id: "1", n: 2, a: { 0: 7 }, b: { 0: 7 }, c: { 0: 7 } });
 
   await cluster.apply(schema, { prefix: "t1-" });
   await cluster.client.collection("t1-docs").put("1", {});

@@ -58,7 +58,7 @@ class Secret {
 }
 
 const LOST: unknown[] = [
-  ...[NaN, -Infinity, Object(NaN) as unknown, new Date(NaN), Symbol(), Date.now, () => 1, new Secret()],
+  ...[NaN, -Infinity, Object(NaN) as unknown, new Date(NaN), Symbol(), new Secret()],
   ...[new ArrayBuffer(1), new DataView(new ArrayBuffer(1)), new Blob(["a"]), Readable.from([]), /a/],
   ...[Promise.resolve(1), { then() {} }, new Error("why"), Object.assign(new Error("why"), { code: 1 })],
   ...[new Map(), new Set(), new WeakMap(), new URLSearchParams("a=1"), new Headers(), [1].values()],
@@ -91,7 +91,7 @@ test("only what holds no data is left out", async () => {
   }
   const kept = { empty: new Empty(), method() {}, boxed: Object("a") as unknown, url: new URL("http://a/") };
   assert.equal(stringifyJson(kept), '{"empty":{},"boxed":"a","url":"http://a/"}');
-  assert.throws(() => stringifyJson({ tags: ["a", undefined] }), { field: "tags[1]" });
+  assert.equal(stringifyJson({ tags: ["a", undefined], save: () => 1 }), '{"tags":["a",null]}');
   const halved = await fails(docs.put("half", { a: ["😀".slice(0, 1)] }), "malformed-json");
   assert.deepEqual([halved.field, /half a character/.test(halved.message)], ["a[0]", true]);
 });
@@ -156,6 +156,16 @@ test("a patch never mixes a typed array with a longer one", async () => {
   await fails(files.patch("bytes", having(8, 8), { ifMatch: '"1"' }), "precondition-failed");
   await fails(db.transact([files.op.patch("bytes", having(9))]), "precondition-failed");
   assert.equal(await storedText("docs/bytes"), '{"file":{"bytes":{"0":4,"1":0}}}');
+
+  const ifFirstIs = (first: number, bytes: number[]) =>
+    db.transact([docs.op.patch("bytes", having(...bytes), { if: { "file.bytes.0": first } })]);
+  await ifFirstIs(4, [5, 6]);
+  await fails(ifFirstIs(4, [7, 7]), "precondition-failed");
+  await fails(ifFirstIs(5, [7]), "precondition-failed");
+  assert.equal(await storedText("docs/bytes"), '{"file":{"bytes":{"0":5,"1":6}}}');
+
+  const names = ["n".repeat(200), "a\nb", ...Array.from({ length: 70 }, (_, n) => `n${n}`)];
+  await docs.patch("bytes", Object.fromEntries(names.map((name) => [name, Uint8Array.of(1)])));
 });
 
 test("`revive` converts fields on every read, and an update keeps their stored form", async () => {
@@ -231,13 +241,13 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
   const unbounded = { add: { n: -5 }, atLeast: { n: undefined } };
   assert.equal((await fails(target.update("a", unbounded), "invalid-argument")).field, "atLeast.n");
   assert.throws(() => target.op.update("a", { atMost: { n: undefined } }), { field: "atMost.n" });
-  const unmatched: object = { ifMatch: null };
-  assert.throws(() => target.op.delete("a", unmatched), { field: "ifMatch" });
 });
 
 test("one object of options serves many calls", async () => {
-  const shared = { timeoutMs: 30_000, maxStaleMs: 0, ifMatch: undefined, ifAbsent: false, user: "ada", span: {} };
+  const shared = { timeoutMs: 30_000, maxStaleMs: 0, ifMatch: undefined, ifAbsent: false, etag: null, store: {} };
   await docs.put("shared", {}, shared);
+  const unconditional: object = { ifMatch: null };
+  await db.transact([docs.op.put("shared", {}, unconditional)]);
   const expiring = { ...shared, ttlMs: 600_000 };
   await db.batchWrite([docs.op.put("shared", {}, expiring)], expiring);
   await docs.update("shared", { add: { n: 1 }, atLeast: undefined }, shared);
