@@ -152,6 +152,7 @@ def test_update_keeps_the_fields_that_it_does_not_change(db: borough.Client, doc
         (model(Pet), {"x": {"name": "a", "unknown": None}, "unknown": [fine]}),
         (model(list[Decimal]), {"x": [Decimal("19.90"), fine, "1", 2]}),
         (model(Any), {"x": {"a": fine}}),
+        (model(list[float]), {"x": [fine, 1], "n": 0}),
         (model(datetime), {"x": nanoseconds}),
         (model(set[int]), {"x": [3, 1, 2, 1]}),
         (model(Iterable[int]), {"x": [1, 2]}),
@@ -231,16 +232,27 @@ def test_stored_fields_follow_their_object(db: borough.Client, docs: Docs, id: s
         team.members[0].token = "new"
         return team
 
-    refused = {
-        "members[0].token": new_token,
-        "members": changing(members=[Member(name="e")]),
-        "size": changing(size=-1),
-    }
-    for field, change in refused.items():
-        with pytest.raises(borough.InvalidRequest) as error:
-            teams.update(id, change)
-        assert error.value.field == field
+    with pytest.raises(borough.InvalidRequest) as error:
+        teams.update(id, new_token)
+    assert error.value.field == "members[0].token"
     assert docs.get_stored(id).data == expected | {"size": 3}
+    # Like `put`, it can write what its model does not read.
+    teams.update(id, changing(size=-1))
+    assert docs.get_stored(id).data == expected | {"size": -1}
+
+
+def test_a_new_element_replaces_an_old_one_unless_it_looks_rebuilt(db: borough.Client, docs: Docs, id: str) -> None:
+    class Line(BaseModel):
+        sku: str
+        count: int
+
+    carts = db.collection("docs", model(list[Line]))
+    docs.put(id, {"x": [{"sku": "a", "count": 1, "note": "gift"}]})
+    with pytest.raises(borough.InvalidRequest, match="'note' would be lost") as error:
+        carts.update(id, changing(x=[Line(sku="a", count=2)]))
+    assert error.value.field == "x"
+    carts.update(id, changing(x=[Line(sku="b", count=1)]))
+    assert docs.get_stored(id).data == {"x": [{"sku": "b", "count": 1}], "n": 0}
 
 
 def test_the_stored_form_moves_to_another_key(db: borough.Client, id: str) -> None:
@@ -256,6 +268,9 @@ def test_the_stored_form_moves_to_another_key(db: borough.Client, id: str) -> No
     items.put((id, "3"), {"id": "its own", "sort": "3"})
     items.update((id, "3"), lambda item: item)
     assert items.get_stored((id, "3")).data == {"id": "its own", "sort": "3"}
+    items.put((id, "4"), {"id": "its own", "name": "a"})
+    db.collection("items", Pet).update((id, "4"), changing(name="b"))
+    assert items.get_stored((id, "4")).data == {"id": "its own", "name": "b"}
 
 
 def test_no_guard_is_left_out(db: borough.Client, docs: Docs, id: str) -> None:

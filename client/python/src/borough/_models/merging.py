@@ -175,17 +175,18 @@ class Merge:
         for position, item in enumerate(new):
             if matches[position] is None and (equal := free.get(dumps(item))):
                 matches[position] = equal.popleft()
-        gone = {item for equal in free.values() for item in equal}
-        has_new = any(
-            match is None and isinstance(item, (dict, list)) for match, item in zip(matches, new, strict=True)
-        )
-        # Guessing which new element stands for which old one could give its fields to another.
-        lost = [*old.hidden, *(name for item in old.items if has_new and item in gone for name in self._hidden(item))]
+        gone = {item: list(self._hidden(item)) for equal in free.values() for item in equal}
+        unmatched = (item for match, item in zip(matches, new, strict=True) if match is None)
+        added = {_identity(item) for item in unmatched if isinstance(item, (dict, list))}
+        # What looks like a rebuilt element is refused, because a wrong guess would give its fields to another.
+        lost = [name for item, hidden in gone.items() if hidden and _identity(item.dumped) in added for name in hidden]
+        if old.hidden and isinstance(old.dumped, list) and added.intersection(map(_identity, old.dumped)):
+            lost += old.hidden
         if lost:
             reason = f"an element's stored field {lost[0]!r} would be lost; change elements in place or with model_copy"
             raise refusal(path, reason)
         for position, item in enumerate(old.items[: len(new)]):
-            if matches[position] is None and item in gone:
+            if matches[position] is None and item in gone and not gone[item]:
                 matches[position] = item
         return [self._value(match, item, (*path, n)) for n, (match, item) in enumerate(zip(matches, new, strict=True))]
 
@@ -217,6 +218,16 @@ def _order(dumped: list[Any], stored: list[Any]) -> list[int] | None:
         return [positions[tuple(ours[n] for ours, _ in columns)].popleft() for n in range(len(dumped))]
     except IndexError:
         return list(range(len(stored)))
+
+
+def _identity(element: Any) -> bytes:
+    """What tells an object from the others in its list: its `id`, or else its first required field that is no tag."""
+    if not isinstance(element, dict):
+        return b""
+    fields = element.fields if isinstance(element, Object) else []
+    required = [field.written for field in fields if field.node["type"] not in ("default", "literal")]
+    values = (element.get(name) for name in ("id", *required, *element))
+    return dumps(next((value for value in values if value is not None), None))
 
 
 def _names(items: list[Any]) -> set[str]:

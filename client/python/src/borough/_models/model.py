@@ -46,6 +46,10 @@ class Model:
 
     def write(self, value: Any) -> Any:
         document, writer = self._dump(value, strict=True)
+        self._settle_doubts(document, writer)
+        return _without_empty_id(document)
+
+    def _settle_doubts(self, document: Json, writer: Writer) -> None:
         if writer.doubts or self._schema.is_ambiguous:
             try:
                 self._refuse_losses(document, self._reread(document), writer)
@@ -54,11 +58,21 @@ class Model:
                 for path, kind in _faults(error):
                     if path in writer.doubts and kind != "missing":
                         raise refusal(path, f"it could not be read back; {writer.doubts[path]}") from error
-        return _without_empty_id(document)
 
     def reviser(self, stored: Json, value: Any) -> tuple[Any, Callable[[Any], Any]]:
         """Takes a document and its value. Returns the value to change, and what makes a document of the result."""
         dumped, writer = self._dump(value, strict=False)
+
+        def rewrite(changed: Any) -> Any:
+            if not isinstance(new := self.write(changed), dict):
+                return new
+            return {name: member for name, member in stored.items() if name in new or name not in dumped} | new
+
+        # Most documents were written by their model. They have nothing for a merge to keep, and that is slow.
+        revise = rewrite if _is_as_written(stored, dumped) else self._merging(stored, dumped)
+        return self.read(stored) if writer.used_iterator else value, revise
+
+    def _merging(self, stored: Json, dumped: Any) -> Callable[[Any], Any]:
         origins: dict[object, Old] = {}
         old = Old(dumped, stored, origins)
 
@@ -73,13 +87,16 @@ class Model:
                 return document if stored.get("id", "") is None else _without_empty_id(document), merger.taken
 
             document, reread = self._faithful(new, merge)
-            self._refuse_losses(new, reread, writer)
+            if reread is MISSING:
+                self._settle_doubts(new, writer)
+            else:
+                self._refuse_losses(new, reread, writer)
             return document
 
-        return self.read(stored) if writer.used_iterator else value, revise
+        return revise
 
     def _faithful(self, new: Json, merge: Callable[[set[Path] | None], tuple[Json, list[Path]]]) -> tuple[Json, Any]:
-        """Keeps as much of the stored document as does not hide the change, and also returns how the result reads.
+        """Keeps as much of the stored document as does not hide the change. Also returns how that reads, or `MISSING`.
 
         A validator may prefer a field that the model does not write, such as the earlier name of a renamed one.
         """
@@ -88,13 +105,9 @@ class Model:
         if reread is not MISSING and next(differences(new, reread), None) is None:
             return whole, reread
         best = bare = merge(set())[0]
-        try:
-            expected = best_reread = self._reread(bare)
-        except ValueError as error:
-            if reread is not MISSING:
-                return whole, reread
-            path = next((path for path, _ in _faults(error)), ())
-            raise refusal(path, f"the changed document would not fit the model: {error}") from error
+        expected = best_reread = self._try_reread(bare)
+        if expected is MISSING:
+            return whole, reread
         allowed: set[Path] = set()
         groups = [taken] if taken else []
         while groups:
@@ -183,6 +196,15 @@ class Model:
 def _faults(error: ValueError) -> list[tuple[Path, str]]:
     """The paths and types of a `ValidationError`."""
     return [(fault["loc"], fault["type"]) for fault in getattr(error, "errors", list)()]
+
+
+def _is_as_written(stored: Json, dumped: Any) -> bool:
+    """Whether the model would write every stored field again, apart from the key, and with the same digits."""
+    if not isinstance(dumped, dict) or dumped.get("id", "") is None or stored.keys() - {"id", "sort", *dumped}:
+        return False
+    same = {name: stored.get(name, MISSING) for name in dumped}
+    # The first comparison is quick, but takes 1 for `True` and 1.0.
+    return same == dumped and dumps(same, exact=True) == dumps(dumped)
 
 
 def _without_empty_id(document: Any) -> Any:
