@@ -33,6 +33,9 @@ def test_the_fence_stops_every_write_and_no_read(migration: Migration, database:
         session.execute("ALTER TABLE items ADD more int; CREATE INDEX ON items (more)")
         session.execute("SET borough.sink = on; ALTER TABLE items DROP more; ALTER TABLE parts DETACH PARTITION later")
         session.execute("RESET borough.sink; INSERT INTO later VALUES (100); DROP TABLE later")
+        # A fence that was altered by hand blocks no other table's schema changes.
+        session.execute('SET borough.sink = on; DROP TRIGGER "borough_migrate_shop-rows" ON items; RESET borough.sink')
+        session.execute("CREATE TABLE other (); ALTER TABLE other ADD n int; DROP TABLE other")
     assert worker.wait() == 0
     assert database.sql("TABLE pg_replication_slots") == []
     borough.run("subscription", "delete", "shop.items")

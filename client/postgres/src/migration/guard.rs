@@ -18,9 +18,8 @@ pub(super) async fn is_allowed(source: &Source) -> Result<bool> {
 
 /// Creates the triggers, unless they exist.
 pub async fn create(source: &Source) -> Result<()> {
-    let Source { client, object, .. } = source;
-    let exists = "SELECT FROM pg_namespace WHERE nspname = $1::text || '-guard'";
-    if client.query_opt(exists, &[object]).await?.is_some() {
+    let Source { client, object } = source;
+    if exists(source).await? {
         return Ok(());
     }
     let statements = include_str!("guard.sql").replace("{keyless}", KEYLESS).replace("{raised}", RAISED);
@@ -36,6 +35,15 @@ pub async fn create(source: &Source) -> Result<()> {
 
 /// It waits for no lock.
 pub async fn remove(source: &Source) -> Result<()> {
-    let statement = format!("DROP SCHEMA IF EXISTS \"{}-guard\" CASCADE", source.object);
-    Ok(source.client.batch_execute(&statement).await?)
+    // Even a `DROP` of nothing would fire the database's own event triggers.
+    if exists(source).await? {
+        let statement = format!("DROP SCHEMA IF EXISTS \"{}-guard\" CASCADE", source.object);
+        source.client.batch_execute(&statement).await?;
+    }
+    Ok(())
+}
+
+async fn exists(source: &Source) -> Result<bool> {
+    let query = "SELECT FROM pg_namespace WHERE nspname = $1::text || '-guard'";
+    Ok(source.client.query_opt(query, &[&source.object]).await?.is_some())
 }

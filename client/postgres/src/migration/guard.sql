@@ -33,6 +33,9 @@ BEGIN
     SELECT relname INTO harmed FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
     WHERE tgrelid = pg_event_trigger_table_rewrite_oid() AND tgfoid = fence AND pg_event_trigger_table_rewrite_reason() & 4 > 0;
   ELSIF TG_TAG IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE SCHEMA') THEN
+    -- Whatever state the fence is in, it must not stand in the way of other tables.
+    PERFORM 1 FROM pg_event_trigger_ddl_commands() JOIN pg_trigger ON tgrelid = objid WHERE tgfoid = fence;
+    IF NOT FOUND THEN RETURN; END IF;
     -- PostgreSQL gives the row trigger to a new partition, and takes it from a detached one.
     SELECT array_agg(tgrelid) FILTER (WHERE names = '{{object}-rows}'), array_agg(tgrelid) FILTER (WHERE names = '{{object}}')
     INTO added, detached
