@@ -75,10 +75,19 @@ def test_a_pooler_that_alternates_is_noticed(borough: Borough, database: Databas
 
 @pytest.mark.slow
 def test_a_migration_works_through_a_session_pooler(borough: Borough, database: Database, postgres: Postgres) -> None:
-    with pgbouncer(postgres, database, "pool_mode = session") as pooled:
+    # This pooler hands settings on to its next client, as one in transaction mode would.
+    reset = "server_reset_query = SELECT pg_advisory_unlock_all(); DEALLOCATE ALL"
+    with pgbouncer(postgres, database, "pool_mode = session", reset) as pooled, contextlib.ExitStack() as sessions:
         migration = Migration(borough, pooled)
-        assert "pooler" not in migration.plan(ITEMS)
-        migration.follow()
+        # The time shows whether the settings are in force.
+        assert "pooler" not in migration.plan(ITEMS + "ALTER TABLE items ADD at timestamptz DEFAULT now()")
+        worker = migration.follow()
         database.sql("UPDATE items SET n = 0")
         migration.switch()
+        assert worker.wait() == 0
         migration.run("abort", "--go-back")
+        # Each of these keeps another of the pool's sessions.
+        for _ in range(10):
+            session = sessions.enter_context(pooled.connect())
+            changed = session.execute("SELECT name FROM pg_settings WHERE source = 'session'").fetchall()
+            assert not {name for (name,) in changed} & {"search_path", "row_security", "jit", "tcp_keepalives_idle"}

@@ -1,7 +1,6 @@
 //! Connects to PostgreSQL with libpq's settings. No message contains a password.
 //!
-//! A pooler can pass a session on to the application, so settings end with their transaction. Only
-//! [`Database::connect`] makes them for a session, once it has found that nobody shares that.
+//! A pooler can pass a session on to the application, so behind one, the commands' settings end with their transaction.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -20,6 +19,7 @@ mod settings;
 mod tests;
 mod tls;
 
+use pooler::Pooling;
 use settings::Settings;
 
 /// The text of a value must not depend on the defaults of the server or role. With `row_security` off, a policy that
@@ -52,6 +52,11 @@ impl Scope {
 /// The statements that start a transaction after [`Database::log_in`]. They end with a semicolon.
 pub fn begin() -> String {
     format!("BEGIN ISOLATION LEVEL READ COMMITTED; {}", Scope::Transaction.set(SETTINGS))
+}
+
+/// The settings of [`begin`] for a whole session.
+pub(crate) fn session_settings() -> String {
+    format!("SET default_transaction_isolation = 'read committed'; {}", Scope::Session.set(SETTINGS))
 }
 
 /// The first value of a query's result. It prepares no statement, so it works through any pooler without a transaction.
@@ -104,11 +109,17 @@ impl Database {
     /// # Errors
     /// Why each attempt failed, or that a pooler shares its sessions.
     pub async fn connect(&self) -> Result<Client> {
-        let client = self.log_in().await?;
-        ensure!(!pooler::shares_sessions(self, &client).await?, "cannot use {self}: {}", pooler::EXPLANATION);
-        let settings = [SETTINGS, &["default_transaction_isolation = 'read committed'"]].concat();
-        client.batch_execute(&Scope::Session.set(&settings)).await?;
+        let (client, _) = self.log_in_alone().await?;
+        client.batch_execute(&session_settings()).await?;
         Ok(client)
+    }
+
+    /// Like [`Self::log_in`], but refuses a pooler that shares its sessions.
+    pub(crate) async fn log_in_alone(&self) -> Result<(Client, Pooling)> {
+        let client = self.log_in().await?;
+        let pooling = pooler::detect(self, &client).await?;
+        ensure!(pooling != Pooling::Transaction, "cannot use {self}: {}", pooler::EXPLANATION);
+        Ok((client, pooling))
     }
 
     /// Opens a connection without any settings. It may go through a pooler, so use it only in transactions that start

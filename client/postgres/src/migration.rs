@@ -12,6 +12,7 @@ mod pgoutput;
 pub mod plan;
 pub mod propose;
 pub mod sequences;
+mod session;
 pub mod slot;
 pub mod source;
 pub mod table;

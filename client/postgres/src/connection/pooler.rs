@@ -18,25 +18,34 @@ pub const EXPLANATION: &str = "the connection goes through a pooler that shares 
     such as PgBouncer with pool_mode = transaction, and a migration needs sessions of its own for its locks. \
     Put the address of PostgreSQL itself, or of a pool in session mode, in the plan's `from`";
 
-pub async fn shares_sessions(database: &Database, client: &Client) -> Result<bool> {
+#[derive(Clone, Copy, PartialEq)]
+pub enum Pooling {
+    /// The server's process got this connection's login, so it serves no other.
+    Direct,
+    /// A pooler was not seen to share its sessions.
+    Session,
+    Transaction,
+}
+
+pub async fn detect(database: &Database, client: &Client) -> Result<Pooling> {
     let name = database.servers.first().and_then(|server| server.config.get_application_name());
     if value(client, NAME_AT_LOGIN).await?.is_some_and(|found| name == Some(found.as_str())) {
-        return Ok(false);
+        return Ok(Pooling::Direct);
     }
     compare(database, client).await.context("test the pooler's mode with a second connection")
 }
 
 /// In session mode, each of two connections keeps a server process of its own.
-async fn compare(database: &Database, first: &Client) -> Result<bool> {
+async fn compare(database: &Database, first: &Client) -> Result<Pooling> {
     let second = database.log_in().await?;
     let (own, other) = (value(first, PROCESS).await?, value(&second, PROCESS).await?);
     for _ in 0..ROUNDS {
         // Strict turns would pass a pooler that alternates between two processes.
         for (client, expected) in [(first, &own), (first, &own), (&second, &other)] {
             if own == other || value(client, PROCESS).await? != *expected {
-                return Ok(true);
+                return Ok(Pooling::Transaction);
             }
         }
     }
-    Ok(false)
+    Ok(Pooling::Session)
 }

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::http_api::FieldType;
 use serde::Deserialize;
-use tokio_postgres::Client;
 
+use super::session::Session;
 use crate::sql::TableName;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -64,7 +64,7 @@ pub struct Part {
     pub identity: Vec<String>,
 }
 
-pub async fn shapes(client: &Client, names: impl IntoIterator<Item = &TableName>) -> Result<Vec<Shape>> {
+pub async fn shapes(client: &Session, names: impl IntoIterator<Item = &TableName>) -> Result<Vec<Shape>> {
     let names: Vec<_> = names.into_iter().map(TableName::quoted).collect();
     let rows = client.query(include_str!("catalog.sql"), &[&names]).await?;
     let shapes = rows.iter().zip(&names).map(|(row, name)| {

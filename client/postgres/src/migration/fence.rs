@@ -74,14 +74,9 @@ pub async fn remove(source: &Source) -> Result<()> {
     'triggers: for row in client.query(triggers, &[object]).await? {
         let (table, trigger): (&str, &str) = (row.get(0), row.get(1));
         for _ in 0..REMOVE_ATTEMPTS {
-            if try_to(
-                source,
-                &format!(
-                    "BEGIN; SET LOCAL lock_timeout = {budget_ms}; DROP TRIGGER {trigger} ON {table}; COMMIT"
-                ),
-            )
-            .await?
-            {
+            let statements =
+                format!("SET LOCAL lock_timeout = {budget_ms}; DROP TRIGGER {trigger} ON {table}");
+            if try_to(source, &statements).await? {
                 continue 'triggers;
             }
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
@@ -108,10 +103,9 @@ async fn budget_ms(source: &Source) -> Result<u128> {
     Ok(source.client.query_one(BUDGET_MS, &[]).await?.get::<_, i32>(0).unsigned_abs().max(1).into())
 }
 
-/// Rolls back after an error. Returns false if a lock was not granted in time.
+/// Runs the statements as one transaction. Returns false if a lock was not granted in time.
 async fn try_to(source: &Source, statements: &str) -> Result<bool> {
     let Err(error) = source.client.batch_execute(statements).await else { return Ok(true) };
-    source.client.batch_execute("ROLLBACK").await?;
     let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED, SqlState::T_R_DEADLOCK_DETECTED];
     if error.code().is_some_and(|state| busy.contains(state)) { Ok(false) } else { Err(error.into()) }
 }

@@ -15,7 +15,8 @@ use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
 use super::sequences::Sequence;
 use super::source::Source;
 use super::table::{Table, list};
-use crate::connection::{self, Database, pooler};
+use crate::connection::pooler::{self, Pooling};
+use crate::connection::{self, Database};
 use crate::key::Key;
 use crate::sql::{TableName, quote_identifier};
 
@@ -34,7 +35,7 @@ pub struct Proposal {
 /// Tests up to `rows_max` rows of each table against Borough's limits.
 pub async fn propose(database: &Database, name: Option<String>, rows_max: usize) -> Result<Proposal> {
     let client = database.log_in().await?;
-    let is_pooled = pooler::shares_sessions(database, &client).await?;
+    let is_pooled = pooler::detect(database, &client).await? == Pooling::Transaction;
     let own_name = connection::value(&client, "SELECT current_database()").await?.unwrap_or_default();
     let name = name.unwrap_or_else(|| free_name(&own_name, NAME_BYTES_MAX, |_| false));
     let source = Source::read_only(client, &name).await?;

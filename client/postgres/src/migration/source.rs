@@ -5,13 +5,15 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::plan::{Plan, check_name};
-use crate::connection::{Database, Scope, begin, value};
+use super::session::Session;
+use crate::connection::pooler::Pooling;
+use crate::connection::{Database, Scope, begin, session_settings, value};
 use crate::sql::TableName;
 
-/// - A marker must be flushed, but must not wait for a standby.
-/// - The server must soon notice a dead worker, and release its lock.
-const WORKER: &[&str] = &[
-    "synchronous_commit = local",
+/// A marker must be flushed, but must not wait for a standby.
+const WORKER: &[&str] = &["synchronous_commit = local"];
+/// The server must keep an idle worker's lock, and soon release a dead one's. Behind a pooler, that is the pooler's job.
+const LIVENESS: &[&str] = &[
     "idle_session_timeout = 0",
     "tcp_keepalives_idle = 20",
     "tcp_keepalives_interval = 5",
@@ -53,16 +55,22 @@ pub enum Lock {
 }
 
 pub struct Source {
-    pub(super) client: Client,
+    pub(super) client: Session,
     /// The name of the slot, the publication and the fence. It needs no quotes.
     pub(super) object: String,
 }
 
 impl Source {
-    /// Refuses a pooler that shares its sessions, because the locks and settings last as long as the session.
+    /// Refuses a pooler that shares its sessions, because the locks last as long as the session.
     pub async fn connect(database: &Database, migration: &str) -> Result<Self> {
-        let source = Self::new(database.connect().await?, migration).await?;
-        source.client.batch_execute(&settings(Scope::Session, WORKER)).await?;
+        let (client, pooling) = Box::pin(database.log_in_alone()).await?;
+        let mut source = Self::new(client, migration).await?;
+        if pooling != Pooling::Direct {
+            source.client.begin = Some(format!("{} {}", begin(), settings(Scope::Transaction, WORKER)));
+            return Ok(source);
+        }
+        let all = [session_settings(), Scope::Session.set(LIVENESS), settings(Scope::Session, WORKER)];
+        source.client.batch_execute(&all.concat()).await?;
         // Not every operating system supports this. Without it, a dead worker's last statement runs to its end.
         drop(source.client.batch_execute("SET client_connection_check_interval = 500").await);
         Ok(source)
@@ -86,7 +94,10 @@ impl Source {
         check_name(migration)?;
         let version: u32 = value(&client, "SHOW server_version_num").await?.unwrap_or_default().parse()?;
         ensure!(version >= 150_000, "a migration needs PostgreSQL 15 or later");
-        Ok(Self { client, object: format!("borough_migrate_{migration}") })
+        Ok(Self {
+            client: Session { bare: client, begin: None },
+            object: format!("borough_migrate_{migration}"),
+        })
     }
 
     /// Missing settings and rights, each with its remedy.

@@ -179,7 +179,7 @@ impl Table {
         if let Some(hstores) = self.hstores.get() {
             return Ok(hstores);
         }
-        let hstores = Hstores::read(&source.client, &self.mapping.table).await?;
+        let hstores = Hstores::read(&source.client.bare, &self.mapping.table).await?;
         Ok(self.hstores.get_or_init(|| hstores))
     }
 
