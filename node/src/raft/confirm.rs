@@ -134,6 +134,7 @@ impl Round {
             term: self.leadership.term,
             voter: voter.get(),
             promise_ms: if self.on_promised.is_some() { PROMISE_MS } else { 0 },
+            run: 0,
         }
     }
 

@@ -168,9 +168,11 @@ async fn receive(
             message = requests.next() => message,
             () = node.stop.cancelled() => return,
         };
-        let Some(Ok(message)) = message else { return };
+        let Some(Ok(mut message)) = message else { return };
         // Stop reading from a caller that does not take its replies (I8). The semaphore is never closed.
         let Ok(message_permit) = Arc::clone(&messages).acquire_owned().await else { return };
+        // For each message, because the sender may be replaced while its stream is open.
+        vouch::keep_admitted(&node.map.get(), &mut message.requests);
         let (batch_node, replies, reordering) = (Arc::clone(&node), replies.clone(), Arc::clone(&reordering));
         let relay = Arc::clone(&relay);
         let tracked = Tracked::new(&node, &message.requests);

@@ -50,6 +50,12 @@ impl Run {
     pub fn recorded(map: &ClusterMap, node: NodeId) -> Option<Self> {
         Self::split_version(&map.node(node)?.version).1
     }
+
+    /// The random part, which differs between any two processes.
+    #[doc(hidden)]
+    pub fn nonce(self) -> u64 {
+        self.nonce
+    }
 }
 
 impl fmt::Display for Run {

@@ -37,7 +37,13 @@ fn frames() -> wire::RaftFrames {
         Body::ReadIndexReply(wire::ReadIndexReply { index: Some(9), age_ms: 3 }),
         Body::Refused("no such replica".to_owned()),
         Body::Confirm(wire::ConfirmRequest {
-            leaderships: vec![wire::Leadership { group: 2, leader: 11, term: 5, voter: 12, promise_ms: 0 }],
+            leaderships: vec![wire::Leadership {
+                group: 2,
+                leader: 11,
+                term: 5,
+                voter: 12,
+                ..Default::default()
+            }],
         }),
         Body::ConfirmReply(wire::ConfirmReply { holds: vec![true, false], promised: Vec::new() }),
     ];

@@ -53,7 +53,7 @@ impl Group {
             leader: vote.voted_for,
             term: vote.term,
             voter: self.replica.get(),
-            promise_ms: 0,
+            ..Default::default()
         })
     }
 
