@@ -49,7 +49,12 @@ impl Document {
 
     pub fn scan(self, no_lease: bool) -> wire::DataRequest {
         let (collection, partition) = (self.collection, Some(ID.to_owned()));
-        self.request(Op::Scan(wire::Scan { collection, partition, no_lease, ..Default::default() }))
+        self.request(Op::Scan(wire::Scan {
+            collection,
+            partition,
+            allow_lease: !no_lease,
+            ..Default::default()
+        }))
     }
 }
 

@@ -527,7 +527,7 @@ fn is_linearizable(freshness: Option<wire::Freshness>) -> bool {
 fn allows_lease(op: Option<&Op>) -> bool {
     match op {
         Some(Op::Read(read)) => !read.for_claim || defect::has(Defect::LeaseForClaims),
-        Some(Op::Scan(scan)) => !scan.no_lease,
+        Some(Op::Scan(scan)) => scan.allow_lease,
         Some(Op::IndexScan(_)) => true,
         Some(Op::Write(_) | Op::Steps(_) | Op::Subscription(_)) | None => false,
     }

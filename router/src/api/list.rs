@@ -104,7 +104,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
         limit_bytes: PAGE_BYTES_MAX,
         freshness: call.freshness(shard),
         hashes: None,
-        no_lease: false,
+        allow_lease: true,
     };
     let gathered = call.gathered();
     let answer = scan_into(&gathered, call, shard, scan).await?;
@@ -254,6 +254,7 @@ impl Walk<'_> {
             freshness: self.call.freshness(stop.shard),
             // After a merge, the place may be inside the shard.
             hashes: first.then_some(wire::HashRange { first: self.place.hash, last: stop.last_hash }),
+            allow_lease: true,
             ..Default::default()
         }
     }

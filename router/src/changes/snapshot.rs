@@ -64,7 +64,7 @@ impl Feed {
             limit,
             limit_bytes,
             // A change that a stale page missed would never follow.
-            no_lease: true,
+            allow_lease: false,
             ..Default::default()
         };
         let page = nodes.scan(ShardId(shard.id), scan, deadline).await?.body;

@@ -107,7 +107,7 @@ impl Way<'_> {
             limit_bytes: limits::PAGE_BYTES_MAX,
             freshness: None,
             hashes: None,
-            no_lease: false,
+            allow_lease: true,
         };
         let reply = self.scan(self.shard(id)?, scan).await?.body;
         let next = reply.items.last().filter(|_| reply.more).map(|last| last_seen(last).encode());
@@ -139,6 +139,7 @@ impl Way<'_> {
                 hashes: Some(wire::HashRange { first: cursor.hash(), last: last_hash }),
                 limit: left,
                 limit_bytes: limits::PAGE_BYTES_MAX,
+                allow_lease: true,
                 ..Default::default()
             };
             let reply = self.scan(id, scan).await?.body;

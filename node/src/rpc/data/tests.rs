@@ -21,7 +21,7 @@ use wire::data_reply::Result as Answer;
 use wire::data_request::Op;
 use wire::{FaultCode, OpStatus, Outcome};
 
-use super::{read_failed, serve_write};
+use super::{allows_lease, read_failed, serve_write};
 use crate::config::{Config, EngineKind};
 use crate::lifecycle::InProcess;
 use crate::opening::Progress;
@@ -327,6 +327,13 @@ fn without_a_quorum_each_read_of_a_message_ends_at_its_own_deadline() {
         .await;
         two.end().await;
     }));
+}
+
+#[test]
+fn the_scan_of_a_router_that_knows_no_leases_gets_none() {
+    let allows = |scan| allows_lease(Some(&Op::Scan(scan)));
+    assert!(!allows(wire::Scan::default()));
+    assert!(allows(wire::Scan { allow_lease: true, ..Default::default() }));
 }
 
 /// The reads that `proof` has served in this process. No other test has leases or vouches.
