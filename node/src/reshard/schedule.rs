@@ -19,6 +19,8 @@ const POLL: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a shard must be hot before it is split.
 const HOT_FOR: Duration = Duration::from_secs(600);
+/// How long it must be hot before that is logged.
+const LOGGED_AFTER: Duration = Duration::from_secs(10);
 /// How long a shard is left alone after an automatic split was refused.
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
@@ -83,7 +85,7 @@ fn is_superseded(node: &Node, map: &wire::ClusterMap, done: &wire::Reshard) -> b
 
 async fn split_automatically(node: &Arc<Node>) {
     let (settings, mut refused) = (&node.config.placement, BTreeMap::<u32, Instant>::new());
-    let mut watched = (None, Instant::now());
+    let (mut watched, mut is_logged) = ((None, Instant::now()), false);
     loop {
         sleep(CHECK_EVERY).await;
         refused.retain(|_, since| since.elapsed() < REFUSED_FOR);
@@ -94,9 +96,16 @@ async fn split_automatically(node: &Arc<Node>) {
             due.map(|(info, cause)| (info.id, cause))
         });
         if watched.0 != due.flatten() {
-            watched = (due.flatten(), Instant::now());
+            (watched, is_logged) = ((due.flatten(), Instant::now()), false);
         }
         let (Some((shard, cause)), since) = watched else { continue };
+        if cause == Cause::Load && !is_logged && since.elapsed() >= LOGGED_AFTER {
+            is_logged = true;
+            tracing::info!(
+                shard,
+                "a shard is hot or its leader saturated; it splits if that lasts 10 minutes"
+            );
+        }
         if since.elapsed() < if cause == Cause::Load { HOT_FOR } else { settings.settle } {
             continue;
         }
