@@ -1,6 +1,6 @@
 //! A flood of connections, TLS handshakes, requests and large bodies on a node's router.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -33,10 +33,10 @@ async fn a_flood_of_the_router_causes_no_election() -> Result<()> {
     cluster.wait_ready(HEAL_LIMIT).await?;
     let pid = cluster.router_pid().context("no process")?;
     let (before, ticks, started) = (elections(&cluster).await?, router_ticks(pid)?, Instant::now());
-    let served = [const { Cell::new(0_u32) }; 3];
+    let served = [const { RefCell::new(Err(String::new())) }; 3];
     let enough = until(HEAL_LIMIT, "the flood to be long and heavy enough", || async {
         ensure!(started.elapsed().as_secs() >= size::pick(5, 20), "it is too short");
-        ensure!(served.iter().all(|count| count.get() > 0), "some kind of request was never served");
+        ensure!(served.iter().all(|kind| kind.borrow().is_ok()), "some kind was never served: {served:?}");
         // Work that ran on the node's threads instead would never get there.
         ensure!(router_ticks(pid)? >= ticks + TICKS_MIN, "the router's threads have done too little");
         Ok(())
@@ -50,8 +50,11 @@ async fn a_flood_of_the_router_causes_no_election() -> Result<()> {
     Ok(())
 }
 
-/// Returns only if it cannot start. `served` counts handshakes, reads and large writes.
-async fn flood(cluster: &LocalCluster, served: &[Cell<u32>; 3]) -> Result<()> {
+/// Whether a kind of request has ever succeeded, or else its latest error.
+type Served = RefCell<Result<(), String>>;
+
+/// Returns only if it cannot start. `served` is for handshakes, reads and large writes.
+async fn flood(cluster: &LocalCluster, served: &[Served; 3]) -> Result<()> {
     let secure = cluster.router.secure.as_ref().context("no TLS")?;
     let (ca, url, [handshakes, reads, writes]) = (secure.ca(), cluster.router_url(), served);
     let pool = Http::with_tls(Some(&ca))?;
@@ -60,30 +63,42 @@ async fn flood(cluster: &LocalCluster, served: &[Cell<u32>; 3]) -> Result<()> {
         let request = request.header("authorization", format!("Bearer {}", secure.token.reveal()));
         http.send(request.header("content-type", "application/json").body(body.clone())?).await
     };
-    let count = |count: &Cell<u32>, result: Result<Bytes>| count.set(count.get() + u32::from(result.is_ok()));
+    let record = |kind: &Served, result: Result<Bytes>| {
+        if kind.borrow().is_err() {
+            *kind.borrow_mut() = result.map(drop).map_err(|error| format!("{error:#}"));
+        }
+    };
+    // With a fraction of a core, no large write gets through in time. Then the costly requests pause until one has.
+    let make_way = async || {
+        while writes.borrow().as_ref().is_err_and(|error| !error.is_empty()) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
     let unfinished = format!("{{\"a\":[{}1", "1,".repeat(520_000));
     let (whole, unfinished, none) =
         (Bytes::from(format!("{unfinished}]}}")), Bytes::from(unfinished), Bytes::new());
     send(&pool, "PUT", "/v1/users/small", &Bytes::from_static(b"{}")).await?;
     let shaking = (0..16).map(|_| async {
         while let Ok(fresh) = Http::with_tls(Some(&ca)) {
-            count(handshakes, send(&fresh, "GET", "/livez", &none).await);
+            record(handshakes, send(&fresh, "GET", "/livez", &none).await);
+            make_way().await;
         }
     });
     let reading = (0..32).map(|_| async {
         loop {
-            count(reads, send(&pool, "GET", "/v1/users/small", &none).await);
+            record(reads, send(&pool, "GET", "/v1/users/small", &none).await);
         }
     });
     // The router parses all of these before it refuses them.
     let uploading = (0..8).map(|_| async {
         loop {
             let _refused = send(&pool, "PUT", "/v1/users/broken", &unfinished).await;
+            make_way().await;
         }
     });
     let writing = async {
         loop {
-            count(writes, send(&pool, "PUT", "/v1/users/large", &whole).await);
+            record(writes, send(&pool, "PUT", "/v1/users/large", &whole).await);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
