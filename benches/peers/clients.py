@@ -52,9 +52,10 @@ def entry(options: argparse.Namespace, name: str) -> rounds.Entry:
         language, request = load.split("-", 1)
         arguments = [peer.address(), request, CACHED_USERS, options.warm_up, options.seconds]
         command = [*DRIVERS[language], *map(str, arguments)]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment()) as driver:
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment()) as driver:
             assert driver.stdout
-            # The driver prints a line when it has warmed up, and then its results.
+            # The driver prints a line when it has warmed up, and then its results. It ends when its input does.
             driver.stdout.readline()
             before = servers.cpu_seconds()
             results = driver.stdout.readline()

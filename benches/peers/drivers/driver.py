@@ -85,6 +85,8 @@ def main() -> None:
         "generatorCpuUs": cpu * 1e6 / count,
     }
     print(json.dumps(results), flush=True)
+    # PostgreSQL's process for this connection ends with it, so it stays open until that CPU time has been read.
+    sys.stdin.read()
 
 
 if __name__ == "__main__":

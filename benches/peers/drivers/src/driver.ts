@@ -84,5 +84,5 @@ const results = {
   generatorCpuUs: (user + system) / count,
 };
 console.log(JSON.stringify(results));
-// The clients' connections would keep the process alive.
-process.exit();
+// PostgreSQL's process for this connection ends with it, so it stays open until that CPU time has been read.
+process.stdin.on("end", () => process.exit()).resume();
