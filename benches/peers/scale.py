@@ -80,6 +80,8 @@ class Cluster(Borough):
         self.data = Data(options.users, options.wallets, options.authors, posts_per_author=PAGE)
         self.flags += ["--nodes", str(nodes)]
         self.settings |= SETTINGS
+        if options.lease_reads:
+            self.settings["BOROUGH_RAFT__LEASE_READS"] = "true"
 
     def status(self) -> Any:
         return call(f"{self.url}/admin/v1/cluster").json()
@@ -153,6 +155,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--shards", nargs="+", type=number(int, 0, 1024), help="for each size; 0 for automatic")
     parser.add_argument("--quota", type=number(float, 0, 1), default=0.06, help="cores for each node; 0 for no limit")
     parser.add_argument("--engine", choices=["sled", "fjall"], default="sled")
+    parser.add_argument("--lease-reads", action="store_true", help="set raft.lease-reads")
     parser.add_argument("--connections", type=number(int, 1, 1000), default=32, help="for each node")
     parser.add_argument("--users", type=number(int, 1, 10**7), default=10_000)
     parser.add_argument("--wallets", type=number(int, 2, 10**7), default=50_000)
