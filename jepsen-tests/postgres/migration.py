@@ -36,10 +36,13 @@ class Migration:
     def __post_init__(self) -> None:
         self.file = self.borough.directory / "migration.toml"
 
-    def plan(self, schema: str = "", user: str = "postgres") -> str:
+    def plan(self, schema: str = "", user: str = "postgres", is_guarded: bool = True) -> str:
+        """Saves a plan and returns it as proposed. It turns on the schema guard for the superuser, as the guide does."""
         self.database.sql(schema)
         text = self.borough.run("migrate", "plan", "--from", self.database.url_of(user), "--name", "shop").stdout
         self.file.write_text(text)
+        if is_guarded and user == "postgres":
+            self.edit("\nguard-schema = false", "\nguard-schema = true")
         return text
 
     def edit(self, old: str, new: str) -> None:

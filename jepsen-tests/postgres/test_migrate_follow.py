@@ -76,8 +76,7 @@ def test_a_new_replica_identity_is_protected_too(migration: Migration, database:
 def test_a_table_whose_replica_identity_is_turned_off_accepts_updates_again(
     migration: Migration, database: Database
 ) -> None:
-    migration.plan(ITEMS)
-    migration.edit("guard-schema = true", "guard-schema = false")
+    assert "Warning: without guard-schema" in migration.plan(ITEMS, is_guarded=False)
     worker = migration.follow()
     assert database.sql("TABLE pg_event_trigger") == []
     database.sql("ALTER TABLE items REPLICA IDENTITY NOTHING")

@@ -98,20 +98,17 @@ impl Proposal {
         self.comment(&format!("Not carried over: {feature}"));
     }
 
+    /// The guard is off, because scripts that drop the old tables after the switch would fail with it.
     async fn add_guard(&mut self, source: &Source) -> Result<()> {
-        let is_allowed = guard::is_allowed(source).await?;
-        self.comment(
-            "Watch schema changes with event triggers. Most servers allow those only to a superuser.",
-        );
-        self.text += &format!("guard-schema = {is_allowed}\n");
-        if !is_allowed {
-            self.warn(
-                "Warning: without guard-schema, a table that loses its replica identity refuses updates until `run` \
-                 notices, and the fence stops neither schema changes nor TRUNCATE of a later partition"
-                    .to_owned(),
-            );
-        }
-        self.text.push('\n');
+        let remedy = match guard::is_allowed(source).await? {
+            true => "Set it to true to prevent that",
+            false => "It needs event triggers, which most servers allow only to a superuser",
+        };
+        self.warn(format!(
+            "Warning: without guard-schema, a table that loses its replica identity refuses updates until `run` \
+             notices, and the fence stops neither schema changes nor TRUNCATE of a later partition. {remedy}"
+        ));
+        self.text += "guard-schema = false\n\n";
         Ok(())
     }
 
